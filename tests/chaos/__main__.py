@@ -91,7 +91,8 @@ def _parse_options() -> argparse.Namespace:
         description="Inject faults into a fleet on virtual hosts (network namespaces) under load, and check that its"
         " guarantees hold. Requires root. `chaos compose` does the same to the containers of the Compose stack.",
         epilog="Prints a table to standard error and one line of JSON to standard output. The exit code is non-zero if"
-        " anything was lost, duplicated, stuck, unexpected or late. "
+        " anything was lost, duplicated, stuck, unexpected, or later than a guarantee allows. Other times are only"
+        " reported. "
         "The same seed gives the same load and the same faults,"
         " but their timing depends on the machine.",
     )

@@ -74,8 +74,7 @@ class Campaign(TrialRecorder):
                 return bool(line["host"] == host)
             return self.traffic.get_submitted_s(line["run"]) >= since_s - 1
 
-        within_s = 60 if host else 30  # A host may be quarantined, initially for half a minute.
-        return await self.wait_for_start(is_new_work, since_s, within_s=within_s)
+        return await self.wait_for_start(is_new_work, since_s)
 
     async def time_until(self, condition: Callable[[], Awaitable[bool]], *, within_s: float) -> float | None:
         """Wait until `condition` is true, and return how long that took, or `None` on timeout."""

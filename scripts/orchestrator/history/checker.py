@@ -7,7 +7,7 @@ There are five kinds of violation:
                 or a stored result does not come from the attempt that the store names.
     stuck       A task is unfinished in a finished run, or a job's process no longer belongs to any attempt.
     unexpected  A run ended in the wrong state, a submission was never answered, or two rows contradict each other.
-    late        A measurement exceeded its limit. Each measurement is judged separately.
+    late        A time exceeded the limit of a guarantee, or a recovery never happened. Other times are only reported.
 
 A task whose worker was killed three times is quarantined as a poison task, and its run fails. That is the documented
 behaviour, so it is counted separately and is not a violation, provided that the task had three attempts.
@@ -111,6 +111,8 @@ class _HistoryChecker:
         about = f"{name} of {entry.get('target', '?')}"
         if limit is not None:
             self.report.limits[name] = limit
+        if entry.get("goal") is not None:
+            self.report.goals[name] = entry["goal"]
         if value is None:
             self.report.violations["late"].append(f"{about}: never seen")
             return

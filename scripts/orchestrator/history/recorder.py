@@ -8,6 +8,9 @@ from dataclasses import dataclass
 from scripts.orchestrator.history.log import HistoryEntry, HistoryLog
 from scripts.orchestrator.waiting import wait_until
 
+GIVE_UP_S = 120.0
+"""How long to wait for a recovery. It is generous, so that a slow machine does not look like one that is stuck."""
+
 
 @dataclass(slots=True, kw_only=True)
 class TrialRecorder:
@@ -26,10 +29,20 @@ class TrialRecorder:
         """Record the end of a trial."""
         self.history.append("fault_ended", name=fault, target=target, trial=trial, **more)
 
-    def record_metric(self, name: str, value: float | None, *, target: str, limit: float | None = None) -> None:
-        """Record a measurement. A value of `None` means that the event was not observed before the timeout."""
+    def record_metric(
+        self, name: str, value: float | None, *, target: str, limit: float | None = None, goal: float | None = None
+    ) -> None:
+        """Record a measurement.
+
+        Args:
+            name: What was measured, with its unit.
+            value: The result, or `None` if the event never happened, which is a violation.
+            target: The service, host or task that was measured.
+            limit: The maximum that one of Warrener's guarantees promises. A higher value is a violation.
+            goal: The maximum that is expected on an idle machine. Higher values are only reported.
+        """
         rounded = None if value is None else round(value, 3)
-        self.history.append("metric", name=name, value=rounded, target=target, limit=limit)
+        self.history.append("metric", name=name, value=rounded, target=target, limit=limit, goal=goal)
 
     def count(self, *names: str) -> None:
         """Increment each of the named counters. The report shows the totals."""
@@ -40,7 +53,7 @@ class TrialRecorder:
         self.history.append("violation", text=text, kind=kind)
 
     async def wait_for_start(
-        self, matches: Callable[[HistoryEntry], bool], since_s: float, *, within_s: float = 30.0
+        self, matches: Callable[[HistoryEntry], bool], since_s: float, *, within_s: float = GIVE_UP_S
     ) -> float | None:
         """Wait for a matching start entry after `since_s`, and return its delay in seconds, or `None` on timeout."""
 

@@ -43,6 +43,8 @@ class CampaignReport:
     counts: Counter[str] = field(default_factory=Counter)
     """The campaign's own counters, such as the number of faults of each kind."""
     limits: dict[str, float] = field(default_factory=dict)
+    goals: dict[str, float] = field(default_factory=dict)
+    """The expected maximum of each measurement that no guarantee limits."""
     seconds: float = 0.0
 
     @property
@@ -67,6 +69,7 @@ class CampaignReport:
                 "p50": _get_quantile(values, 0.5),
                 "max": _get_quantile(values, 1.0),
                 "limit": self.limits.get(name),
+                "goal": self.goals.get(name),
             }
             for name, values in self.metrics.items()
         }
@@ -104,6 +107,9 @@ class CampaignReport:
         rows += [(name.replace("_", " "), f"{count:,}") for name, count in sorted(self.counts.items())]
         for name, values in self.metrics.items():
             limit = f", at most {self.limits[name]:g}" if name in self.limits else ""
+            if name in self.goals:
+                missed = sum(value > self.goals[name] for value in values)
+                limit += f", {missed} above the goal of {self.goals[name]:g}"
             rows.append(
                 (
                     name,

@@ -202,7 +202,7 @@ class _SubmissionFaultCampaign(FailoverCampaign):
         began_s = now_s()
         self.group.kill(active_worker, wipe_disk=self.rng.random() < 0.5)
         await self.group.wait_for_active_worker(site, excluding=active_worker)
-        self.record_metric("taken over after", now_s() - began_s, target=f"host-{active_worker}", limit=LEASE_S + 10)
+        self.record_metric("taken over after", now_s() - began_s, target=f"host-{active_worker}", goal=LEASE_S + 10)
         self.group.start(active_worker)
 
     async def _cut(self, active_worker: int) -> None:

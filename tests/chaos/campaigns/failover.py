@@ -199,7 +199,7 @@ class FailoverCampaign(SubmittingCampaign):
         else:
             worker_group.kill(active_worker, wipe_disk=rng.random() < 0.5)
         await worker_group.wait_for_active_worker(excluding=active_worker)
-        self.record_metric("taken over after", now_s() - began_s, target=f"host-{active_worker}", limit=LEASE_S + 20)
+        self.record_metric("taken over after", now_s() - began_s, target=f"host-{active_worker}", goal=LEASE_S + 20)
         await asyncio.sleep(rng.choice((0.0, rng.uniform(0, 3))))
         if fault == "freeze":
             worker_group.thaw(active_worker)

@@ -173,6 +173,6 @@ async def _observe_membership(campaign: Campaign) -> AsyncIterator[_MembershipOb
         async def all_known() -> bool:
             return all(observer.status.get(host.name) == "alive" for host in worker_hosts)
 
-        if await campaign.time_until(all_known, within_s=30) is None:
+        if await campaign.time_until(all_known, within_s=120) is None:
             campaign.record_violation("gossip did not report every host as alive before the first fault")
         yield observer

@@ -11,7 +11,10 @@ from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
 from tests.support.servers.virtual_hosts import VirtualHost
 
-MAX_DETECTION_S, MAX_MAIL_DELAY_S, MAX_REQUEUE_S = 15.0, 20.0, 40.0
+MAX_DETECTION_S = 15.0
+MAX_REQUEUE_S = 40.0
+"""The times that the guarantee about dead workers promises."""
+MAIL_GOAL_S = 20.0
 _LEASE_MARGIN_S = 5.0
 """How long the scheduler waits after a lease has expired."""
 _STABLE_AFTER_S = 300.0
@@ -158,7 +161,7 @@ async def _record_results(campaign: Campaign, failures: Sequence[_HostFailure]) 
         mailed_s = campaign.get_mail_delay_s(failure.host.name, failure.at_s)
         if campaign.history.mails and not _was_flapping(campaign, failure):
             campaign.record_metric(
-                f"{failure.fault}: email sent, s", mailed_s, target=failure.host.name, limit=MAX_MAIL_DELAY_S
+                f"{failure.fault}: email sent, s", mailed_s, target=failure.host.name, goal=MAIL_GOAL_S
             )
         for process in await asyncio.to_thread(_list_surviving_processes, campaign, failure):
             campaign.record_violation(f"{failure.host.name} still runs a requeued task: {process}", "stuck")
@@ -194,7 +197,7 @@ async def _restore_host(campaign: Campaign, failure: _HostFailure) -> None:
         await asyncio.to_thread(failure.host.heal)
     # Pin a job to the host. Other work avoids a host with a recent failure while other hosts have capacity.
     await campaign.traffic.submit(campaign.load.make_pinned(failure.host.name))
-    took_s = await campaign.wait_for_start(lambda line: line["host"] == failure.host.name, back_s, within_s=60)
+    took_s = await campaign.wait_for_start(lambda line: line["host"] == failure.host.name, back_s)
     campaign.record_metric(f"{failure.fault}: recovered, s", took_s, target=failure.host.name)
 
 

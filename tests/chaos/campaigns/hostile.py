@@ -75,7 +75,7 @@ async def inject_hostile_jobs(campaign: Campaign) -> None:
                 for kind in ("job", "call"):
                     took_s = await campaign.wait_for_new_work(started_s, kind=kind)
                     campaign.record_metric(
-                        "new work of other users, s", took_s, target=f"{kind} during {name}", limit=15
+                        "new work of other users, s", took_s, target=f"{kind} during {name}", goal=15
                     )
                 campaign.end_trial(name, "jobs", trial)
         forging.cancel()

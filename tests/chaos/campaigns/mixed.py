@@ -100,7 +100,7 @@ def _choose_fault(campaign: Campaign) -> tuple[str, str, FaultAction]:
             6,
             "kill",
             host.name,
-            lambda: kill_and_restart(campaign, name, delay_s=0, downtime_s=rng.uniform(0, 1), limit_s=None),
+            lambda: kill_and_restart(campaign, name, delay_s=0, downtime_s=rng.uniform(0, 1), goal_s=None),
         ),
         (2, "power", host.name, lambda: _power_cycle(campaign, host)),
         (2, "cable", host.name, lambda: _apply_temporarily(campaign, host.unplug, host.heal, 2, 15)),

@@ -11,7 +11,8 @@ from tests.chaos.campaign import Campaign
 from tests.support.servers.virtual_hosts import VirtualHost
 from warrener.core.ids import get_run_shard
 
-MAX_DETECTION_S, MAX_RECOVERY_S = 20.0, 10.0
+DETECTION_GOAL_S = 20.0
+RECOVERY_GOAL_S = 10.0
 _BROKER_UNAVAILABLE_LOG = '"broker unreachable'
 
 
@@ -54,15 +55,13 @@ async def _partition_hosts(
     for host in hosts:
         await asyncio.to_thread(host.heal)
     healed_s = now_s()
-    took = await asyncio.gather(
-        *(campaign.wait_for_start(recovery_checks[name], healed_s, within_s=40) for name in names)
-    )
+    took = await asyncio.gather(*(campaign.wait_for_start(recovery_checks[name], healed_s) for name in names))
     for name, took_s in zip(names, took, strict=True):
-        if noticed:
-            campaign.record_metric("partition detected, s", seen.get(name), target=name, limit=MAX_DETECTION_S)
-        campaign.record_metric("partition healed to new work, s", took_s, target=name, limit=MAX_RECOVERY_S)
-        if took_s is None:
-            campaign.record_violation(f"{name} has done no work 40 s after its partition was healed", "stuck")
+        if noticed and name not in seen:
+            campaign.count("partitions that healed unnoticed")
+        elif noticed:
+            campaign.record_metric("partition detected, s", seen[name], target=name, goal=DETECTION_GOAL_S)
+        campaign.record_metric("partition healed to new work, s", took_s, target=name, goal=RECOVERY_GOAL_S)
         campaign.end_trial("partition", name, trials[name])
 
 

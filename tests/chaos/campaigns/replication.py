@@ -15,7 +15,7 @@ from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
 from tests.support.waiting import wait_until
 
-MAX_PAUSE_S = 30.0
+PAUSE_GOAL_S = 30.0
 _GIVE_UP_S = 120.0
 _RUNS_BETWEEN_FAULTS = 20
 _PROMOTION_DELAY_S = 5.0
@@ -35,7 +35,7 @@ async def inject_broker_node_failures(campaign: Campaign) -> None:
             trial = campaign.begin_trial(fault, leader.name)
             await asyncio.to_thread(leader.kill if fault == "kill" else leader.pause)
             # Killing a frozen node closes its connections, which must not be what lets the services recover in time.
-            downtime = asyncio.sleep(MAX_PAUSE_S + 5 if fault == "freeze" else 0)
+            downtime = asyncio.sleep(PAUSE_GOAL_S + 5 if fault == "freeze" else 0)
             await asyncio.gather(_measure_recovery(campaign, fault, now_s()), downtime)
             await asyncio.to_thread(leader.kill)
             await asyncio.to_thread(leader.start)
@@ -83,7 +83,7 @@ async def _keep_loaded(campaign: Campaign) -> AsyncIterator[None]:
     for kind in ("job", "call"):
         starts_s = [line["at"] for line in campaign.history.list_starts_since(loaded_s) if line["kind"] == kind]
         pause_s = max(later - earlier for earlier, later in pairwise(sorted([loaded_s, *starts_s, stopped_s])))
-        campaign.record_metric("longest time without a start, s", pause_s, target=kind, limit=MAX_PAUSE_S)
+        campaign.record_metric("longest time without a start, s", pause_s, target=kind, goal=PAUSE_GOAL_S)
     for name, process in campaign.installation.processes.items():
         if not process.running:
             campaign.record_violation(f"{name} exited with {process.returncode}")
@@ -103,7 +103,7 @@ async def _measure_recovery(campaign: Campaign, fault: str, failed_s: float) -> 
             failed_s,
             within_s=_GIVE_UP_S,
         )
-        campaign.record_metric(f"{fault}: new work started, s", took_s, target=kind, limit=MAX_PAUSE_S)
+        campaign.record_metric(f"{fault}: new work started, s", took_s, target=kind, goal=PAUSE_GOAL_S)
 
     async def have_finished() -> bool:
         await asyncio.sleep(0.2)

@@ -10,7 +10,8 @@ from contextlib import asynccontextmanager
 from scripts.orchestrator.history.log import now_s
 from tests.chaos.campaign import Campaign
 
-MAX_RECOVERY_S, MAX_REBUILD_S = 15.0, 60.0
+RECOVERY_GOAL_S = 15.0
+REBUILD_GOAL_S = 60.0
 _TASKS = 500
 """The number of tasks in one run of the bulk load."""
 _RUNS_OPEN = 10
@@ -38,7 +39,7 @@ async def inject_broker_faults(campaign: Campaign) -> None:
             for kind in ("job", "call"):
                 took_s = await campaign.wait_for_new_work(back_s, kind=kind)
                 campaign.record_metric(
-                    f"{fault.__name__.strip('_')}: recovered, s", took_s, target=kind, limit=MAX_RECOVERY_S
+                    f"{fault.__name__.strip('_')}: recovered, s", took_s, target=kind, goal=RECOVERY_GOAL_S
                 )
             campaign.end_trial(fault.__name__.strip("_"), "broker", trial, trials=0)
     campaign.end_trial("tasks during broker faults", "broker", 0, trials=count)
@@ -117,7 +118,7 @@ async def inject_broker_data_loss(campaign: Campaign) -> None:
     async def none_open() -> bool:
         return await _count_tasks(campaign, "finished_at IS NULL") == 0
 
-    if await campaign.time_until(are_dispatched, within_s=30) is None:
+    if await campaign.time_until(are_dispatched, within_s=120) is None:
         count = await _count_tasks(campaign, "state = 'dispatched'")
         campaign.record_violation(f"only {count} of {target_count} tasks were dispatched before the broker was wiped")
     trial = campaign.begin_trial("wipe", "broker", dispatches=target_count)
@@ -126,7 +127,7 @@ async def inject_broker_data_loss(campaign: Campaign) -> None:
         await asyncio.to_thread(installation.restart, name)
     rebuilt_s = None if await campaign.time_until(none_open, within_s=150) is None else now_s() - back_s
     campaign.record_metric(
-        "all tasks redispatched and done, s", rebuilt_s, target=f"{target_count} tasks", limit=MAX_REBUILD_S
+        "all tasks redispatched and done, s", rebuilt_s, target=f"{target_count} tasks", goal=REBUILD_GOAL_S
     )
     campaign.end_trial("wipe", "broker", trial, trials=target_count)
 

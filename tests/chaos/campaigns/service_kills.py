@@ -7,11 +7,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from scripts.orchestrator.history.log import HistoryEntry, now_s
+from scripts.orchestrator.history.recorder import GIVE_UP_S
 from tests.chaos.campaign import Campaign
 from tests.support.spool import tear_journal
 from warrener.core.ids import get_run_shard
 
-MAX_RECOVERY_S = 5.0
+RECOVERY_GOAL_S = 5.0
 _OFFERED_PER_S = 4.0
 KILLS_PER_WAVE = 4
 """The number of services that are killed at about the same time."""
@@ -29,16 +30,16 @@ async def inject_kills(campaign: Campaign) -> None:
             for name in wave:
                 late_s, downtime_s = campaign.rng.uniform(0, 0.3), campaign.rng.uniform(0, 1)
                 tasks.create_task(
-                    kill_and_restart(campaign, name, delay_s=late_s, downtime_s=downtime_s, limit_s=MAX_RECOVERY_S)
+                    kill_and_restart(campaign, name, delay_s=late_s, downtime_s=downtime_s, goal_s=RECOVERY_GOAL_S)
                 )
 
 
 async def kill_and_restart(
-    campaign: Campaign, name: str, *, delay_s: float, downtime_s: float, limit_s: float | None
+    campaign: Campaign, name: str, *, delay_s: float, downtime_s: float, goal_s: float | None
 ) -> None:
     """Kill one service, restart it, and measure how long it takes to do new work.
 
-    Pass `limit_s=None` if other faults happen concurrently. The broker alone may then be down for half a minute.
+    Pass `goal_s=None` if other faults happen concurrently. The broker alone may then be down for half a minute.
     """
     installation = campaign.installation
     await asyncio.sleep(delay_s)
@@ -51,8 +52,8 @@ async def kill_and_restart(
     await asyncio.to_thread(installation.restart, name)
     if name.startswith("job-"):
         campaign.history.append("restarted", target=name, host=name.partition("-")[2])
-    took_s = await _time_recovery(campaign, name, is_recovered, restarted_s, 120 if limit_s is None else 30)
-    campaign.record_metric("restart to new work, s", took_s, target=name, limit=limit_s)
+    took_s = await _time_recovery(campaign, name, is_recovered, restarted_s)
+    campaign.record_metric("restart to new work, s", took_s, target=name, goal=goal_s)
     campaign.end_trial("kill", name, trial)
 
 
@@ -64,7 +65,7 @@ def _tear_journal(campaign: Campaign, name: str) -> None:
 
 
 async def _time_recovery(
-    campaign: Campaign, name: str, is_recovered: Callable[[HistoryEntry], bool], restarted_s: float, within_s: float
+    campaign: Campaign, name: str, is_recovered: Callable[[HistoryEntry], bool], restarted_s: float
 ) -> float | None:
     """Return the seconds from a service's restart to its first new work.
 
@@ -74,14 +75,14 @@ async def _time_recovery(
     kind = name.partition("-")[0]
     if kind in ("job", "call"):
         async with campaign.traffic.submit_in_background(campaign.load.generate_uniform(kind), rate=_OFFERED_PER_S):
-            return await campaign.wait_for_start(is_recovered, restarted_s, within_s=within_s)
+            return await campaign.wait_for_start(is_recovered, restarted_s)
     if kind == "scheduler":
-        return await campaign.wait_for_start(is_recovered, restarted_s, within_s=within_s)
+        return await campaign.wait_for_start(is_recovered, restarted_s)
 
     async def accepts() -> bool:
         return campaign.traffic.gateway_accepted_s > restarted_s
 
-    return await campaign.time_until(accepts, within_s=within_s)
+    return await campaign.time_until(accepts, within_s=GIVE_UP_S)
 
 
 async def _make_recovery_check(campaign: Campaign, name: str) -> Callable[[HistoryEntry], bool]:

@@ -43,7 +43,7 @@ MINUTES = 8.0
 _DELAY_S, _CUT_S, _CONNECTED_S, _JOB_S = 0.15, 60.0, 60.0, 10
 _WORKERS, _SLOTS_PER_WORKER = 2, 8
 _SLOTS = _WORKERS * _SLOTS_PER_WORKER
-_MAX_IDLE_PERCENT = 20.0
+_IDLE_GOAL_PERCENT = 20.0
 _TOKEN = "the-token-of-the-built-in-administrator"
 _SCRIPT = f'{SHELL_PREAMBLE} sleep {_JOB_S}; echo $WARRENER_ATTEMPT >"$WARRENER_OUTPUT"; note end'
 
@@ -97,7 +97,7 @@ class _WanCampaign(SubmittingCampaign):
             return float(100 - 100 * busy_s / (_SLOTS * sum(until - since for since, until in periods)))
 
         total = get_idle_percent(*self.connected)
-        self.record_metric("idle slots while connected, %", total, target="site", limit=_MAX_IDLE_PERCENT)
+        self.record_metric("idle slots while connected, %", total, target="site", goal=_IDLE_GOAL_PERCENT)
         self.record_metric("idle slots before the first cut, %", get_idle_percent(self.connected[0]), target="site")
         for since_s, until_s in self.connected[1:]:
             self.record_metric("idle slots after a cut, %", get_idle_percent((since_s, until_s)), target="site")

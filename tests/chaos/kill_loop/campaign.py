@@ -31,7 +31,7 @@ from warrener.db.base import Store
 from warrener.db.store import open_store
 
 RECOVERY_TIMEOUT_S = 120.0
-"""How long to wait for new work after a restart. This only detects a hang; the `kills` campaign checks the speed."""
+"""How long to wait for new work after a restart. This only detects a hang; the `kills` campaign reports the speed."""
 
 STARTUP_TIMEOUT_S = 120.0
 """How long to wait for the first task to start. Seven services and two servers start at the same time."""

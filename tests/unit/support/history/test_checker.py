@@ -184,7 +184,14 @@ def test_measurement_over_limit_or_missing_counts_as_late(tmp_path: Path) -> Non
     never = {**slow, "value": None}
     report = check_events(tmp_path, stored(), slow, never)
     assert count_violations(report) == {"late": 2}
-    assert report.to_dict()["metrics"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15}
+    assert report.to_dict()["metrics"]["known, s"] == {"n": 1, "p50": 16.0, "max": 16.0, "limit": 15, "goal": None}
+
+
+def test_missed_goal_is_reported_but_is_no_violation(tmp_path: Path) -> None:
+    slow = {"what": "metric", "name": "restart, s", "value": 9.0, "goal": 5, "target": "node-1"}
+    report = check_events(tmp_path, stored(), slow, {**slow, "value": 2.0})
+    assert report.failures == 0
+    assert "max 9 of 2, 1 above the goal of 5" in report.format_table()
 
 
 def test_attempt_requeued_from_live_worker_counts_as_duplicate(tmp_path: Path) -> None:
