@@ -1,4 +1,4 @@
-"""A pytest plug-in that sorts the tests into three tiers, and skips those whose servers are missing.
+"""A pytest plug-in that sorts the tests into three tiers, selects parts, and skips tests that lack servers.
 
 Each marker in `REQUIREMENTS` stands for something that a test needs, and names the first tier that provides it. A test
 gets the markers of the fixtures that it uses, directly or through other fixtures. Only two kinds of tests need an
@@ -16,10 +16,11 @@ from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cache
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 import pytest
 
+from tests.parts import PARTS, find_part
 from tests.support.sampling import SAMPLE_DIVISOR, sample
 from tests.support.servers import kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
@@ -52,6 +53,7 @@ class Requirement:
         programs: The server programs that only a test with the marker may start.
         skip_reason: Returns why the requirement is not met on this machine and how to meet it, or an empty string.
         directories: The directories below `tests/` whose tests all get the marker.
+        setup: The components of `scripts/setup` that provide it.
     """
 
     description: str
@@ -60,6 +62,7 @@ class Requirement:
     programs: tuple[str, ...] = ()
     skip_reason: Callable[[], str] = str
     directories: tuple[str, ...] = ()
+    setup: tuple[str, ...] = ()
 
 
 def _unless_installed(name: str, program: str, setup: str, url_variable: str = "") -> Callable[[], str]:
@@ -132,6 +135,7 @@ REQUIREMENTS = {
         ("rabbitmq", "amqp_url"),
         ("rabbitmq-server",),
         _unless_installed("RabbitMQ", "rabbitmq-server", "fleet", RABBITMQ_URL),
+        setup=("fleet",),
     ),
     "postgresql": Requirement(
         "needs PostgreSQL",
@@ -139,52 +143,105 @@ REQUIREMENTS = {
         ("postgresql", "postgresql_url"),
         ("initdb",),
         _unless_installed("PostgreSQL", "initdb", "fleet", POSTGRESQL_URL),
+        setup=("fleet",),
     ),
     "serf": Requirement(
-        "needs Serf", Tier.STANDARD, ("serf_agent",), ("serf",), _unless_installed("Serf", "serf", "fleet")
+        "needs Serf",
+        Tier.STANDARD,
+        ("serf_agent",),
+        ("serf",),
+        _unless_installed("Serf", "serf", "fleet"),
+        setup=("fleet",),
     ),
     "prometheus": Requirement(
         "needs Prometheus and promtool",
         Tier.STANDARD,
         programs=("prometheus",),
         skip_reason=_unless_installed("Prometheus", "promtool", "prometheus"),
+        setup=("prometheus",),
     ),
-    "samtools": Requirement("needs bwa, samtools and bcftools", Tier.STANDARD, skip_reason=_unless_samtools),
+    "samtools": Requirement(
+        "needs bwa, samtools and bcftools", Tier.STANDARD, skip_reason=_unless_samtools, setup=("examples",)
+    ),
     "sandbox": Requirement(
-        "needs Bubblewrap", Tier.STANDARD, skip_reason=_unless_installed("Bubblewrap", "bwrap", "sandbox")
+        "needs Bubblewrap",
+        Tier.STANDARD,
+        skip_reason=_unless_installed("Bubblewrap", "bwrap", "sandbox"),
+        setup=("sandbox",),
     ),
-    "strace": Requirement("needs strace", Tier.STANDARD, skip_reason=_unless_installed("strace", "strace", "strace")),
-    "snakemake": Requirement("needs Snakemake", Tier.ALL, skip_reason=_unless_snakemake),
-    "browser": Requirement("needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing),
+    "strace": Requirement(
+        "needs strace", Tier.STANDARD, skip_reason=_unless_installed("strace", "strace", "strace"), setup=("strace",)
+    ),
+    "snakemake": Requirement("needs Snakemake", Tier.ALL, skip_reason=_unless_snakemake, setup=("snakemake",)),
+    "browser": Requirement(
+        "needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing, setup=("browser",)
+    ),
     "nginx": Requirement(
-        "needs nginx", Tier.ALL, ("nginx",), ("nginx",), _unless_installed("nginx", "nginx", "browser")
+        "needs nginx",
+        Tier.ALL,
+        ("nginx",),
+        ("nginx",),
+        _unless_installed("nginx", "nginx", "browser"),
+        setup=("browser",),
     ),
     "slurm": Requirement(
-        "needs Slurm", Tier.ALL, ("slurm",), ("slurmctld",), lambda: _slurm_missing() or _unless_root()
+        "needs Slurm",
+        Tier.ALL,
+        ("slurm",),
+        ("slurmctld",),
+        lambda: _slurm_missing() or _unless_root(),
+        setup=("cluster",),
     ),
     "ssh": Requirement(
-        "needs an SSH server", Tier.ALL, ("sshd",), ("sshd",), _unless_installed("OpenSSH's server", "sshd", "cluster")
+        "needs an SSH server",
+        Tier.ALL,
+        ("sshd",),
+        ("sshd",),
+        _unless_installed("OpenSSH's server", "sshd", "cluster"),
+        setup=("cluster",),
     ),
-    "s3": Requirement("needs MinIO or SeaweedFS", Tier.ALL, ("minio",), ("minio", "weed"), _unless_s3_servers),
+    "s3": Requirement(
+        "needs MinIO or SeaweedFS", Tier.ALL, ("minio",), ("minio", "weed"), _unless_s3_servers, setup=("s3",)
+    ),
     "oidc": Requirement(
-        "needs Glewlwyd or Vault", Tier.ALL, ("glewlwyd", "vault"), ("glewlwyd", "vault"), _unless_oidc_providers
+        "needs Glewlwyd or Vault",
+        Tier.ALL,
+        ("glewlwyd", "vault"),
+        ("glewlwyd", "vault"),
+        _unless_oidc_providers,
+        setup=("oidc",),
     ),
     "rabbitmq4": Requirement(
-        "needs RabbitMQ 4", Tier.ALL, ("rabbitmq4", "rabbitmq_cluster"), skip_reason=cache(RABBITMQ_4.get_skip_reason)
+        "needs RabbitMQ 4",
+        Tier.ALL,
+        ("rabbitmq4", "rabbitmq_cluster"),
+        skip_reason=cache(RABBITMQ_4.get_skip_reason),
+        setup=("rabbitmq4",),
     ),
-    "docker": Requirement("needs a Docker engine with the stack's images", Tier.ALL, ("docker_host",)),
+    "docker": Requirement(
+        "needs a Docker engine with the stack's images", Tier.ALL, ("docker_host",), setup=("containers",)
+    ),
     "containers": Requirement(
         "needs Docker, Podman, Apptainer, a registry, Lmod and Environment Modules",
         Tier.ALL,
         programs=("dockerd", "docker-registry"),
         skip_reason=lambda: _unless_container_tools() or _unless_root(),
+        setup=("containers",),
     ),
-    "helm": Requirement("needs Helm, but no cluster", Tier.ALL, skip_reason=_unless_helm),
+    "helm": Requirement("needs Helm, but no cluster", Tier.ALL, skip_reason=_unless_helm, setup=("kubernetes",)),
     "kubernetes": Requirement(
-        "needs a Kubernetes cluster", Tier.ALL, ("kubernetes",), skip_reason=cache(kubernetes.get_skip_reason)
+        "needs a Kubernetes cluster",
+        Tier.ALL,
+        ("kubernetes",),
+        skip_reason=cache(kubernetes.get_skip_reason),
+        setup=("kubernetes",),
     ),
     "root": Requirement(
-        "mounts file systems or creates network namespaces", Tier.ALL, ("small_disk",), skip_reason=_unless_root
+        "mounts file systems or creates network namespaces",
+        Tier.ALL,
+        ("small_disk",),
+        skip_reason=_unless_root,
+        setup=("hosts",),
     ),
     "expensive": Requirement(
         "needs no server, but too much CPU time for the fast tier", Tier.STANDARD, directories=("reference", "security")
@@ -213,6 +270,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="fast: only tests without servers. standard: also those on RabbitMQ, PostgreSQL, Serf and Chromium. "
         "Default: all.",
     )
+    parser.addoption("--part", choices=list(PARTS), help="Run only the tests of this part. See tests/parts.py.")
+    parser.addoption(
+        "--write-setup",
+        type=Path,
+        metavar="FILE",
+        help="Write the components of scripts/setup that the selected tests need to this file.",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -225,7 +289,11 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not even import the directories that belong to a higher tier."""
+    """Do not even import the files of other parts, or the directories that belong to a higher tier."""
+    part = config.getoption("part")
+    is_test_file = collection_path.match("test_*.py") and collection_path.is_relative_to(_TESTS)
+    if part and is_test_file and find_part(PurePosixPath(collection_path.relative_to(_TESTS))) != part:
+        return True
     tier = Tier[config.getoption("tier").upper()]
     higher = {name for each in REQUIREMENTS.values() if each.tier > tier for name in each.directories}
     return (collection_path.name in higher and collection_path.parent == _TESTS) or None
@@ -254,6 +322,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for name in sorted(requirements_of(item)):
             if reason := REQUIREMENTS[name].skip_reason():
                 item.add_marker(pytest.mark.skip(reason=reason))
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    file = session.config.getoption("write_setup")
+    if file is None:
+        return
+    components = {name for item in session.items for each in requirements_of(item) for name in REQUIREMENTS[each].setup}
+    part = session.config.getoption("part")
+    if part:
+        components.update(PARTS[part].setup)
+    file.write_text(" ".join(sorted(components)))
 
 
 def _sample_parameters(items: Iterable[pytest.Item]) -> Generator[pytest.Item]:
