@@ -82,6 +82,25 @@ async def test_killed_worker_loses_no_run_and_causes_alert_email(
     assert smtp.recipients[0] == "admin@lab.example"
 
 
+@pytest.mark.serf
+@pytest.mark.slow
+async def test_label_set_through_serf_starts_a_waiting_task(tmp_path: Path, amqp_url: str, postgresql_url: str) -> None:
+    address = f"unix:{tmp_path}/gateway"
+    settings = {"WARRENER_BROKER": amqp_url, "WARRENER_STORE": postgresql_url, "WARRENER_LISTEN": address}
+    workflow = {"workflow": "train", "tasks": {"fit": {"shell": "true", "requires": ["cuda == '12.4'"]}}}
+    with LocalInstallation(tmp_path / "fleet", database="sqlite", with_serf=True, settings=settings) as fleet:
+        fleet.start("gateway", "scheduler", "gossip", "job_submission")
+        async with AsyncClient(address) as client:
+            await wait_until(client.list_workers, ignore=UnavailableError, timeout_s=90)
+            run = await client.submit(workflow)
+            other = await client.submit({"workflow": "w", "tasks": {"t": {"shell": "true"}}})
+            await other.wait(60)
+            assert [task.state for task in (await client.get_status(run.id)).tasks] == ["ready"]
+
+            await asyncio.to_thread(fleet.get_agent("job_submission").set_tag, "cuda", "12.4")
+            assert (await run.wait(60)).state == "succeeded"
+
+
 async def _has_running_job(client: AsyncClient) -> bool:
     for run in (await client.list_runs(state=["running"])).runs:
         if any(task.state == "running" for task in (await client.get_status(run.id)).tasks):

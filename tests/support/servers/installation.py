@@ -152,6 +152,10 @@ class LocalInstallation:
     def read_log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text(errors="replace")
 
+    def get_agent(self, name: str) -> SerfAgent:
+        """Return the Serf agent of a worker service."""
+        return self._agents[name]
+
     def _get_gossip_url(self, name: str) -> str:
         agent = self._agents.get(name) or self._agents.get("gossip")
         return agent.rpc_url if agent else "static://"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 from urllib.parse import quote
@@ -83,6 +84,12 @@ class SerfAgent:
         """Kill the agent as a power cut would. The other members see it fail."""
         if self._agent is not None:
             self._agent.kill()
+
+    def set_tag(self, name: str, value: str) -> None:
+        """Set a tag with Serf's own command, as an administrator would."""
+        env = {"SERF_RPC_ADDR": f"{self.location.address}:{self.rpc_port}", "SERF_RPC_AUTH": self.rpc_auth}
+        command = [find_program("serf", package="serf"), "tags", "-set", f"{name}={value}"]
+        subprocess.run(command, env=env, check=True, capture_output=True)
 
     def pause(self) -> None:
         """Freeze the agent. The other members see it fail, and see it recover after `unpause`."""
