@@ -32,9 +32,10 @@ workflows:
 
 @pytest.mark.slow
 def test_first_and_cached_run_need_no_periodic_poll(tmp_path, monkeypatch):
-    for module in (database_polling, event_processing):
-        monkeypatch.setattr(module, "POLL_INTERVAL", timedelta(hours=1))
-        monkeypatch.setattr(module, "IDLE_POLL_INTERVAL", timedelta(hours=1))
+    monkeypatch.setattr(database_polling, "POLL_INTERVAL", timedelta(hours=1))
+    monkeypatch.setattr(database_polling, "IDLE_POLL_INTERVAL", timedelta(hours=1))
+    monkeypatch.setattr(event_processing, "POLL_INTERVAL", timedelta(hours=1))
+    monkeypatch.setattr(event_processing, "_IDLE_PAUSE", timedelta(hours=1))
     workflow = yaml.safe_load(WORKFLOW)
     with run_engine(tmp_path, [], Stubs({}, workflow, {})) as (client, _):
         runs = [client.submit(workflow).wait(60) for _ in range(2)]

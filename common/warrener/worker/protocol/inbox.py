@@ -114,9 +114,16 @@ class WorkerInbox:
             await self._request_until_confirmed()
             refresh_s = now_s() + _REFRESH_S
             await asyncio.sleep(_MAX_POLL_S)
-            while not await wait_for_event(self._is_due, max(_MAX_POLL_S, self._lease_s / 6)) and now_s() < refresh_s:
+            while not await wait_for_event(self._is_due, self._get_check_delay_s()) and now_s() < refresh_s:
                 if self._holds_leases() and now_s() - self._last_message_s > self._lease_s * _OVERDUE_LEASE_FRACTION:
                     break
+
+    def _get_check_delay_s(self) -> float:
+        """Return the time until the schedulers' reply to a heartbeat could be overdue."""
+        delay_s = self._lease_s * _OVERDUE_LEASE_FRACTION
+        if self._holds_leases():
+            delay_s -= asyncio.get_running_loop().time() - self._last_message_s
+        return max(_MAX_POLL_S, delay_s)
 
     async def _request_until_confirmed(self) -> None:
         identity, now_s = self._identity, asyncio.get_running_loop().time

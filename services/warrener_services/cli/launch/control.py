@@ -47,7 +47,7 @@ _IDLE_POLL_S = 0.5
 """A command on another host can ask an idle server to exit only by writing to a file."""
 _BUSY_POLL_S = 30.0
 """How often a server checks whether its detached runs have finished, in addition to when a run changes."""
-_LOCK_POLL_S = 0.25
+_LOCK_POLL_S = 0.5
 """A server must notice that its state directory was replaced before a new server has started there."""
 _ENV_POLLS, _ENV_POLL_S = 250, 0.02
 _INTERRUPTED_RUNS = "unfinished runs were interrupted; see `warrener runs`, and repeat their commands to resume them"
@@ -140,11 +140,7 @@ class ControlServer:
         # Waking a thread costs a fifth of waking the event loop.
         threading.Thread(target=self._watch_lock, args=(has_stopped,), name="lock watcher", daemon=True).start()
         try:
-            while True:
-                await asyncio.sleep(TOUCH_INTERVAL_S)
-                with suppress(OSError):
-                    await asyncio.to_thread(os.utime, self._claim.lock_fd)
-                self._is_outdated = not self.has_scheduler and list_installation_times() != self._installation
+            await loop.create_future()
         finally:
             has_stopped.set()
             self._is_stopping = True
@@ -226,8 +222,15 @@ class ControlServer:
         await wait_for_event(self._changed, timeout_s)
 
     def _watch_lock(self, has_stopped: threading.Event) -> None:
+        """Check that the state directory is still ours, and show other hosts that this server is alive."""
+        touched_s = time.monotonic()
         while not has_stopped.is_set():
             self._exit_if_lost()
+            if time.monotonic() > touched_s + TOUCH_INTERVAL_S:
+                touched_s = time.monotonic()
+                with suppress(OSError):
+                    os.utime(self._claim.lock_fd)
+                self._is_outdated = not self.has_scheduler and list_installation_times() != self._installation
             time.sleep(_LOCK_POLL_S)  # This is cheaper than waiting for the event.
 
     def _exit_if_lost(self) -> None:

@@ -6,6 +6,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import datetime, timedelta
 
 from warrener.broker.base import Broker
 from warrener.core.clock import Clock
@@ -29,16 +30,18 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.events.conditions.base import SensorRequest
 from warrener_services.scheduler.events.processor import EventProcessor
-from warrener_services.scheduler.state.polling import IDLE_POLL_INTERVAL, POLL_INTERVAL
+from warrener_services.scheduler.state.polling import POLL_INTERVAL
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 
+_IDLE_PAUSE = timedelta(seconds=30)
+"""An idle scheduler signals when it becomes busy, which it also does after wakeups may have been lost."""
 _MIN_PAUSE_S = 0.002
 _MAX_REQUESTS, _MAX_REQUESTS_PER_TARGET = 64, 4
 """The maximum number of concurrent sensor requests per worker pool and per target, so a hung one blocks no others."""
 
 
 class EventProcessorLoop:
-    """Runs a step of the event processor when `signal` is set, when work is due, and as often as ticks poll."""
+    """Runs a step of the event processor when `signal` is set, when work is due, and periodically."""
 
     def __init__(
         self, engine: SchedulerEngine, store: Store, broker: Broker, clock: Clock, config: SchedulerConfig
@@ -66,7 +69,9 @@ class EventProcessorLoop:
 
     async def _step(self, tasks: asyncio.TaskGroup) -> float:
         """Run one step, and return the number of seconds until the next one."""
-        due_at, (results, self._results) = None, (self._results, {})
+        results = self._results
+        self._results = {}
+        due_at: datetime | None = self._clock.now() + POLL_INTERVAL  # This is when a failed step is repeated.
         with suppress(StoreUnavailableError):  # The tick loop already logs database outages.
             if results:
                 await self._processor.handle_sensor_results(results)
@@ -77,7 +82,7 @@ class EventProcessorLoop:
         state = self._engine.state
         now = self._clock.now()
         # Ticks do not announce the inbox items that are not urgent, and those of other schedulers cannot be seen here.
-        pause = POLL_INTERVAL if state.is_busy(now) or state.peers.others else IDLE_POLL_INTERVAL
+        pause = POLL_INTERVAL if state.is_busy(now) or state.peers.others else _IDLE_PAUSE
         if due_at is not None:
             pause = min(pause, due_at - now)
         return pause.total_seconds()
