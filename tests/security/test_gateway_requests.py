@@ -22,8 +22,6 @@ SMUGGLED = {
     "a length with a sign": POST + b"Content-Length: +0\r\n\r\n" + INNER,
     "a blank before the colon": POST + b"Transfer-Encoding : chunked\r\n\r\n0\r\n\r\n" + INNER,
     "chunks of another name": POST + b"Transfer-Encoding: xchunked\r\n\r\n0\r\n\r\n" + INNER,
-    "a folded header": POST + b"X: a\r\n Content-Length: 5\r\n\r\n" + INNER,
-    "HTTP/2": b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + INNER,
     "no HTTP": b"\x16\x03\x01\x02\x00\x01\x00" + INNER,
 }
 

@@ -159,6 +159,7 @@ class RequestGuardMiddleware:
         self._browsers.address.apply_base_path(scope)
         send_response = _add_common_headers(send, is_ui=is_ui_request(scope))
         try:
+            _check_framing(scope)
             is_authenticated = await self._authenticate(scope)
             with attribute_requests_to(_get_user(scope)), ExitStack() as stack:
                 body = await self._admit(scope, receive, stack, is_authenticated=is_authenticated)
@@ -409,6 +410,13 @@ def _build_too_large_error(scope: Scope, max_bytes: int) -> _RequestRejectedErro
     if scope["path"].endswith("/rerun"):
         label, advice = "definition of the linked run", "start a new run instead, with `warrener submit FILE`"
     return _RequestRejectedError(413, "body too large", f"the {label} is larger than {max_bytes // 1024} KiB; {advice}")
+
+
+def _check_framing(scope: Scope) -> None:
+    """Reject a request whose end a proxy could see elsewhere, and close its connection (RFC 9112, 6.1)."""
+    if {b"content-length", b"transfer-encoding"} <= {name for name, _ in scope["headers"]}:
+        message = "the request has both Content-Length and Transfer-Encoding; send only one of them"
+        raise _RequestRejectedError(400, "ambiguous length", message, _CLOSE_HEADER)
 
 
 def _get_declared_size(scope: Scope) -> int:
