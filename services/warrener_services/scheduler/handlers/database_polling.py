@@ -82,7 +82,7 @@ def _needs_follow_up(tick: Tick) -> bool:
         return True  # Wakeups were lost during the outage.
     if tick.was_woken or tick.state.fleet.pending_claims or tick.changes.events.inbox_items:
         return True
-    if tick.tasks.new or tick.runs.new or tick.runs.changed:
+    if tick.tasks.new or tick.runs.new or tick.runs.changed or tick.state.has_new_dead_letters:
         return True
     return any(change.row.state is not change.old_state for change in tick.tasks.changed.values())
 
