@@ -37,7 +37,7 @@ def test_scheduler_needs_placement_strategy_only_if_it_is_configured(tmp_path: P
 
 def test_applied_targets_file_is_read_without_its_plugins() -> None:
     row = SimpleNamespace(version=1, text=json.dumps(TARGETS_FILE))
-    tx = SimpleNamespace(targets=SimpleNamespace(get_version=lambda: 1, get_default=dict, get_latest=lambda: row))
+    tx = SimpleNamespace(targets=SimpleNamespace(get_version=lambda: 1, get_default=dict, get_effective=lambda: row))
     assert load_active_targets(tx, NO_ACTIVE_TARGETS).config.targets["cloud"].config == {"namespace": "jobs"}
 
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from generators.message_types import MESSAGE_TYPES
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core import task_queues
-from warrener.core.errors import InvalidMessageError
+from warrener.core.errors import FailureCause, InvalidMessageError
 from warrener.core.task_kinds import TaskKind
 from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.messages.base import MessageBody, decode, encode, split_into_batches
@@ -327,6 +327,7 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
             body=json.loads(row.spec), priority=row.priority, slots=row.slots,
             timeout_s=90.0 if row.name == "full" else None, lease_s=120.0 if row.name == "full" else 30.0,
             on_lost="hold" if row.name == "full" else "retry", project=row.project,
+            retried_causes=[FailureCause.STAGE, FailureCause.TIMEOUT] if row.name == "full" else [],
         )
         for row in rows
     ]  # fmt: skip
