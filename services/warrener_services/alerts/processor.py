@@ -43,6 +43,7 @@ from warrener.core.ids import new_token
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.commit_events import CommitTopic, watch_commits
+from warrener.db.rows.alerts import AlertRow
 from warrener.db.rows.shards import ShardLeaseRow
 from warrener.db.store import open_store
 from warrener.membership.health_listener import HealthListener
@@ -53,7 +54,7 @@ from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.crash_points import crash_point
 from warrener.runtime.messaging import consume_forever
 from warrener.runtime.metrics import export_metrics
-from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind
+from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, build_incident_key
 from warrener_services.alerts.channels import NotificationChannels, WebhookSender
 from warrener_services.alerts.delay_alerts import DelayAlertThresholds, RunDelayMonitor
 from warrener_services.alerts.grouping import classify_alerts, get_group_key, group_into_notifications
@@ -78,6 +79,8 @@ _BATCH_SIZE = 500
 _POLL_INTERVAL_S = 5.0
 """How often the database is read for the changes of other processes, and the minimum time between two delay checks."""
 _OUTAGE_SEND_INTERVAL_S = 1.0
+_SAME_FAILURE_PERIOD = timedelta(minutes=1)
+"""How much later than the schedulers Serf may notice that a host has failed."""
 _PREFETCH = 100
 _MAX_BUFFERED_INCIDENTS = 10_000
 
@@ -328,6 +331,7 @@ class AlertProcessor(HealthListener):
         rows, now = tx.alerts.list_unprocessed(_BATCH_SIZE, only), self._clock.now()
         done, changes = classify_alerts(rows, tx.alerts.get_latest({row.incident for row in rows}))
         tx.alerts.save_processed(done, now)
+        changes = [change for change in changes if not _was_reported_as_lost_worker(tx, change.row)]
         changes, recipients = add_run_reports(tx, changes, is_trusted=self._trusts_recipients, ui_url=self._ui_url)
         get_destinations = self._routes.include_recipients(recipients)
         if self._routes.destinations and not self._routes.is_single_user:
@@ -422,6 +426,22 @@ def _read_scheduler_state(tx: Transaction) -> tuple[Sequence[ShardLeaseRow], boo
     """Return the shard leases, and whether the incident about missing schedulers is open."""
     incident = tx.alerts.get_latest([NO_SCHEDULER_INCIDENT]).get(NO_SCHEDULER_INCIDENT)
     return tx.shards.list_all(), incident is not None and incident.resolved_at is None
+
+
+def _was_reported_as_lost_worker(tx: Transaction, incident: AlertRow) -> bool:
+    """Return whether an incident is the failure of a host whose worker the schedulers had just reported as lost.
+
+    Heartbeats and Serf race to detect such a failure. If Serf is first, the schedulers raise no alert.
+    """
+    if incident.alert.kind != AlertKind.MEMBER_FAILED:
+        return False
+    workers = tx.workers.list_names_by_member(incident.alert.subject)
+    keys = [build_incident_key(AlertKind.WORKER_LOST, worker) for worker in workers]
+    for lost in tx.alerts.get_latest(keys).values():
+        was_open = lost.resolved_at is None or lost.resolved_at > incident.at
+        if was_open and abs(incident.at - lost.at) <= _SAME_FAILURE_PERIOD:
+            return True
+    return False
 
 
 @asynccontextmanager

@@ -88,10 +88,10 @@ class Department:
         workflow = {"workflow": "job", "tasks": {"job": {"shell": script, "site": site}}}
         return self.run_as_bob(f"cat >job.yaml; warrener {command} job.yaml", json.dumps(workflow))
 
-    def wait_for_mail(self, text: str) -> None:
+    def wait_for_mail(self, pattern: str) -> None:
         mailbox = self.laptop.get_path("/srv/mail/new")
         wait_until_sync(
-            lambda: "".join(map(Path.read_text, mailbox.iterdir())), lambda all_mail: text in all_mail, timeout_s=400
+            lambda: "".join(map(Path.read_text, mailbox.iterdir())), re.compile(pattern).search, timeout_s=400
         )
 
 
@@ -111,7 +111,7 @@ def test_guide_from_empty_hosts_to_recovery(department: Department) -> None:
     _check_recovery(department)
     wait_until_sync(lambda: "2 of 2 members alive" in department.server.run("warrener admin doctor"), timeout_s=120)
     department.node.power_off()
-    department.wait_for_mail("host failed: node1")
+    department.wait_for_mail(r"host failed: node1|on node1\S* has sent no heartbeat")
 
 
 def _check_mistakes_change_nothing(server: SystemdHost) -> None:

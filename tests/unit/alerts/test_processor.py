@@ -12,8 +12,10 @@ import pytest
 from structlog.testing import capture_logs
 
 from tests.support.alerting import SETTINGS, AlertingTestbed, FlakyStore, hang, make_send_result, refuse, send_succeeds
+from tests.support.scheduler_harness import FakeWorker
 from tests.support.worker_harness import run_in_virtual_time
 from warrener.config.settings import Settings
+from warrener.db.rows.workers import WorkerRow
 from warrener.runtime.messaging import build_alert_message
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.alerts.grouping import IncidentDigest
@@ -27,6 +29,33 @@ HOST_RECOVERED = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", reso
 
 def failed(n: int) -> Alert:
     return Alert(AlertKind.TASK_FAILED, f"run/{n}", f"{n} failed")
+
+
+@pytest.mark.parametrize(
+    ("member", "delay_s", "subjects"),
+    [
+        ("host-1", 8, ["Worker lost: job-1"]),
+        ("host-1", 70, ["Worker lost: job-1", "Host failed: host-1"]),
+        ("host-2", 8, ["Worker lost: job-1", "Host failed: host-1"]),
+    ],
+)
+def test_host_failure_that_heartbeats_detected_first_is_emailed_once(
+    member: str, delay_s: int, subjects: list[str]
+) -> None:
+    async def main() -> None:
+        testbed = AlertingTestbed()
+        async with testbed.running(testbed.make_processor()):
+            await asyncio.sleep(5)
+            heartbeat = FakeWorker("job-1").heartbeat(member=member)
+            worker = WorkerRow.from_heartbeat(heartbeat, testbed.clock.now())
+            await testbed.store.transact(lambda tx: tx.workers.save([worker]))
+            await testbed.write_alerts(Alert(AlertKind.WORKER_LOST, "job-1", "job-1 is silent"))
+            await asyncio.sleep(delay_s)
+            await testbed.write_alerts(HOST_FAILED)
+            await asyncio.sleep(60)
+            assert testbed.mail.subjects == subjects
+
+    run_in_virtual_time(main)
 
 
 # ── Alerts received through the broker ──

@@ -57,6 +57,10 @@ class WorkerQueries(BaseQueries):
         pools = PoolQueries(self._connection).load().list_serving(project)
         return [worker for worker in self.list_recent(now) if worker.pool in pools]
 
+    def list_names_by_member(self, member: str) -> Sequence[str]:
+        """Return the names of the workers that use the Serf agent with this name."""
+        return self._connection.scalars(select(workers.c.name).where(workers.c.member == member)).all()
+
     def list_affected_runs(self, name: str) -> Sequence[tuple[str, str, str]]:
         """Return the ID, project and workflow of the runs with tasks in flight on a worker, a host or a Serf member."""
         is_there = (
