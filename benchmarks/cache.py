@@ -39,7 +39,9 @@ _WORK = (
 
 async def cache(directory: Path, queries: int, repeats: int, kill: Sequence[str], within_s: float) -> dict[str, Any]:
     """Run the repeats, each with new keys, and return their totals. Stop after the first repeat with a violation."""
-    fleet = LocalInstallation(directory, settings={**FAST_SETTINGS, "PYTHONPATH": str(Path(__file__).parents[1])})
+    fleet = LocalInstallation(
+        directory, keeps_jobs=False, settings={**FAST_SETTINGS, "PYTHONPATH": str(Path(__file__).parents[1])}
+    )
     sums, faults = Counter[str](), list[str]()
     await asyncio.to_thread(fleet.__enter__)
     try:

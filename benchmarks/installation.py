@@ -105,7 +105,7 @@ async def start_installation(mode: str, directory: Path) -> AsyncIterator[Benchm
         ):
             yield client
         return
-    fleet = LocalInstallation(directory, settings={"WARRENER_SLOTS": str(SLOTS)})
+    fleet = LocalInstallation(directory, keeps_jobs=False, settings={"WARRENER_SLOTS": str(SLOTS)})
     await asyncio.to_thread(fleet.__enter__)
     try:
         async with start_services(fleet, fleet.rabbitmq.url, fleet.store_url) as client:

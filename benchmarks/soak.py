@@ -158,7 +158,7 @@ async def _start_installation(mode: str, directory: Path) -> AsyncIterator[SoakI
         finally:
             await asyncio.to_thread(process.stop)
         return
-    fleet = LocalInstallation(directory, settings=_SETTINGS)
+    fleet = LocalInstallation(directory, keeps_jobs=False, settings=_SETTINGS)
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler", "job_submission", "gateway")

@@ -444,7 +444,7 @@ async def _create_installation(
     settings = Settings.read(state=directory / "state", **build_ui_settings(find_free_port()))
     variables = {"WARRENER_SLOTS": str(SLOTS), "WARRENER_UI_LISTEN": settings.ui_listen, "PYTHONPATH": str(_ROOT)}
     async with AsyncExitStack() as stack:
-        fleet = LocalInstallation(directory, settings=variables) if mode == "fleet" else None
+        fleet = LocalInstallation(directory, keeps_jobs=False, settings=variables) if mode == "fleet" else None
         if fleet is not None:
             await asyncio.to_thread(stack.enter_context, fleet)
         async with open_store(fleet.store_url if fleet else settings.store_url) as store:

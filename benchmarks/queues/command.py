@@ -53,7 +53,7 @@ def _measure(options: argparse.Namespace) -> tuple[SystemResult, ...]:
     limits = RunLimits(options.rounds, options.tasks, options.singles, options.timeout)
     with (
         tempfile.TemporaryDirectory(prefix="warrener-against-") as directory,
-        LocalInstallation(Path(directory), settings={"WARRENER_SLOTS": str(SLOTS)}) as fleet,
+        LocalInstallation(Path(directory), keeps_jobs=False, settings={"WARRENER_SLOTS": str(SLOTS)}) as fleet,
         asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # Use the same event loop as the services.
     ):
         return runner.run(measure_systems(fleet, _select_systems(options.against_queues), limits, _log))

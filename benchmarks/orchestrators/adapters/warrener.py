@@ -93,7 +93,7 @@ def start_embedded() -> Iterator[Adapter]:
 
 @contextmanager
 def start_fleet() -> Iterator[Adapter]:
-    with LocalInstallation(Path.cwd(), settings=_SETTINGS) as servers, ExitStack() as stack:
+    with LocalInstallation(Path.cwd(), keeps_jobs=False, settings=_SETTINGS) as servers, ExitStack() as stack:
         os.environ.update(servers.settings)
         for service in ("scheduler", "job_submission"):
             stack.enter_context(run_process(service, "warrener", "serve", service))

@@ -32,6 +32,9 @@ class LocalInstallation:
 
     With `with_serf`, each worker service gets its own Serf agent. `settings` is added to the environment of every
     service. If it includes `WARRENER_BROKER`, no private RabbitMQ node is started.
+
+    `keeps_jobs` lets jobs outlive a stopped worker, which is restarted under the same name, as systemd would do it.
+    Benchmarks turn it off, because they also run against commits that reject that setting.
     """
 
     def __init__(
@@ -40,11 +43,13 @@ class LocalInstallation:
         *,
         database: Literal["postgresql", "sqlite"] = "postgresql",
         with_serf: bool = False,
+        keeps_jobs: bool = True,
         settings: Mapping[str, str] | None = None,
     ) -> None:
         self.directory = directory
         self.state = directory / "state"
         self._database, self._with_serf = database, with_serf
+        self._keeps_jobs = keeps_jobs
         self._settings = dict(settings or {})
         self._processes: dict[str, ManagedProcess] = {}
         self._commands: dict[str, Sequence[str]] = {}
@@ -91,7 +96,7 @@ class LocalInstallation:
             "WARRENER_STORE": self.store_url,
             # The workers share one machine with all the other processes.
             "WARRENER_LOAD_THROTTLE": os.environ.get("WARRENER_LOAD_THROTTLE", "false"),
-            "WARRENER_KEEP_JOBS": "true",  # They are restarted under the same names, as systemd would do it.
+            **({"WARRENER_KEEP_JOBS": "true"} if self._keeps_jobs else {}),
             **self._settings,
         }
 
