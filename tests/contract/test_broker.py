@@ -538,7 +538,7 @@ async def test_closed_broker_requeues_deliveries_and_rejects_calls(broker, conne
         with pytest.raises(BrokerUnavailableError, match="closed"):
             await call
     again = await receive_exactly(await connect().subscribe([JOBS], prefetch=10), 2)
-    assert texts(again) == ["a", "b"]
+    assert sorted(texts(again)) == ["a", "b"]  # A quorum queue may return them in another order.
 
 
 async def test_open_broker_becomes_ready(broker):

@@ -162,9 +162,11 @@ async def test_installation_survives_alarm_without_losing_runs(tmp_path: Path) -
             await first.wait(30)
             async with alarm(fleet.rabbitmq):
                 during = [await client.submit(WORKFLOW, {"code": number % 2}) for number in range(10)]
-                health = await wait_until(client.get_health, lambda health: not health.broker)
+                # A probe may time out before the broker has said that it is blocked.
+                cause = "is blocked by a memory or disk alarm"
+                health = await wait_until(client.get_health, lambda health: cause in health.broker_error)
                 assert health.store
-                assert "is blocked by a memory or disk alarm" in health.broker_error
+                assert not health.broker
                 assert (await during[0].status()).state != "succeeded"
                 await wait_until(lambda: "the broker is blocked" in fleet.read_log("scheduler"))
             ends = [(await run.wait(30)).state for run in during]
