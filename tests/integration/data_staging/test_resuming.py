@@ -445,6 +445,23 @@ async def test_dropped_download_of_changed_file_starts_again(task: Task, web: We
 
 
 @pytest.mark.parametrize(
+    ("parameter", "expected"),
+    [("id", OTHER_DATA), ("X-Amz-Signature", DATA[:5000] + OTHER_DATA[5000:])],
+    ids=["id", "signed"],
+)
+async def test_redirect_with_other_query_is_same_file_only_if_signed(
+    task: Task, web: WebServer, parameter: str, expected: bytes
+) -> None:
+    later = FakeResponse(status=302, headers={"Location": f"/get?{parameter}=2"})
+    web.pages["/big"] = FakeResponse(status=302, headers={"Location": f"/get?{parameter}=1"}, then=later)
+    web.pages[f"/get?{parameter}=1"] = FakeResponse(DATA, headers=ETAG, sent_bytes=5000)
+    whole = FakeResponse(OTHER_DATA, headers=ETAG)
+    web.pages[f"/get?{parameter}=2"] = replace(part(OTHER_DATA, 5000, ETAG), then=whole)
+    await task.start()
+    assert (task.archive / "big").read_bytes() == expected
+
+
+@pytest.mark.parametrize(
     "headers",
     [
         {},

@@ -4,8 +4,8 @@ The body is stored without decoding, so that sizes and checksums match the sourc
 
 A download can be resumed if its response has a strong validator and no content coding (RFC 9110, sections 8.8.1 and
 13.1.5). A validator applies to only one resource, so the file's version also covers the URL to which the redirects have
-led. That URL is hashed, because it may contain a secret, and its query is left out, because a signature changes with
-each request.
+led. That URL is hashed, because it may contain a secret, and the query of a signed URL is left out, because it changes
+with each request. The stores that sign URLs name an object by its path.
 """
 
 from __future__ import annotations
@@ -50,6 +50,8 @@ from warrener.ssh.connections import uses_own_credentials
 T = TypeVar("T")
 
 _CHUNK_BYTES: Final = 1024 * 1024
+_SIGNATURE_PARAMETERS: Final = frozenset({"X-Amz-Signature", "X-Goog-Signature", "Signature", "sig"})
+"""The query parameters with which S3, Google Cloud Storage, CloudFront and Azure sign a URL."""
 _VALIDATOR_PATTERN: Final = re.compile(r"[!-~][ -~]{0,999}")
 _CONTENT_RANGE_PATTERN: Final = re.compile(r"bytes (\d{1,18})-\d{1,18}/(\d{1,18})")
 
@@ -317,5 +319,6 @@ def _is_encoded(headers: httpx.Headers) -> bool:
 
 
 def _build_version(validator: str, url: httpx.URL) -> str:
-    resource = str(url.copy_with(query=None, fragment=None))
+    is_signed = not _SIGNATURE_PARAMETERS.isdisjoint(url.params)
+    resource = str(url.copy_with(query=None if is_signed else url.query, fragment=None))
     return f"{validator} {hashlib.sha256(resource.encode()).hexdigest()}"
