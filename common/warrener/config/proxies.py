@@ -114,7 +114,8 @@ def _parse_proxy(variable: str) -> Proxy:
     url = text if "://" in text else f"http://{text}"
     with suppress(ValueError):
         parts = urlsplit(url)
-        if parts.scheme == "http" and parts.hostname and not has_unencoded_password(url):
+        is_encoded = " " not in url and not has_unencoded_password(url)
+        if parts.scheme == "http" and parts.hostname and is_encoded:
             login = build_basic_login(parts)
             headers = {"Proxy-Authorization": login} if login else {}
             return Proxy(parts.hostname, parts.port or DEFAULT_PORTS["http"], variable, headers)

@@ -64,7 +64,9 @@ def test_credentials_pass_proxy_only_in_tunnel(monkeypatch: pytest.MonkeyPatch) 
     assert get_proxy_url("https://a.org", has_credentials=True) == PROXY
 
 
-@pytest.mark.parametrize("value", ["socks5://a:secret@b", "https://a:secret@b", "a:1/secret@b", "a:secret", "http://"])
+@pytest.mark.parametrize(
+    "value", ["socks5://a:secret@b", "https://a:secret@b", "a:1/secret@b", "a:secret", "http://", "http://a b:1"]
+)
 def test_invalid_proxy_is_rejected_without_showing_it(monkeypatch: pytest.MonkeyPatch, value: str) -> None:
     monkeypatch.setenv("HTTPS_PROXY", value)
     with pytest.raises(ConnectionError, match="HTTPS_PROXY must have the form") as caught:
