@@ -88,7 +88,7 @@ class SerfAgent:
     def set_tag(self, name: str, value: str) -> None:
         """Set a tag with Serf's own command, as an administrator would."""
         env = {"SERF_RPC_ADDR": f"{self.location.address}:{self.rpc_port}", "SERF_RPC_AUTH": self.rpc_auth}
-        command = [find_program("serf", package="serf"), "tags", "-set", f"{name}={value}"]
+        command = [str(find_program("serf", package="serf")), "tags", "-set", f"{name}={value}"]
         subprocess.run(command, env=env, check=True, capture_output=True)
 
     def pause(self) -> None:
