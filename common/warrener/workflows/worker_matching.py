@@ -161,14 +161,10 @@ def _describe_unmet_requirement(candidate: PlacementCandidate, workers: Sequence
                     f"{format_name(name)}{suggestion or _format_attribute_hint(name, requirement.text)})"
                 )
             name = min(requirement.names)
-            values = sorted(
-                {
-                    format_attribute_value(name, worker.attributes[name])
-                    for worker in workers
-                    if name in worker.attributes
-                }
-            )
-            return f" (their {name}: {', '.join(values[:4])}{', …' * bool(values[4:])})"
+            found = [worker.attributes[name] for worker in workers if name in worker.attributes]
+            values = sorted({format_attribute_value(name, value) for value in found})
+            label = f"their {name}" if len(found) == len(workers) else f"{name} is set on only {len(found):,}"
+            return f" ({label}: {', '.join(values[:4])}{', …' * bool(values[4:])})"
     return ""
 
 

@@ -284,7 +284,9 @@ class PlacementExplainer:
         reservations = [*self._list_reservations(task, nodes)]
         if is_plain and not reservations:
             return None
-        if message := explain_no_match(candidate, nodes):
+        if explain_no_match(candidate, nodes):
+            present = [node for node in nodes if self.by_name[node.worker].state != "gone"]
+            message = explain_no_match(candidate, present or nodes)
             return Explanation(
                 _summarize_no_match(candidate, nodes),
                 f"no known worker can run it; {message}. It will start when a matching worker joins",

@@ -250,6 +250,22 @@ def test_why_explains_that_a_task_waits_for_its_pool(is_revoked: bool, expected:
     assert expected in view.model_dump_json()
 
 
+def test_why_does_not_count_workers_that_have_left() -> None:
+    cluster = ClusterHarness()
+    cluster.add_worker("present")
+    cluster.add_worker("removed")
+    harness = cluster.first_scheduler
+    run = cluster.submit({"a": {**sleep_job(1), "requires": "memory >= 64GiB"}})
+    rows = {row.name: row for row in harness.engine.state.fleet.list_rows()}
+    harness.transact(lambda tx: tx.workers.save([rows["present"], rows["removed"]._replace(state="leaving")]))
+    task = harness.get_task(run)
+    policy = parse_scheduling_policy({})
+    (view,) = harness.transact(
+        lambda tx: explain_tasks(PlacementExplainer(tx, policy, harness.now), tx.runs.load([run])[run], [task])
+    )
+    assert "1 worker: 1 without memory >= 64GiB" in view.explanation
+
+
 def test_workers_of_one_pool_do_not_displace_others_from_the_table() -> None:
     harness = ClusterHarness().first_scheduler
     rows = [WorkerRow.from_heartbeat(FakeWorker(name).heartbeat(), START) for name in ("w", "lab.a", "lab.b", "lab.c")]
