@@ -25,6 +25,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.runs import RunRow
+from warrener.db.rows.shards import ShardLeaseRow
 from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionKey, list_worker_suspension_keys
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerRow
@@ -50,7 +51,12 @@ from warrener.workflows.worker_matching import (
 )
 from warrener_services.gateway.explanation_formatting import Explanation, format_list, format_since, format_time
 from warrener_services.gateway.queries.limits import list_limit_views
-from warrener_services.gateway.queries.workers import build_placement_nodes, build_worker_views, describe_planned_drain
+from warrener_services.gateway.queries.workers import (
+    build_placement_nodes,
+    build_worker_views,
+    describe_planned_drain,
+    has_live_leader,
+)
 
 _MAX_COUNTED_AHEAD = 1_000
 _MAX_DURATION_ROWS = 5_000
@@ -168,6 +174,19 @@ class PlacementExplainer:
     @cached_property
     def pool_directory(self) -> PoolDirectory:
         return self.tx.pools.load()
+
+    def describe_missing_scheduler(self, run: RunRow) -> Explanation | None:
+        """Explain that no scheduler leads the shard of an unfinished run, or return `None` if one does.
+
+        This replaces all other reasons, because the recorded states of tasks and workers are then out of date.
+        """
+        if run.is_finished or has_live_leader(self._shard_leases[run.shard], self.now):
+            return None
+        return Explanation(
+            "Waiting for a scheduler",
+            "It cannot advance, because no scheduler is responsible for the run; if this persists, "
+            "start one with `warrener up`, or with `warrener serve scheduler` in a distributed installation.",
+        )
 
     def describe_missing_pool(self, task: TaskRow) -> Explanation | None:
         """Explain that no worker pool can take a task, or return `None` if one can."""
@@ -523,8 +542,12 @@ class PlacementExplainer:
         return Counter(crash.task for crash in self.tx.workers.list_crashes(self._shards))
 
     @cached_property
+    def _shard_leases(self) -> Sequence[ShardLeaseRow]:
+        return self.tx.shards.list_all()
+
+    @cached_property
     def _shards(self) -> list[int]:
-        return [row.shard for row in self.tx.shards.list_all()]
+        return [row.shard for row in self._shard_leases]
 
     @cached_property
     def _ready_queues(self) -> Sequence[SchedulingKey]:

@@ -1,7 +1,8 @@
 """Explain why a run is waiting, without reading all of its tasks.
 
-The main reason is that of the run itself if it has not been admitted or is paused. Otherwise it is the reason of one
-task: among those that no longer wait for other tasks, the one whose wait most likely needs a person's attention.
+The main reason is that of the run itself if it has not been admitted, is paused or has no scheduler. Otherwise it is
+the reason of one task: among those that no longer wait for other tasks, the one whose wait most likely needs a person's
+attention.
 """
 
 from __future__ import annotations
@@ -39,13 +40,15 @@ _STARTED_STATES = (TaskState.DISPATCHED, TaskState.RUNNING, TaskState.CANCELLING
 
 
 def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks: int) -> RunExplanationView:
-    """Explain a run and its first `max_tasks` unfinished tasks."""
+    """Explain a run and its first `max_tasks` unfinished tasks, unless a missing scheduler holds up all of them."""
     tx = explainer.tx
+    no_scheduler = explainer.describe_missing_scheduler(run)
     sample = tx.tasks.list_active_sample(run, _SAMPLE_SIZE) if run.hidden_tasks and not run.is_finished else ()
     explanation = explain_run_state(
         run,
         max(1, run.unfinished - sum(task.is_file_request or task.policy.is_driver for task in sample)),
         explainer.now,
+        no_scheduler=no_scheduler,
         resume_pending=is_resume_pending(tx, run),
         others=_list_competing_runs(explainer, run),
         tasks=tx.tasks.list_failed(run.id, _MAX_FAILED_TASKS) if run.state == RunState.FAILED else (),
@@ -54,7 +57,8 @@ def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks:
         entries = tx.commands.list_audit_entries(run.id)
         reasons = [entry.reason for entry in entries if entry.action == "cancel" and entry.reason]
         explanation += f" Reason: {reasons[-1]}." if reasons else ""
-    unfinished = tx.tasks.list_unfinished(run.id, max_tasks) if max_tasks and not run.is_finished else ()
+    lists_tasks = max_tasks > 0 and not run.is_finished and no_scheduler is None
+    unfinished = tx.tasks.list_unfinished(run.id, max_tasks) if lists_tasks else ()
     return RunExplanationView(
         run=run.id,
         state=run.state,
@@ -84,10 +88,11 @@ def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonVi
     tx = explainer.tx
     if run.is_finished:
         return None
-    if run.state == RunState.ACCEPTED or run.paused_at is not None:
+    no_scheduler = explainer.describe_missing_scheduler(run)
+    if run.state == RunState.ACCEPTED or run.paused_at is not None or no_scheduler is not None:
         others = _list_competing_runs(explainer, run)
         holders = [other for other in others if run.waits_for == "origin" or other.blocked is False]
-        explanation = explain_run_state(run, run.unfinished, explainer.now, others=others)
+        explanation = explain_run_state(run, run.unfinished, explainer.now, no_scheduler=no_scheduler, others=others)
         return WaitReasonView(
             run=run.id,
             summary=explanation.summary,

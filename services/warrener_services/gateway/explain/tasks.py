@@ -92,6 +92,7 @@ def explain_tasks(
     With `is_brief`, leave out the position in the queue and further advice, and name a dependency only if it is the
     last one. The number of queries then does not depend on the number of tasks.
     """
+    no_scheduler = explainer.describe_missing_scheduler(run)
     tx, explainer = explainer.tx, explainer.for_project(run.project)
     has_limits = any(task.limits and task.state is TaskState.READY for task in tasks)
     limits, progress = explainer.limits if has_limits else {}, get_latest_progress(tx, tasks)
@@ -105,6 +106,13 @@ def explain_tasks(
     views, project_explainer = [], explainer
     helpers = _explain_awaited_helpers(explainer, run, tasks, is_brief=is_brief)
     for task in tasks:
+        if no_scheduler is not None and task.finished_at is None:
+            views.append(
+                TaskExplanationView(
+                    task=task.name, state=task.state, summary=no_scheduler.summary, explanation=no_scheduler.text
+                )
+            )
+            continue
         explainer = project_explainer.for_project(run.project, task)
         explanation = _explain_target_outage(explainer, task) or explain_task_state(
             task,
@@ -264,6 +272,7 @@ def explain_run_state(
     open_tasks: int,
     now: datetime,
     *,
+    no_scheduler: Explanation | None = None,
     resume_pending: bool = False,
     others: Sequence[RunRow] = (),
     tasks: Iterable[TaskRow] = (),
@@ -274,18 +283,19 @@ def explain_run_state(
         run: The run to explain.
         open_tasks: The number of its unfinished tasks.
         now: The current time.
+        no_scheduler: The explanation that no scheduler is responsible for the run, if that is so.
         resume_pending: Whether the run has finished but has a pending command that will resume it.
         others: The first runs that hold, or are queued for, the concurrency slots that this run needs.
         tasks: The run's failed tasks, among which the first failure is searched.
     """
     if run.state == RunState.ACCEPTED:
         return (
-            _explain_blocked_run(run, others, now)
+            (no_scheduler or _explain_blocked_run(run, others, now))
             if run.blocked
             else Explanation("Waiting for a scheduler", _explain_accepted_run(run, now))
         )
     if run.is_reopening:
-        return Explanation(
+        return no_scheduler or Explanation(
             "About to resume",
             f"It is about to resume. The run is large ({run.tasks:,} tasks), "
             "and the tasks that will run again are still being reset.",
@@ -308,7 +318,7 @@ def explain_run_state(
             f"It has been paused since {format_since(run.paused_at, now)}; resume it with `warrener resume {run.id}`.",
         )
     is_single = open_tasks == 1
-    return Explanation(
+    return no_scheduler or Explanation(
         "Waiting for its tasks", f"It is waiting for {open_tasks} unfinished task{'' if is_single else 's'}."
     )
 

@@ -131,3 +131,18 @@ def test_reader_task_of_map_is_not_counted_as_omitted(harness: SchedulerHarness,
     finish_call(harness, call_worker, "a")
     harness.advance(seconds=1)
     assert harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run), 200)).omitted == 0
+
+
+async def test_missing_scheduler_is_the_only_reason(harness: SchedulerHarness, gateway: GatewayContext) -> None:
+    run = submit_run(harness, {"a": call(), "b": call()})
+    harness.advance(seconds=1)
+    harness.transact_quietly(lambda tx: tx.shards.release(harness.epochs))
+    expected = (
+        "It cannot advance, because no scheduler is responsible for the run; if this persists, "
+        "start one with `warrener up`, or with `warrener serve scheduler` in a distributed installation."
+    )
+    found = await explain_run(run, gateway)
+    assert (found.explanation, found.tasks) == (expected, [])
+    assert found.wait_reason is not None
+    assert found.wait_reason.summary == "Waiting for a scheduler"
+    assert (await explain_task(run, "a", gateway)).explanation == expected
