@@ -210,6 +210,8 @@ def _alert_unmatched(tick: Tick) -> None:
         if reason and subject not in unmatched:
             unmatched[subject] = _get_requirements(row.scheduling_key)
             text = f"no known worker can run {row.name} of {row.workflow}; the task is waiting for a matching worker"
+            if row.policy.requires:
+                text += f" (it requires {', '.join(row.policy.requires)})"
             suggested_command = f"warrener why {row.run}"
             tick.alert(
                 Alert(

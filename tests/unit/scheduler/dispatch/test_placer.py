@@ -64,6 +64,7 @@ def test_unmet_requirement_raises_alert_and_matching_worker_gets_task_immediatel
         AlertKind.NO_MATCH,
         "2 workers: 2 without memory >= 64GiB (their memory: 16 GiB)",
     )
+    assert alert.text.endswith("(it requires memory >= 64GiB)")
     cluster.add_worker("large", attribute_fields={"memory_mib": 65_536})
     assert cluster.first_scheduler.get_task(run).worker == "large"
     cluster.run_for(15)
