@@ -153,7 +153,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.DEAD_LETTER: AlertKindInfo(_E, "event dead-lettered", "events dead-lettered", "replayed"),
         AlertKind.CIRCUIT_OPEN: AlertKindInfo(_E, "target down", "targets down", "up again"),
         AlertKind.SUBSCRIBER_DOWN: AlertKindInfo(_W, "subscriber down", "subscribers down", "up again"),
-        AlertKind.EVENTS_LOST: AlertKindInfo(_W, "subscriber lost events", "subscribers lost events", "up again"),
+        AlertKind.EVENTS_LOST: AlertKindInfo(_E, "subscriber lost events", "subscribers lost events", "up again"),
         AlertKind.RUN_STUCK: AlertKindInfo(_W, "run stuck", "runs stuck", "progressing again"),
         AlertKind.NO_MATCH: AlertKindInfo(_W, "requirement not met", "requirements not met", "resolved"),
         AlertKind.RESERVE_BROKEN: AlertKindInfo(_W, "slot reserve violated", "slot reserves violated", "restored"),

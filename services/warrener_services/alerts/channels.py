@@ -169,6 +169,8 @@ class NotificationChannels:
             self._send_counts[channel, status] += 1
 
     async def _send(self, notification: NotificationWithAlerts) -> NotificationSendResult:
+        if notification.content.is_empty:
+            return NotificationSendResult("skipped", "its warnings were resolved before it was due")
         channel, _, to = notification.row.destination.partition(":")
         if notification.row.webhook is not None:
             return await self._webhooks.post_for_workflow(

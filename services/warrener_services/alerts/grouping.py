@@ -8,6 +8,9 @@ long as alerts keep arriving.
 Critical alerts are sent immediately and start with a span of a few seconds, so that the failure of one host is not
 delayed by that of another. A recovery within the same span appears in the same notification as its alert. A
 notification that would be due during quiet hours is postponed until they end.
+
+A warning that is resolved before its notification is sent is taken out of it. Errors and critical alerts stay, because
+a missed deadline or a database outage still matters after it has ended.
 """
 
 from __future__ import annotations
@@ -74,8 +77,15 @@ class IncidentDigest:
     reports: dict[int, RunReport] = field(default_factory=dict)  # By the ID of the incident.
 
     def add(self, change: IncidentChange) -> None:
-        """Add the start or the resolution of an incident."""
+        """Add the start or the resolution of an incident. The resolution of a listed warning removes that warning."""
         counts = self.counts.setdefault(change.row.alert.kind, [0, 0])
+        if change.resolved and change.row.id in self.raised and change.row.alert.severity is Severity.WARNING:
+            self.raised.remove(change.row.id)
+            self.reports.pop(change.row.id, None)
+            counts[0] -= 1
+            if not any(counts):
+                del self.counts[change.row.alert.kind]
+            return
         counts[change.resolved] += 1
         listed = self.resolved if change.resolved else self.raised
         if len(listed) < MAX_LISTED_ALERTS:
@@ -90,6 +100,10 @@ class IncidentDigest:
     @property
     def resolved_count(self) -> int:
         return sum(ended for _, ended in self.counts.values())
+
+    @property
+    def is_empty(self) -> bool:
+        return not self.counts and not self.code
 
     def to_json(self) -> str:
         reports = {str(number): asdict(report) for number, report in self.reports.items()}

@@ -6,6 +6,6 @@ NOTIFICATIONS = Metric(
     "warrener_notification_sends_total",
     "counter",
     "Tries to send a notification by `email` or `webhook`. "
-    "The result is `sent`, `retry` (no server accepted it), `unconfirmed` or `rejected`.",
+    "The result is `sent`, `skipped` (already resolved), `retry` (no server accepted it), `unconfirmed` or `rejected`.",
     ("channel", "result"),
 )

@@ -230,7 +230,7 @@ class NotificationSender:
         now = self._clock.now()
         await self._store.write(lambda tx: self._write_outcome(tx, loaded, result, now))
         crash_point("gossip.sent")
-        write_log = log.info if result.status == "sent" else log.warning
+        write_log = log.info if result.status in ("sent", "skipped") else log.warning
         write_log("notification delivery", to=notification.destination, outcome=result.detail, status=result.status)
 
     async def _try_send(self, notification: NotificationRow) -> tuple[NotificationWithAlerts, NotificationSendResult]:
@@ -260,7 +260,7 @@ class NotificationSender:
         self, tx: Transaction, loaded: NotificationWithAlerts, result: NotificationSendResult, now: datetime
     ) -> None:
         notification = loaded.row
-        if result.status == "sent" or notification.group.startswith(f"{AlertKind.TEST}:"):
+        if result.status in ("sent", "skipped") or notification.group.startswith(f"{AlertKind.TEST}:"):
             tx.notifications.finish(notification, now, _format_outcome(result))
         elif (
             result.status == "rejected"
@@ -293,6 +293,7 @@ def _format_outcome(result: NotificationSendResult) -> str:
 
 _STATUS_LABELS = {
     "sent": "sent",
+    "skipped": "skipped",
     "retry": "pending",
     "unconfirmed": "unconfirmed, will be resent",
     "rejected": "rejected",

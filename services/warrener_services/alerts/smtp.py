@@ -35,7 +35,7 @@ _QUIT_TIMEOUT_S = 2.0
 _PORTS = {"smtp": 587, "smtps": 465, "plain": 25}
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
 _MAX_ERROR_CHARS = 200
-SendStatus = Literal["sent", "retry", "unconfirmed", "rejected"]
+SendStatus = Literal["sent", "skipped", "retry", "unconfirmed", "rejected"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +55,8 @@ class SmtpServer:
 class NotificationSendResult:
     """The result of trying to send a notification.
 
-    `status` is `sent`, `retry` (no server accepted it), `unconfirmed` (a server may have accepted it) or
-    `rejected` (it was rejected permanently).
+    `status` is `sent`, `skipped` (nothing was left to report), `retry` (no server accepted it), `unconfirmed` (a server
+    may have accepted it) or `rejected` (it was rejected permanently).
     """
 
     status: SendStatus

@@ -84,15 +84,21 @@ EVENTS = st.lists(
 @given(EVENTS, st.integers(1, 3))
 def test_each_destination_is_notified_once_of_each_incident_and_resolution(events: list, destinations: int) -> None:
     state, now = GroupingState(destinations), NOW
+    withdrawn: set[int] = set()  # The warnings that were resolved before they were sent.
     for number, (kind, subject, resolved, pause_s, sends) in enumerate(events, start=1):
         now += timedelta(seconds=pause_s)
         one = row(number, kind, subject, resolved=resolved)
         one.at = now
+        unsent = [IncidentDigest.from_json(item.content) for item in state.notifications if not item.sealed]
+        listed = [state.incidents[raised] for content in unsent for raised in content.raised]
         state.process([one], now)
+        withdrawn |= {item.id for item in listed if item.resolved_at and item.alert.kind == AlertKind.BACKLOG}
         if sends:
             state.send(now)
     expected: dict[str, list[int]] = {}
     for incident in state.incidents.values():
+        if incident.id in withdrawn:
+            continue
         sums = expected.setdefault(incident.alert.kind, [0, 0])
         sums[0] += 1
         sums[1] += incident.resolved_at is not None

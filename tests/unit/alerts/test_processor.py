@@ -58,6 +58,25 @@ def test_host_failure_that_heartbeats_detected_first_is_emailed_once(
     run_in_virtual_time(main)
 
 
+@pytest.mark.parametrize(
+    ("duration_s", "subjects"),
+    [(10, []), (60, ["Requirement not met: job", "Requirement not met: job (resolved)"])],
+)
+def test_resolution_of_warning_is_emailed_only_after_the_warning(duration_s: int, subjects: list[str]) -> None:
+    async def main() -> None:
+        testbed = AlertingTestbed()
+        processor = testbed.make_processor()
+        async with testbed.running(processor):
+            await asyncio.sleep(5)
+            processor.raise_alert(Alert(AlertKind.NO_MATCH, "job", "no worker matches"))
+            await asyncio.sleep(duration_s)
+            processor.raise_alert(Alert(AlertKind.NO_MATCH, "job", "a worker matches", resolved=True))
+            await asyncio.sleep(360)
+            assert testbed.mail.subjects == subjects
+
+    run_in_virtual_time(main)
+
+
 # ── Alerts received through the broker ──
 
 
