@@ -106,7 +106,8 @@ def count_used_slots(worker: WorkerView) -> int:
     # Only a worker that takes tasks reports its idle slots as free.
     reported = worker.slots - worker.free - worker.withheld if worker.state == "up" and worker.attempts else 0
     assigned = sum(task.slots for task in worker.tasks or ())
-    return min(worker.slots, max(reported, assigned, 0 if worker.state == "gone" else worker.attempts))
+    attempts = 0 if worker.state in ("gone", "silent") else worker.attempts  # Their last heartbeat is out of date.
+    return min(worker.slots, max(reported, assigned, attempts))
 
 
 class ConfigValueView(ResponseModel):

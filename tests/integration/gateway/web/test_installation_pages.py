@@ -231,6 +231,34 @@ async def test_dataset_shows_what_made_it_and_what_it_was_made_from(ui_server: U
     assert not page.select("[href^=javascript]")
 
 
+async def test_workers_page_distinguishes_failed_hosts_from_those_that_left(
+    ui_server: UiServer, monkeypatch: pytest.MonkeyPatch
+):
+    real = (await wait_until(ui_server.client.list_workers))[0]
+    killed = {"name": "killed", "host": "a", "state": "silent", "gossip": "failed", "slots": 4, "attempts": 4}
+    removed = {"name": "removed", "host": "b", "state": "gone", "gossip": "left"}
+    since = real.last_heartbeat_at
+
+    async def list_workers(_: object) -> object:
+        return [real.model_copy(update=killed), real.model_copy(update=removed)]
+
+    async def list_members(_: object) -> object:
+        return [
+            GossipMemberView(name="a", status="failed", since=since, workers=["killed"]),
+            GossipMemberView(name="b", status="left", since=since, workers=["removed"]),
+            GossipMemberView(name="head", status="alive", since=since, workers=[]),
+        ]
+
+    monkeypatch.setattr(cluster_status, "list_workers", list_workers)
+    monkeypatch.setattr(cluster_status, "list_members", list_members)
+    page = await ui_server.fetch("/workers")
+    assert (
+        get_text(page, "#worker-killed .capacity"),
+        list_texts(page, "#worker-rows .badge.tone-danger"),
+        get_text(page, "#totals .stat:-soup-contains(Serf) .stat-value"),
+    ) == ("0/4", ["Serf: failed"], "2")
+
+
 @pytest.mark.slow
 async def test_lists_of_a_large_fleet_are_bounded_and_start_with_problems(
     ui_server: UiServer, monkeypatch: pytest.MonkeyPatch

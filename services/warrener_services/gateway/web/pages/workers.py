@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request, Response
 
-from warrener.api.admin import WorkerView, count_used_slots
+from warrener.api.admin import GossipMemberView, WorkerView, count_used_slots
 from warrener.core.errors import ForbiddenError, NotFoundError
 from warrener.messages.heartbeats import merge_labels
 from warrener.scheduling.alerts import CAUSE_EXPLANATIONS
@@ -85,12 +85,21 @@ async def show_workers(
         states={name: states[name] for name in _STATE_ORDER if states[name]},
         slots=sum(worker.slots for worker in serving),
         used_slots=sum(count_used_slots(worker) for worker in serving),
-        host_count=len({worker.host for worker in workers if worker.state != "gone"}),
+        host_count=_count_hosts(workers, members),
         members=members,
         groups=groups,
         cause_explanations=CAUSE_EXPLANATIONS,
         failures=failures,
     )
+
+
+def _count_hosts(workers: Sequence[WorkerView], members: Sequence[GossipMemberView]) -> int:
+    """Count the alive and failed Serf members, which need not have workers, and the workers' hosts outside of Serf."""
+    present = [member for member in members if member.status in ("alive", "failed")]
+    names = {name for member in present for name in member.workers}
+    serf_hosts = {worker.host for worker in workers if worker.name in names}
+    worker_hosts = {worker.host for worker in workers if worker.state != "gone"}
+    return len(present) + len(worker_hosts - serf_hosts)
 
 
 @router.get("/{name}")
