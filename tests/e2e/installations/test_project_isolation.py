@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
 from secrets import token_hex
 from typing import Any
@@ -27,6 +28,7 @@ from tests.support.web_server import FakeResponse, WebServer
 from warrener import Client
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, NotFoundError
+from warrener.db.rows.alerts import EmailAddressRow
 from warrener.db.store import open_store
 from warrener.packaging.uploads import read_directory
 
@@ -68,6 +70,9 @@ class SharedServer:
 
 async def create_maintainers(state: Path) -> dict[str, str]:
     async with open_store(Settings.read(state=state).store_url) as store:
+        # A failed task is emailed to the owner of its run.
+        address = EmailAddressRow("ocean-user", "ocean@example.org", None, None, datetime.now(UTC))
+        await store.transact(lambda tx: tx.email_addresses.put(address))
         return {project: await create_user(store, f"{project}-user", {project: "maintainer"}) for project in PROJECTS}
 
 
@@ -136,7 +141,7 @@ def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: Sh
     server.web.pages["/events"] = FakeResponse()
     server.ocean.apply({"subscriptions": {"all": {"webhook": server.web.url("/events"), "secret": "secret://key"}}})
     (file := server.directory / "data/ocean/functions.py").write_text(FUNCTIONS)
-    handles = [server.ocean.submit(workflow), server.admin.submit(file, project="ocean")]
+    handles = [server.ocean.submit(workflow), server.admin.submit(file, project="ocean", owner="ocean-user")]
     foreign, runs = server.land.submit(workflow).id, [run.wait().id for run in handles]
 
     def get_posts(suffix: str) -> str:
