@@ -280,6 +280,29 @@ _FOREIGN_RESOURCE_HINTS = {
 }
 """The same for the fields of `resources`."""
 
+REMOVED_FIELD_HINTS: dict[str, dict[str, str]] = {
+    "WorkflowFieldsSpec": {
+        "workflows": "share tasks with include: [FILE], or call one Python workflow from another",
+        "groups": "write limits: [NAME] in the tasks, or max_parallel at the top level or in for_each",
+    },
+    "TaskFieldsSpec": {
+        "repeat": "write the loop in a Python workflow, or in the task's command",
+        "generates_tasks": "write for_each over this task's output in another task, or use a Python workflow",
+        "workflow": "share tasks with include: [FILE], or call one Python workflow from another",
+        "params": "declare parameters at the top level, where the tasks of included files see them too",
+        "abort_on": "write on_failure: fail_fast at the top level, or skip the remaining tasks with when",
+        "sets_result": "write allow_failure: true in the tasks whose failure must not fail the run",
+    },
+    "DependencySpec": {
+        "with_generated": "depend on a task that has for_each instead",
+    },
+    "RetryPolicy": {
+        "change": "use the variable attempt in a template, as in {{ 'fast' if attempt > 1 else 'exact' }}",
+        "child": "delete it, because there are no child runs",
+    },
+}
+"""The workflow fields that earlier versions had, by the name of their model, each with what to write instead."""
+
 
 def convert_validation_error(
     error: ValidationError, model: type[BaseModel], path: JsonPath, other_fields: Iterable[str] = ()
@@ -293,20 +316,27 @@ def convert_validation_error(
         if detail["type"] == "too_short" and detail["input"]:
             continue  # The invalid items are reported separately.
         if detail["type"] == "extra_forbidden":
-            hints = _FOREIGN_RESOURCE_HINTS if "resources" in location[:-1] else _FOREIGN_FIELD_HINTS
-            foreign_hint = hints.get(str(location[-1]))
-            known = [*_list_model_fields(model, location[:-1]), *(() if location[:-1] else other_fields)]
-            hint = (
-                f"; {foreign_hint}"
-                if foreign_hint
-                else suggest_name(location[-1], known) or _format_known_fields(known)
-            )
-            message = f"unknown field '{format_name(location[-1])}'{hint}"
+            message = _format_unknown_field(model, location, other_fields)
             yield ValidationProblem((*path, *location), message), None
         elif detail["type"] == "missing":
             yield ValidationProblem((*path, *location[:-1]), _format_missing_field(str(location[-1]))), None
         else:
             yield ValidationProblem((*path, *location), format_error_detail(detail)), detail["input"]
+
+
+def _format_unknown_field(model: type[BaseModel], location: JsonPath, other_fields: Iterable[str]) -> str:
+    name = str(location[-1])
+    section = location[:-1]
+    known: list[str] = []
+    if owner := _find_nested_model(model, section):
+        if advice := REMOVED_FIELD_HINTS.get(owner.__name__, {}).get(name):
+            return f"the field '{name}' has been removed; {advice}"
+        known += list_public_fields(owner)
+    if not section:
+        known += other_fields
+    hints = _FOREIGN_RESOURCE_HINTS if "resources" in section else _FOREIGN_FIELD_HINTS
+    hint = f"; {hints[name]}" if name in hints else suggest_name(name, known) or _format_known_fields(known)
+    return f"unknown field '{format_name(name)}'{hint}"
 
 
 def _format_missing_field(name: str) -> str:
@@ -389,8 +419,8 @@ def _format_known_fields(fields: Sequence[str]) -> str:
     return f"; valid fields: {', '.join(fields)}" if 1 < len(fields) <= _MAX_LISTED_FIELDS else ""
 
 
-def _list_model_fields(model: type[BaseModel], location: tuple[str | int, ...]) -> list[str]:
-    """Return the field names of the nested model at the given location."""
+def _find_nested_model(model: type[BaseModel], location: JsonPath) -> type[BaseModel] | None:
+    """Return the model of the section at the given location."""
     annotation: Any = model
     for step in location:
         if isinstance(step, int):
@@ -400,8 +430,7 @@ def _list_model_fields(model: type[BaseModel], location: tuple[str | int, ...]) 
             continue
         fields = found.model_fields if (found := _find_model(annotation)) else {}
         annotation = next((field.annotation for name, field in fields.items() if step in (name, field.alias)), None)
-    last = _find_model(annotation)
-    return list_public_fields(last) if last else []
+    return _find_model(annotation)
 
 
 def list_public_fields(model: type[BaseModel]) -> list[str]:
