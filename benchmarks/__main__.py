@@ -13,6 +13,7 @@ from typing import Any
 
 from benchmarks.in_flight import facebook
 from benchmarks.installation import start_installation
+from benchmarks.makespan import measure_makespan, read_replay
 from benchmarks.metrics import EXIT_GOAL_MISSED
 from benchmarks.orchestrators import driver
 from benchmarks.orchestrators.workloads import WORKLOADS
@@ -38,6 +39,9 @@ _VICTIMS = ("schedulers", "workers")
 _UI_PARTS = ("paint", "latency", "list", "viewers")
 
 _MAX_RUNS_PER_S = 1000
+
+MAKESPAN = "makespan"
+_MAKESPAN_HELP = "Replay each FILE, an execution in WfFormat, and compare its makespan with ideal list scheduling."
 
 SOAK = "soak"
 _SOAK_HELP = "Measure the hourly growth of memory, files, threads, directories and the database under a long load."
@@ -69,7 +73,7 @@ def main() -> int:
         tempfile.TemporaryDirectory(prefix="warrener-bench-") as directory,
         asyncio.Runner(loop_factory=get_loop_factory()) as runner,  # Use the same event loop as the services.
     ):
-        special = {SITE: _run_site, SOAK: _run_soak, **_STANDALONE_BENCHMARKS}
+        special = {MAKESPAN: _run_makespan, SITE: _run_site, SOAK: _run_soak, **_STANDALONE_BENCHMARKS}
         runner.run(special.get(options.name, _run_benchmark)(options, Path(directory)))
     return EXIT_GOAL_MISSED if options.missed else 0
 
@@ -96,6 +100,16 @@ async def _run_benchmark(options: argparse.Namespace, directory: Path) -> None:
         else:
             metrics = await BENCHMARKS[options.name](installation, tasks)
     _print_metrics(options, metrics)
+
+
+async def _run_makespan(options: argparse.Namespace, directory: Path) -> None:
+    replays = [read_replay(file, options.slots, options.bound) for file in options.files]
+    async with (
+        asyncio.timeout(options.timeout),
+        start_installation(options.on, directory, slots=options.slots) as installation,
+    ):
+        for number, replay in enumerate(replays):
+            _print_metrics(options, await measure_makespan(installation, replay, f"makespan-{number}"))
 
 
 async def _run_pilots(options: argparse.Namespace, directory: Path) -> None:
@@ -154,7 +168,7 @@ def _parse_options() -> argparse.Namespace:
     lines += [f"  {name:<12} {workload.title.format(size=workload.size)}." for name, workload in WORKLOADS.items()]
     lines += ["", "Other benchmarks:"]
     lines += [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]
-    lines += [f"  {SOAK:<12} {_SOAK_HELP}"]
+    lines += [f"  {MAKESPAN:<12} {_MAKESPAN_HELP}", f"  {SOAK:<12} {_SOAK_HELP}"]
     parser = argparse.ArgumentParser(
         prog="bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -162,8 +176,9 @@ def _parse_options() -> argparse.Namespace:
         "To compare with other systems, see `everyday --help`, `--against --help` and `--against-queues --help`.\n"
         "To compare with another commit, add `--against-commit REV`.\n\n" + "\n".join(lines),
     )
-    names = [*documented, SOAK]
+    names = [*documented, MAKESPAN, SOAK]
     parser.add_argument("name", choices=names, metavar="NAME", help=", ".join(names))
+    parser.add_argument("files", nargs="*", type=Path, metavar="FILE", help="makespan: executions in WfFormat 1.5")
     parser.add_argument(
         "--on", choices=("embedded", "fleet"), default="embedded",
         help="embedded: one process, SQLite, in-process broker; fleet: separate processes with a private RabbitMQ node"
@@ -188,6 +203,12 @@ def _parse_options() -> argparse.Namespace:
         "--seconds", "--step-seconds", type=float, default=0,
         help="the duration of facebook (default 60; 600 is the full test), or of one step of ui (default 30)",
     )  # fmt: skip
+    parser.add_argument("--slots", type=int, default=32, help="makespan: the number of concurrent tasks (default 32)")
+    parser.add_argument(
+        "--bound", type=float, default=20,
+        help="makespan: scale the run times so that the larger of the critical path and the work per slot takes this"
+        " many seconds (default 20)",
+    )  # fmt: skip
     parser.add_argument("--repeats", type=int, default=1, help="cache: the number of repeats (default 1)")
     parser.add_argument("--kill", nargs="+", choices=_VICTIMS, default=[], help="cache: kill one of these per repeat")
     parser.add_argument(
@@ -208,6 +229,10 @@ def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
     options = parser.parse_args()
     if options.timeout is None:
         options.timeout = 1_800 if options.name in ("ui", SITE) else 300
+    if (options.name == MAKESPAN) != bool(options.files):
+        parser.error("makespan needs at least one FILE, and the other benchmarks take none")
+    if options.slots < 1 or not 0 < options.bound < float("inf"):
+        parser.error("--slots must be at least 1, and --bound must be positive")
     if not options.minutes > 0 or not 0 < options.rate <= _MAX_RUNS_PER_S:
         parser.error(f"--minutes must be positive, and --rate must be positive and at most {_MAX_RUNS_PER_S}")
     if options.clients < 1 or (options.plain and options.by == "amqp"):

@@ -15,6 +15,12 @@ async def noop() -> None:
 
 
 @task(worker="bench")
+async def wait(seconds: float) -> None:
+    """Occupy a slot for `seconds`."""
+    await asyncio.sleep(seconds)
+
+
+@task(worker="bench")
 async def stamp() -> int:
     """Return the monotonic clock in nanoseconds. All processes on a machine share this clock."""
     return time.monotonic_ns()

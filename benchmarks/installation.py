@@ -96,16 +96,16 @@ class BenchmarkInstallation:
 
 
 @asynccontextmanager
-async def start_installation(mode: str, directory: Path) -> AsyncIterator[BenchmarkInstallation]:
+async def start_installation(mode: str, directory: Path, *, slots: int = SLOTS) -> AsyncIterator[BenchmarkInstallation]:
     """Start an installation with one worker for the app, and wait until a task has run on it."""
     if mode == "embedded":
         async with (
-            start_embedded(directory / "state", slots=SLOTS, apps=load_apps([APP])) as running,
+            start_embedded(directory / "state", slots=slots, apps=load_apps([APP])) as running,
             _connect(running.broker, running.settings, []) as client,
         ):
             yield client
         return
-    fleet = LocalInstallation(directory, keeps_jobs=False, settings={"WARRENER_SLOTS": str(SLOTS)})
+    fleet = LocalInstallation(directory, keeps_jobs=False, settings={"WARRENER_SLOTS": str(slots)})
     await asyncio.to_thread(fleet.__enter__)
     try:
         async with start_services(fleet, fleet.rabbitmq.url, fleet.store_url) as client:
