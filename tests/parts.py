@@ -80,8 +80,8 @@ PARTS = {
         "Python workflows and the Executor", "unit/sdk unit/packaging integration/workflow_testing e2e/python"
     ),
     "workflows": Part(
-        "The workflow language, the importers and Snakemake",
-        "unit/workflows unit/importers unit/snakemake e2e/workflows",
+        "The workflow language and Snakemake",
+        "unit/workflows unit/snakemake e2e/workflows",
     ),
     "faults": Part("Crashes, failover and short chaos campaigns", "e2e/faults"),
     "installations": Part("Whole installations with several services and users", "e2e/installations", ("sandbox",)),

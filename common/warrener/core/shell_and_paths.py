@@ -9,8 +9,6 @@ import re
 import shlex
 from collections.abc import Sequence
 
-POSIX_SHEBANG = "#!/bin/sh\n"
-"""The first line of a script that keeps running after a command has failed."""
 
 STRICT_BASH = ("bash", "-e", "-u", "-o", "pipefail", "-c")
 _MAX_VARIABLE_CHARS = 32_000

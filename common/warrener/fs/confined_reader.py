@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
 from pathlib import Path
 
 from warrener.core.validation_messages import format_name
@@ -21,20 +20,9 @@ MAX_FILES = 250_000
 MAX_TOTAL_BYTES = 4 * MAX_FILE_BYTES
 
 _MAX_PATH_LENGTH = 4_096
-_MAX_DISPLAYED_PATH_LENGTH = 300
 _CONTROL_CHAR_PATTERN = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class SourceLocation:
-    """A position in a workflow file, for error messages: the file name as the user gave it, and a line number."""
-
-    file: str
-    number: int
-
-    def __str__(self) -> str:
-        file = "".join(char if char.isprintable() else "�" for char in self.file[-_MAX_DISPLAYED_PATH_LENGTH:])
-        return f"{file}:{self.number}"
 
 
 class UnreadableFileError(Exception):
@@ -46,14 +34,10 @@ class MissingFileError(UnreadableFileError):
 
 
 class ConfinedFileReader:
-    """Reads text files below one directory.
+    """Reads text files below one directory."""
 
-    `display_path` is the directory as it is shown to the user in source locations.
-    """
-
-    def __init__(self, path: Path, display_path: str = "") -> None:
+    def __init__(self, path: Path) -> None:
         self.path = Path(os.path.realpath(path))
-        self._display_path = display_path
         self._files_left = MAX_FILES
         self._bytes_left = MAX_TOTAL_BYTES
 
@@ -80,9 +64,6 @@ class ConfinedFileReader:
         self._bytes_left -= len(data)
         return _decode_text(data, display_name)
 
-    def get_location(self, name: str, number: int = 1) -> SourceLocation:
-        """Return the location of a line in a file, for use in messages."""
-        return SourceLocation(os.path.normpath(Path(self._display_path) / name), number)
 
     def _resolve_parts(self, name: str, display_name: str) -> tuple[str, ...]:
         """Resolve all symlinks in a path, and return its components relative to the directory.

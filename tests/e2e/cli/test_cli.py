@@ -74,11 +74,6 @@ import warrener
 def double(x: int) -> int:
     return 2 * x
 """
-EXECUTED = """\
-{"name": "Two", "schemaVersion": "1.5", "workflow": {
-  "specification": {"tasks": [{"id": "second", "parents": ["first"]}, {"id": "first", "parents": []}]},
-  "execution": {"tasks": [{"id": "first", "runtimeInSeconds": 1}, {"id": "second", "runtimeInSeconds": 2.0}]}}}
-"""
 RUN_ID = re.compile(r"\b[0-9a-hjkmnp-tv-z]{16}\b")
 
 
@@ -100,7 +95,6 @@ def _terminal(directory: Path) -> Terminal:
     ):
         (directory / f"{name}.yaml").write_text(text)
     (directory / "my_numbers.py").write_text(APP)
-    (directory / "executed.json").write_text(EXECUTED)
     return Terminal.create(directory)
 
 
@@ -109,7 +103,7 @@ def terminal() -> Iterator[Terminal]:
     """Provide a terminal with `warrener up` running."""
     with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
         terminal = _terminal(Path(directory))
-        with terminal.run_up("--app", "my_numbers", "--app", "warrener.replay", "--slots", "2") as screen:
+        with terminal.run_up("--app", "my_numbers", "--slots", "2") as screen:
             assert "gateway     unix:" in screen
             assert "app         numbers: double" in screen
             yield terminal
@@ -147,36 +141,8 @@ def test_status_graph_draws_run(terminal: Terminal) -> None:
     ]
 
 
-def test_imported_wfformat_execution_runs(terminal: Terminal) -> None:
-    done = terminal.run(
-        "workflows", "import", "executed.json", "--time-scale", "0.01", "--submit", "--watch", "--key", "replayed"
-    )
-    assert done.returncode == 0, done.stderr
-    run = RUN_ID.search(done.stdout)
-    assert run
-    assert ": 2 ran, 0 cached." in done.stdout
-    assert terminal.run("workflows", "import", "executed.json", "--submit", "--key", "replayed").stdout.startswith(
-        run[0]
-    )
 
 
-def test_imported_dag_resumes_from_rescue_file(terminal: Terminal) -> None:
-    directory = terminal.directory / "dag"
-    directory.mkdir()
-    (directory / "x.dag").write_text("JOB A a.sub\nJOB B b.sub\nRETRY B 0\nPARENT A CHILD B\n")
-    (directory / "a.sub").write_text("executable = /bin/sh\narguments = \"-c 'echo once >> a.out'\"\nqueue\n")
-    (directory / "b.sub").write_text("executable = /bin/cat\narguments = late\noutput = b.out\nqueue\n")
-    failed = terminal.run("workflows", "import", "dag/x.dag", "--submit", "--watch")
-    run = RUN_ID.search(failed.stdout)
-    assert run, failed.stderr
-    assert failed.returncode == 1
-    written = terminal.run("workflows", "import", "dag/x.dag", "--rescue-of", run[0], "-o", "dag/x.dag.rescue001")
-    assert written.returncode == 0, written.stderr
-    assert "\nDONE A\n" in (directory / "x.dag.rescue001").read_text()
-    (directory / "late").write_text("here")
-    done = terminal.run("workflows", "import", "dag/x.dag", "--rescue", "dag/x.dag.rescue001", "--submit", "--watch")
-    assert done.returncode == 0, done.stderr
-    assert ((directory / "a.out").read_text(), (directory / "b.out").read_text()) == ("once\n", "here")
 
 
 def test_json_output_is_machine_readable(terminal: Terminal) -> None:
@@ -380,35 +346,6 @@ def test_submit_leaves_the_state_of_a_stopped_server_alone(offline: Terminal) ->
         ),
         (("validate", "wrong.yaml"), "wrong.yaml:3"),
         (("validate",), "specify a workflow FILE, or --schema"),
-        (("workflows", "import", "hello.yaml"), "warrener: hello.yaml: invalid JSON: line 1, column 1"),
-        (("workflows", "import", "nope.json"), "nope.json: cannot be read: No such file or directory"),
-        (
-            ("workflows", "import", "executed.json", "--submit", "-o", "x.yaml"),
-            "--submit and --output cannot be combined",
-        ),
-        (("workflows", "import", "executed.json", "--watch"), "--watch and --key require --submit"),
-        (
-            ("workflows", "import", "executed.json", "--time-scale", "0"),
-            "--time-scale 0: the factor must be above 0",
-        ),
-        (("workflows", "import", "executed.json", "--time-scale", "nan"), "--time-scale nan: "),
-        (
-            ("workflows", "import", "executed.json", "--name", "My Run"),
-            "warrener: --name: 'My Run' is not a valid name",
-        ),
-        (
-            ("workflows", "import", "executed.json", "-o", "/dev/null/x"),
-            "--output /dev/null/x: cannot be written: Not a directory",
-        ),
-        (("workflows", "import", "executed.json", "--time-scale", "1e9"), "a duration must be between 0 and 3650 days"),
-        (("workflows", "import", "nope.dag"), "there is no file 'nope.dag' in "),
-        (
-            ("workflows", "import", "executed.json", "--rescue-of", "x"),
-            "--rescue-of does not apply to the format wfformat",
-        ),
-        (("workflows", "import", "hello.yaml", "--check"), "--check does not apply to the format wfformat"),
-        (("workflows", "import", "nope.dag", "--json"), "--json requires --check or --submit"),
-        (("workflows", "import", "nope.dag", "--real"), "--real does not apply to the format dagman"),
         (("up", "--app", "no_such_module"), "there is no module no_such_module"),
         (("serve", "scheduler"), "WARRENER_BROKER is not set"),
         (("serve", "schedule"), "schedule"),
@@ -437,14 +374,6 @@ def test_validate_reports_problems_as_json(offline: Terminal) -> None:
     assert json.loads(offline.run("validate", "hello.yaml", "--json").stdout)["tasks"] == ["greet", "double"]
 
 
-def test_import_works_without_gateway(offline: Terminal) -> None:
-    written = offline.run("workflows", "import", "executed.json", "--time-scale", "0.5", "--name", "half")
-    assert written.returncode == 0, written.stderr
-    (offline.directory / "half.yaml").write_text(written.stdout)
-    assert offline.run("validate", "half.yaml").stdout == "half.yaml is valid: workflow half, 2 tasks.\n"
-    done = offline.run("workflows", "import", "executed.json", "--real", "-o", "real.yaml")
-    assert done.stdout == "real.yaml has 2 tasks, lasting 3 s in total.\n"
-    assert "sleep" in (offline.directory / "real.yaml").read_text()
 
 
 def test_keys_command_keeps_existing_keys(offline: Terminal) -> None:

@@ -58,7 +58,7 @@ def installation() -> Iterator[Installation]:
         options = [f"--app={Path(app.file_name).stem}" for app in APPS]
         with (
             ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=name)) as web,
-            terminal.run_up("--slots=4", "--app=warrener.replay", *options),
+            terminal.run_up("--slots=4", *options),
             Client() as client,
         ):
             threading.Thread(target=web.serve_forever).start()

@@ -14,7 +14,7 @@ GUIDES = [
     str(page.relative_to(ROOT))
     for section in ("tutorials", "coming-from")
     for page in sorted((ROOT / "docs" / section).glob("*.md"))
-    if page.name not in ("README.md", "nextflow.md")  # These have no terminal session.
+    if page.name not in ("README.md", "dagman-and-oozie.md", "nextflow.md")  # These have no terminal session.
 ]
 
 

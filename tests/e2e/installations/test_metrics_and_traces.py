@@ -26,7 +26,9 @@ from warrener.core.errors import UnavailableError
 
 pytestmark = pytest.mark.prometheus
 
-CALL = {"call": {"function": "replay.wait", "args": {"seconds": 0}}}
+APP = "tests.support.load.app"
+ROOT = Path(__file__).parents[3]
+CALL = {"call": {"function": "load.plain", "args": {"n": 1}}}
 PRINT_CONTEXT = 'printf \'"%s"\' "$TRACEPARENT" > "$WARRENER_OUTPUT"'
 GOOD = {
     "workflow": "good",
@@ -44,7 +46,8 @@ async def scrape(port: int) -> Scrape:
 @asynccontextmanager
 async def run_up(directory: Path, port: int, **variables: str) -> AsyncIterator[AsyncClient]:
     env = {"WARRENER_STATE": str(directory / "state"), "WARRENER_HEALTH": f"http://127.0.0.1:{port}", **variables}
-    command = [WARRENER, "up", "--app", "warrener.replay", "--slots", "2"]
+    env["PYTHONPATH"] = str(ROOT)
+    command = [WARRENER, "up", "--app", APP, "--slots", "2"]
     up = ManagedProcess.start("up", command, log=directory / "up.log", env=env | {"WARRENER_LOAD_THROTTLE": "false"})
     try:
         async with AsyncClient(f"unix:{directory}/state/gateway.sock") as client:
@@ -91,13 +94,13 @@ async def test_up_exports_every_service_once_and_continues_its_traces_after_a_re
     documented.remove("warrener_gossip_members")  # A local server has no gossip pool. The fleet's test checks this.
     exported = {family.name + "_total" * (family.type == "counter") for family in found.families}
     assert {name for name in exported if name.startswith("warrener")} == documented
-    workers = [f"worker of {name}" for name in ("env", "stage", "job", "replay")]
+    workers = [f"worker of {name}" for name in ("env", "stage", "job", "load")]
     services = dict.fromkeys(("up", "scheduler", "gossip", "gateway", *workers), 1)
     for same in (found, from_gateway):
         assert same.sum_by("warrener_build_info", "service") == services
         assert same.sum_by("warrener_runs_finished_total", "state") == {"succeeded": 1, "failed": 1}
     for attempts in ("warrener_attempts_finished_total", "warrener_worker_attempts_total"):
-        assert found.sum_by(attempts, "queue", outcome="succeeded") == {"job": 1, "call.replay": 1}
+        assert found.sum_by(attempts, "queue", outcome="succeeded") == {"job": 1, "call.load": 1}
         assert found.sum_by(attempts, "queue", outcome="failed") == {"job": 2}
     assert found.sum_by("warrener_tasks", "queue", state="ready") == {"call.absent": 1}
     assert found.sum_by("warrener_worker_slots", "state") == {"free": 8}
@@ -139,7 +142,7 @@ async def test_prometheus_scrapes_a_fleet_and_every_dashboard_query_has_data(
         name: [sys.executable, "-m", f"warrener_services.{name.partition('@')[0]}"]
         for name in ("scheduler@1", "scheduler@2", "gateway", "gossip", "job_submission")
     }
-    commands["replay"] = [WARRENER, "serve", "app", "warrener.replay"]
+    commands["load"] = [WARRENER, "serve", "app", APP]
     commands["autoscaler"] = [sys.executable, "-m", "warrener_plugins.autoscaler"]
     ports = {name: find_free_port() for name in commands}
     group = {
@@ -150,6 +153,7 @@ async def test_prometheus_scrapes_a_fleet_and_every_dashboard_query_has_data(
     }
     (tmp_path / "autoscaler.yaml").write_text(json.dumps({"groups": {"builders": group}}))
     settings = {
+        "PYTHONPATH": str(ROOT),
         "WARRENER_BROKER": amqp_url,
         "WARRENER_STORE": postgresql_url,
         "WARRENER_LISTEN": f"unix:{tmp_path}/gateway",
@@ -189,7 +193,7 @@ async def test_prometheus_scrapes_a_fleet_and_every_dashboard_query_has_data(
                 "min(warrener_dependency_up)": 1,
                 'sum(warrener_runs_finished_total{workflow="bad", state="failed"})': 6,
                 'sum(warrener_attempt_failures_total{queue="job", cause="exit"})': 12,
-                'sum(warrener_worker_attempts_total{queue="call.replay", outcome="succeeded"})': 20,
+                'sum(warrener_worker_attempts_total{queue="call.load", outcome="succeeded"})': 20,
                 'warrener_gossip_members{status="alive"}': 4,
                 'warrener_autoscaler_workers{group="builders", state="running"}': 2,
                 'warrener_notification_sends_total{channel="email", result="retry"} > bool 0': 1,

@@ -6,7 +6,6 @@ import grimp  # The import graph library on which import-linter is built.
 
 EXCEPTIONS = {
     "warrener.__main__": "It is run with `python -m warrener`.",
-    "warrener.replay": "It is an app that users start by its module name.",
     "warrener.targets.fork_server": "It is started as a separate process.",
     "warrener.targets.sandbox_runner": "It is started as a separate process.",
     "warrener.sdk.preload": "The entry point of function jobs imports it by name.",

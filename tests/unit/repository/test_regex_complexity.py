@@ -117,7 +117,7 @@ def test_patterns_in_code_are_discovered(uses: list[PatternUse]) -> None:
         "warrener.core.control_characters._ESCAPE_SEQUENCES",
         "warrener.core.redaction._SECRET_PATTERN",
         "warrener.messages.base",
-        "warrener_plugins.importers.base",
+        "warrener_plugins.hpc.batch.slurm",
     } <= places
     assert len(uses) > 40
 

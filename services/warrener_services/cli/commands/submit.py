@@ -124,7 +124,7 @@ def submit(
         **parse_start_options(at, delay, expires),
     }
     if param_file is None:
-        submit_loaded_workflow(workflow, watch=watch, as_json=as_json, owner=owner, **options)
+        _submit_one_run(workflow, watch=watch, as_json=as_json, owner=owner, **options)
         return
     if watch:
         raise InvalidRequestError(
@@ -137,11 +137,11 @@ def submit(
     ParameterSweep(workflow.definition, param_file, request, owner, workflow.package).submit(as_json=as_json)
 
 
-def submit_loaded_workflow(
+def _submit_one_run(
     workflow: LoadedWorkflow,
     *,
-    watch: bool = False,
-    as_json: bool = False,
+    watch: bool,
+    as_json: bool,
     **options: Any,
 ) -> None:
     """Submit a run and print its ID, or with `watch`, follow it and exit with a code that reflects its result.
