@@ -27,9 +27,7 @@ def add_overrides(workflow: LoadedWorkflow, configuration: Configuration) -> Loa
     if inner := fields.get("workflows") or {}:
         fields["workflows"] = {name: {**body, OVERRIDES_FIELD: overrides} for name, body in inner.items()}
     source = value.location if (value := configuration.values.get(OVERRIDES_FIELD)) else "WARRENER_OVERRIDES"
-    definition = WorkflowDefinition.parse(
-        fields, locate=lambda path: f"{source}: {format_path(path)}", add_converters=False
-    )
+    definition = WorkflowDefinition.parse(fields, locate=lambda path: f"{source}: {format_path(path)}")
     # The calls of a Python workflow are known only at its end, and a selection of files leaves out some tasks.
     if workflow.function is None and "selection" not in fields:
         bodies = (fields, *inner.values())

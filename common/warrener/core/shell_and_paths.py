@@ -9,7 +9,6 @@ import re
 import shlex
 from collections.abc import Sequence
 
-
 STRICT_BASH = ("bash", "-e", "-u", "-o", "pipefail", "-c")
 _MAX_VARIABLE_CHARS = 32_000
 """Linux allows 128 KiB for one variable, so a script that gathers thousands of files needs several."""

@@ -296,6 +296,10 @@ REMOVED_FIELD_HINTS: dict[str, dict[str, str]] = {
     "DependencySpec": {
         "with_generated": "depend on a task that has for_each instead",
     },
+    "ExternalJobSpec": {
+        "reads": "delete it, and add a task that converts the data if the formats differ",
+        "writes": "delete it, and add a task that converts the data if the formats differ",
+    },
     "RetryPolicy": {
         "change": "use the variable attempt in a template, as in {{ 'fast' if attempt > 1 else 'exact' }}",
         "child": "delete it, because there are no child runs",

@@ -1,16 +1,16 @@
-"""The plug-in interfaces for external jobs: adapters for other systems, and converters between their data formats.
+"""The plug-in interface for external jobs: adapters for other systems.
 
-A package registers a subclass of `ExternalJobAdapter` in the entry point group `warrener.external_adapters`, and a
-`FormatConverter` in the group `warrener.converters`. See docs/reference/external-jobs.md for an example.
+A package registers a subclass of `ExternalJobAdapter` in the entry point group `warrener.external_adapters`. See
+docs/reference/external-jobs.md for an example.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
@@ -108,11 +108,6 @@ class ExternalJobAdapter(ABC):
     worker's event loop. They should raise `TargetDownError` while the external system is unavailable.
     """
 
-    reads: ClassVar[tuple[str, ...]] = ()
-    """The data formats that the system's jobs can read. If empty, any format is compatible."""
-    writes: ClassVar[tuple[str, ...]] = ()
-    """The data formats in which the system's jobs write their results. If empty, any format is compatible."""
-
     def __init__(self, options: Mapping[str, Json], settings: Settings) -> None:
         """Create the adapter.
 
@@ -189,22 +184,4 @@ class ExternalJobAdapter(ABC):
             yield ExternalJobEnded(id=event.get("id"), error=str(event.get("error") or "the external job failed"))
 
 
-@dataclass(frozen=True, slots=True)
-class FormatConverter:
-    """Converts the output of an external job from one data format to another.
-
-    Attributes:
-        reads: The input format.
-        writes: The output format.
-        task: Builds the converting task. It receives the expression for the output to convert, such as
-            `tasks['a'].output`, and returns a task in workflow syntax, without `needs`. That task's output replaces the
-            original output.
-    """
-
-    reads: str
-    writes: str
-    task: Callable[[str], Mapping[str, Json]]
-
-
 ADAPTERS = PluginGroup("warrener.external_adapters", "adapter", ExternalJobAdapter)
-CONVERTERS = PluginGroup("warrener.converters", "converter", FormatConverter)

@@ -1,4 +1,4 @@
-"""Finds the adapters and converters that are installed on this host.
+"""Finds the adapters that are installed on this host.
 
 This module also limits the time that an adapter may spend on events, because the journal lock is held and the scheduler
 waits in the meantime. A thread cannot be killed, so a call that times out is abandoned. The external system then enters
@@ -20,37 +20,24 @@ from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.validation_messages import format_error_detail, format_location
-from warrener.external.base import ADAPTERS, CONVERTERS, ExternalJobAdapter, FormatConverter
+from warrener.external.base import ADAPTERS, ExternalJobAdapter
 from warrener.plugins import PluginError
 
 
-def find_adapter(system: str) -> type[ExternalJobAdapter] | None:
-    """Return the adapter whose name is the longest prefix of `system`, such as `http` for `http-archive`, or None.
+def get_adapter(system: str) -> type[ExternalJobAdapter]:
+    """Return the adapter whose name is the longest prefix of `system`, such as `http` for `http-archive`.
 
     Raises:
-        TaskFailedError: If the adapter cannot be loaded.
+        TaskFailedError: If there is no such adapter, or it cannot be loaded.
     """
     prefixes = [name for name in ADAPTERS.list_names() if f"{system}-".startswith(f"{name}-")]
-    with wrap_plugin_errors(system):
-        return ADAPTERS.load(max(prefixes, key=len)) if prefixes else None
-
-
-def get_adapter(system: str) -> type[ExternalJobAdapter]:
-    """Return the adapter for an external system. Raise `TaskFailedError` if none is installed."""
-    if (found := find_adapter(system)) is None:
+    if not prefixes:
         advice = f"install its package and restart, or begin the name with one of {', '.join(ADAPTERS.list_names())}"
         raise TaskFailedError(
             FailureCause.REJECTED, f"no adapter for {system} is installed; {advice}, as in http-{system}"
         )
-    return found
-
-
-def iter_converters() -> Iterator[tuple[str, FormatConverter]]:
-    """Yield the installed converters in name order. Raise `TaskFailedError` if one cannot be loaded."""
-    for name in CONVERTERS.list_names():
-        with wrap_plugin_errors(name):
-            found = CONVERTERS.load_instance(name)
-        yield name, found
+    with wrap_plugin_errors(system):
+        return ADAPTERS.load(max(prefixes, key=len))
 
 
 @contextmanager

@@ -23,8 +23,6 @@ _MAX_PATH_LENGTH = 4_096
 _CONTROL_CHAR_PATTERN = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
 
 
-
-
 class UnreadableFileError(Exception):
     """A file cannot be read. The message names the file and gives the reason."""
 
@@ -63,7 +61,6 @@ class ConfinedFileReader:
             raise UnreadableFileError(f"'{display_name}' cannot be read: {error.strerror}") from error
         self._bytes_left -= len(data)
         return _decode_text(data, display_name)
-
 
     def _resolve_parts(self, name: str, display_name: str) -> tuple[str, ...]:
         """Resolve all symlinks in a path, and return its components relative to the directory.

@@ -141,10 +141,6 @@ def test_status_graph_draws_run(terminal: Terminal) -> None:
     ]
 
 
-
-
-
-
 def test_json_output_is_machine_readable(terminal: Terminal) -> None:
     done = terminal.run("submit", "bad.yaml", "--watch", "--json")
     run = json.loads(done.stdout)
@@ -372,8 +368,6 @@ def test_validate_reports_problems_as_json(offline: Terminal) -> None:
     assert done.returncode == 2
     assert all(problem.startswith("wrong.yaml:3") for problem in json.loads(done.stdout)["problems"])
     assert json.loads(offline.run("validate", "hello.yaml", "--json").stdout)["tasks"] == ["greet", "double"]
-
-
 
 
 def test_keys_command_keeps_existing_keys(offline: Terminal) -> None:

@@ -1,4 +1,4 @@
-"""Tests for the `external` field, using the documentation's adapter and converter installed through entry points."""
+"""Tests for the `external` field, using the documentation's adapter installed through entry points."""
 
 from __future__ import annotations
 
@@ -17,13 +17,12 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.external_job_harness import ExternalJobHarness, read_doc_example
-from tests.support.scheduler_harness import FakeWorker, call, run_sync
-from warrener.core.errors import InvalidWorkflowError
+from tests.support.scheduler_harness import call, run_sync
+from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.external import registry
 from warrener.external.registry import get_adapter
 from warrener.plugins import list_entry_points
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener_plugins.testing.converters import FormatConverterTestSuite
 
 SPOOL = {"external": {"name": "spool"}}
 READER = {"external": {"name": "spool", "args": {"of": "tasks.a.output is {{ tasks.a.output }}"}}}
@@ -44,78 +43,34 @@ def entry_points(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pa
     sys.modules.pop("spool", None)
 
 
-class TestDocumentedConverter(FormatConverterTestSuite):
-    @pytest.fixture
-    def name(self) -> str:
-        return "csv-to-json"
-
-
 def parsed(**tasks: Any) -> WorkflowDefinition:
     return WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
 
 
-def test_consumer_receives_converter_output(tmp_path: Path) -> None:
-    events_harness, tables = (
-        ExternalJobHarness(tmp_path, "spool", {"directory": str(tmp_path)}),
-        FakeWorker("tables", app="tables"),
-    )
-    events_harness.add_workers(tables)
+def test_consumer_receives_output_of_external_job(tmp_path: Path) -> None:
+    events_harness = ExternalJobHarness(tmp_path, "spool", {"directory": str(tmp_path)})
     run = events_harness.start_run({"a": SPOOL, "b": READER})
-    (result := tmp_path / f"{events_harness.launch()}.csv").touch()
+    result = tmp_path / f"{events_harness.launch()}.csv"
+    result.touch()
     assert events_harness.poll(run) == "succeeded"
-    dispatch = events_harness.last_dispatch("a-as-json")
-    assert dispatch.body["args"] == {"file": str(result)}
-    events_harness.deliver(tables.report(dispatch, output="a.json"))
-    events_harness.settle()
-    assert json.loads((tmp_path / f"{events_harness.launch()}.order").read_text()) == {"of": "tasks.a.output is a.json"}
+    order = json.loads((tmp_path / f"{events_harness.launch()}.order").read_text())
+    assert order == {"of": f"tasks.a.output is {result}"}
 
 
-@pytest.mark.parametrize(
-    ("writer", "need"), [({}, "a"), ({"for_each": [1, 2]}, "a"), ({"for_each": [1, 2]}, {"task": "a", "each": True})]
-)
-def test_consumers_share_one_converter_and_parsing_is_idempotent(writer: Any, need: Any) -> None:
-    found = parsed(a=SPOOL | writer, b={**SPOOL, "needs": [need]}, c=READER)
-    assert [(item.name, item.needs) for item in found.task_templates] == [
-        ("a", ()),
-        ("a-as-json", (0,)),
-        ("b", (1,)),
-        ("c", (1,)),
-    ]
-    assert bool(found.task_templates[1].conditions) == bool(writer)
-    assert WorkflowDefinition.parse(found.definition).digest == found.digest
-
-
-def test_converters_are_inserted_in_sub_workflows() -> None:
-    inner = {"inner": {"tasks": {"a": SPOOL, "b": READER}}}
-    found = WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"t": {"workflow": "inner"}}})
-    assert "a-as-json" in WorkflowDefinition.load_stored(json.dumps(found.definition)).children["inner"].task_names
-
-
-def test_no_converter_is_inserted_if_formats_match_or_no_data_is_passed() -> None:
-    b, c = ({"external": {"name": "spool", "reads": reads}, "needs": ["a"]} for reads in ([], ["json", "csv"]))
-    assert len(parsed(a=SPOOL, b=b, c=c, d={**SPOOL, "needs": [{"task": "a", "on": "failed"}]}).task_templates) == 4
-
-
-def test_stored_definition_loads_without_plugin(entry_points: Path) -> None:
-    stored, events_harness = parsed(a=SPOOL, b=READER), EventsHarness()
-    run = events_harness.start_run({"a": SPOOL, "more": call(generates_tasks=True)})
+def test_definition_loads_without_adapter(entry_points: Path) -> None:
+    digest = parsed(a=SPOOL, b=READER).digest
     entry_points.write_text("[warrener.external_adapters]\nspool = gone:Spool\n")
     list_entry_points.cache_clear()
-    with pytest.raises(InvalidWorkflowError, match="The adapter 'spool' cannot be imported"):
-        WorkflowDefinition.parse(stored.definition)
-    assert WorkflowDefinition.load_stored(json.dumps(stored.definition)).digest == stored.digest
-    events_harness.finish_attempts(output={"tasks": {"new": call()}})
-    assert events_harness.get_task(run, 1).state == "succeeded"
+    with pytest.raises(TaskFailedError, match="The adapter 'spool' cannot be imported"):
+        get_adapter("spool")
+    stored = json.dumps({"workflow": "w", "tasks": {"a": SPOOL, "b": READER}})
+    assert WorkflowDefinition.load_stored(stored).digest == digest
 
 
 @pytest.mark.parametrize(
     ("task", "description"),
     [
-        (
-            {"external": {"name": "http-x", "reads": "avro"}, "needs": ["a"]},
-            ".external: a (spool) writes csv, but b (http-x) reads avro",
-        ),
-        (READER, ".external: the task name a-as-json is needed for a converter"),
+        ({"external": {"name": "x", "reads": "csv"}}, ".external.reads: the field 'reads' has been removed; delete it"),
         ({"external": {"name": "x", "args": {"n": "{{ params.no }}"}}}, ".external.args.n: "),
         ({"external": "spool"}, ".external: "),
         ({**SPOOL, "defer": {"timeout": 1}}, ".defer: an external task always defers"),
@@ -125,7 +80,7 @@ def test_stored_definition_loads_without_plugin(entry_points: Path) -> None:
 )
 def test_invalid_external_task_is_rejected_with_location(task: Any, description: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=re.escape(f"tasks.b{description}")):
-        parsed(a=SPOOL, b=task, **{"a-as-json": call()})
+        parsed(a=SPOOL, b=task)
 
 
 def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_path: Path) -> None:

@@ -12,7 +12,6 @@ companions.py               finds the outputs that lie beside the inputs of othe
 path_patterns.py            compares paths that contain wildcards and templates
 temporary_outputs.py        checks temporary outputs, and finds their readers
 file_conflicts.py           detects tasks that would write a file while other tasks read or write it
-converter_insertion.py      inserts converter tasks between external jobs with incompatible data formats
 sub_workflow_validation.py  validates and orders the sub-workflows of a definition
 plan.py                     the plan of one run
 map_items.py                the items of `for_each` tasks

@@ -86,7 +86,6 @@ from warrener.workflows.spec.control_flow import TABLES
 from warrener.workflows.spec.data_fields import split_map_data
 from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS, get_glob_path
-from warrener.workflows.spec.external_jobs import has_external_jobs
 from warrener.workflows.spec.params import ParamSpec, get_project_paths, resolve_params
 from warrener.workflows.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
 from warrener.workflows.spec.secrets import extract_secrets, validate_secret_params
@@ -170,19 +169,13 @@ class WorkflowDefinition:
 
     @classmethod
     def parse(
-        cls,
-        definition: Mapping[str, Json],
-        *,
-        locate: Callable[[JsonPath], str] = format_location,
-        add_converters: bool = True,
+        cls, definition: Mapping[str, Json], *, locate: Callable[[JsonPath], str] = format_location
     ) -> WorkflowDefinition:
         """Validate a definition of at most `MAX_WORKFLOW_BYTES`.
 
         Args:
             definition: The workflow, with the same structure as the YAML file.
             locate: Formats the location of a problem. The default format is `tasks.plot.argv[2]`.
-            add_converters: Whether to insert the converters that are installed on this host. It must be false for a
-                definition that was derived from a stored one.
 
         Raises:
             InvalidWorkflowError: If the definition is invalid. The error lists all problems.
@@ -195,12 +188,6 @@ class WorkflowDefinition:
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
         text = dump_json_unicode(dict(definition))
-        if add_converters and has_external_jobs(definition) and not fields.get_size_error(text):
-            from warrener.workflows.planning.converter_insertion import insert_converters
-
-            text = dump_json_unicode(definition := insert_converters(json.loads(text), problems))
-            if problems:
-                raise InvalidWorkflowError(format_problems(problems, locate))
         if message := fields.get_size_error(text):
             raise InvalidWorkflowError([f"{locate(())}: {message}"])
         if definition.get("workflows") and (length := len(dump_json(dict(definition)))) > _MAX_CACHED_LENGTH:

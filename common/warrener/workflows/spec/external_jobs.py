@@ -6,20 +6,18 @@ The field is shorthand for a deferred call of `NAME.launch`. It has the same mea
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Any
 
 from pydantic import Field
 
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem
-from warrener.core.yaml_shorthands import OneOrMany
 from warrener.messages.base import NameText
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.spec.data_fields import validate_to_dict
 
 EXTERNAL_FIELD, LAUNCH_FUNCTION = "external", "launch"
 TOKEN_ARGUMENT = "warrener-token"  # noqa: S105 - an argument name, not a secret
-_FormatList = Annotated[tuple[NameText, ...], Field(max_length=20), OneOrMany()]
 
 
 class ExternalJobSpec(SpecModel):
@@ -29,10 +27,6 @@ class ExternalJobSpec(SpecModel):
     """The name of the external system."""
     args: dict[str, Any] = Field(default={})
     """The arguments for the system's adapter."""
-    reads: _FormatList | None = None
-    """The data formats that the job reads. The default is what the adapter declares."""
-    writes: _FormatList | None = None
-    """The data formats that the job writes. The default is what the adapter declares."""
 
 
 def convert_to_call(
@@ -56,15 +50,3 @@ def convert_to_call(
         "function": f"{external_spec['name']}.{LAUNCH_FUNCTION}",
         "args": {**external_spec["args"], TOKEN_ARGUMENT: "{{ defer_token }}"},
     }
-
-
-def has_external_jobs(definition: Mapping[str, Json]) -> bool:
-    """Return whether an unvalidated definition or one of its sub-workflows has an external job."""
-    inner = definition.get("workflows")
-    workflows = [definition, *(inner.values() if isinstance(inner, dict) else ())]
-    return any(
-        isinstance(task, dict) and EXTERNAL_FIELD in task
-        for workflow in workflows
-        if isinstance(workflow, Mapping) and isinstance(workflow.get("tasks"), dict)
-        for task in workflow["tasks"].values()
-    )

@@ -165,7 +165,7 @@ class CallAppender:
 @lru_cache(maxsize=32)
 def _parse_call(document: str) -> WorkflowDefinition:
     # With a `locate` function of its own, it does not displace whole workflows from their cache.
-    return WorkflowDefinition.parse(json.loads(document), locate=partial(format_path), add_converters=False)
+    return WorkflowDefinition.parse(json.loads(document), locate=partial(format_path))
 
 
 def _split_arguments(fields: Mapping[str, Json]) -> tuple[Mapping[str, Json], Json]:
@@ -332,7 +332,7 @@ def _extend_definition(tick: Tick, run: RunRow, text: str, parent: str, output: 
     extended = add_generated_tasks(json.loads(text), parent, output)
     if not output["tasks"]:
         return None
-    definition = WorkflowDefinition.parse(extended, add_converters=False)
+    definition = WorkflowDefinition.parse(extended)
     if problems := check_installation_support(tick, definition):
         known = set(check_installation_support(tick, WorkflowDefinition.load_stored(text)))
         problems = [problem for problem in problems if problem not in known]
