@@ -135,15 +135,6 @@ _ROUTES = (
         "A scheduler requests a heartbeat with host attributes from some workers of a pool.",
     ),
     _Route(
-        "pool-demands",
-        messages_topology.INBOX_EXCHANGE,
-        "demand.{pool}",
-        _INBOX,
-        "scheduler",
-        (SchedulerDemand,),
-        "A scheduler's demand in one pool, for its multi-kind workers.",
-    ),
-    _Route(
         "heartbeat-requests",
         messages_topology.CONTROL_EXCHANGE,
         "heartbeat-request",

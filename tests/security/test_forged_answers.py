@@ -47,12 +47,12 @@ def test_stop_and_limit_require_heartbeat_sequence_number() -> None:
                 await scheduler.send_reply(stops=[stop], limit=WorkerSlotLimit(slots=0), last_heartbeat_seq=guess)
             await asyncio.sleep(5)
             assert executor.stopped == []
-            assert instance.service.accepts_work
+            assert instance.service._slot_limiter.limit is None
             await scheduler.send_reply(
                 stops=[stop], limit=WorkerSlotLimit(slots=0), last_heartbeat_seq=instance.service.heartbeats._seq
             )
             assert (await scheduler.next_report()).outcome is AttemptOutcome.CANCELLED
-            assert not instance.service.accepts_work
+            assert instance.service._slot_limiter.limit == 0
 
     run_in_virtual_time(attack)
 

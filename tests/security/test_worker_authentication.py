@@ -209,13 +209,6 @@ async def test_only_current_users_can_answer_a_request(pool: PoolRow, worker: st
     assert (await reply).next == 1
 
 
-def test_invented_apps_do_not_push_another_pool_out_of_the_demand(harness: SchedulerHarness) -> None:
-    harness.deliver(*(FakeWorker(f"lab.w{n}").heartbeat(apps=[f"a{n}-{k}" for k in range(64)]) for n in range(20)))
-    harness.add_workers(FakeWorker("victim"))
-    harness.advance(seconds=6)
-    assert harness.hints[-1].for_pool("default").slots == {"call.demo": 4}
-
-
 def test_invented_workers_raise_limited_number_of_alerts(
     harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -247,7 +240,7 @@ def test_one_token_stores_limited_logs_and_stale_reports(
 
 
 def test_queues_that_a_pool_consumes_are_bounded_and_filled_only_by_services() -> None:
-    request = QueueRequest(worker="lab.w1", instance_id="b1", task_kind=TaskKind.JOB, wants_demand=True)
+    request = QueueRequest(worker="lab.w1", instance_id="b1", task_kind=TaskKind.JOB)
     for queue in list_worker_queues(request, "lab"):
         assert queue.max_bytes
         assert queue.untrusted

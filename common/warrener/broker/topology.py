@@ -6,8 +6,7 @@ warrener.up.<pool>     direct  <shard>                                    report
                                requests, rejected                         <routing key>@<pool>
                                reply.<token>                              the control queue of the requester
 warrener.dispatches    direct  <task queue>@<pool>                        dispatches.<routing key>
-warrener.inbox         direct  worker.<worker>, pool.<pool>,              inbox.<worker>.<instance ID>@<pool>
-                               demand.<pool>
+warrener.inbox         direct  worker.<worker>, pool.<pool>               inbox.<worker>.<instance ID>@<pool>
 warrener.in            direct  <source>                                   ingest.<source>
 warrener.reports       direct  <shard>@<pool> (forwarded or replayed)     reports.<routing key>
                                submissions, alerts                        <routing key>
@@ -94,14 +93,13 @@ def get_dispatch_queue(task_queue: str, pool: str = DEFAULT_POOL) -> QueueDeclar
     )
 
 
-def get_inbox_queue(worker: str, instance_id: str, *, wants_demand: bool = False) -> QueueDeclaration:
+def get_inbox_queue(worker: str, instance_id: str) -> QueueDeclaration:
     """Return the queue from which a worker instance receives all messages other than dispatches."""
     pool = get_worker_pool(worker)
     bindings = [
         (INBOX_EXCHANGE, f"worker.{worker}"),
         (INBOX_EXCHANGE, f"pool.{pool}"),
         (CONTROL_EXCHANGE, "heartbeat-request"),
-        *([(INBOX_EXCHANGE, f"demand.{pool}")] if wants_demand else []),
     ]
     name = qualify_name(pool, f"inbox.{worker}.{instance_id}")
     return QueueDeclaration(name, bindings, expires=_INBOX_TTL, max_length=10_000, max_bytes=16 * _MIB, untrusted=True)

@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, StringConstraints
 
-from warrener.core.field_types import MAX_INT32, Count, MessageText, Seconds, ShortString, UtcDatetime
+from warrener.core.field_types import Count, MessageText, Seconds, ShortString, UtcDatetime
 from warrener.core.ids import MAX_SHARDS
 from warrener.core.pools import split_name
 from warrener.messages.base import MAX_NAMED_ITEMS, MessageBody, MessageModel, NameText, RunIdText, WorkerNameText
@@ -63,8 +63,6 @@ class QueueDemand(MessageModel):
     """The total slots that the ready tasks need. Only the first few thousand tasks of a long ready queue count."""
     sites: dict[NameText, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The number of slots in `queued` that are pinned to each site."""
-    max_task_slots: int = Field(default=1, ge=1, le=MAX_INT32)
-    """The largest number of slots that a single in-flight or ready task needs."""
     oldest_s: Seconds = 0.0
     """How long the oldest ready task has waited."""
     mean_s: Seconds = 0.0
@@ -100,8 +98,7 @@ class QueueDemand(MessageModel):
 class SchedulerDemand(MessageBody):
     """A scheduler's broadcast of how many slots it needs in each task queue. It is advisory and repeated frequently.
 
-    Schedulers use it to divide a queue's slots among themselves, multi-kind workers use it to divide their slots among
-    kinds, and the autoscaler uses it to start and stop workers.
+    Schedulers use it to divide a queue's slots among themselves, and the autoscaler uses it to start and stop workers.
     """
 
     MAX_BYTES = 512 * 1024
@@ -111,8 +108,6 @@ class SchedulerDemand(MessageBody):
     """The demand by task queue, which is `QUEUE@POOL` in a named pool. A queue that is not listed has no demand."""
     used: dict[WorkerNameText, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The number of slots that this scheduler's tasks use or have reserved on each worker."""
-    slots: dict[ShortString, Count] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
-    """The total slots of the workers from which this scheduler receives heartbeats, by task queue."""
     resources: dict[WorkerNameText, ResourceVector] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
     """The resources, other than slots, that this scheduler's jobs use on each worker."""
     reserved: dict[WorkerNameText, PeerWorkerReservationNotice] = Field(
@@ -121,11 +116,10 @@ class SchedulerDemand(MessageBody):
 
     def for_pool(self, pool: str) -> SchedulerDemand:
         """Return the part of the demand that concerns one worker pool, with unqualified task queue names."""
-        names = {key: parts[1] for key in (*self.task_queues, *self.slots) if (parts := split_name(key))[0] == pool}
+        names = {key: parts[1] for key in self.task_queues if (parts := split_name(key))[0] == pool}
         return SchedulerDemand(
             scheduler=self.scheduler,
             task_queues={names[key]: demand for key, demand in self.task_queues.items() if key in names},
-            slots={names[key]: slots for key, slots in self.slots.items() if key in names},
         )
 
 

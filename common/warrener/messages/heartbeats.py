@@ -57,8 +57,6 @@ class QueueRequest(MessageBody):
     instance_id: InstanceIdText
     task_kind: TaskKind
     apps: list[NameText] = Field(default_factory=list, max_length=64)
-    wants_demand: bool = False
-    """Whether the inbox should receive the schedulers' demand for the worker's pool."""
 
 
 class QueuesDeclared(MessageBody):

@@ -116,8 +116,8 @@ class DispatchConsumer:
 
     def _get_prefetch(self) -> int:
         if self._identity.kind is TaskKind.CALL:
-            return min(self._slots.max_slots + 32, 500)
-        return min(self._slots.max_slots, 100)
+            return min(self._slots.count + 32, 500)
+        return min(self._slots.count, 100)
 
     async def _consume(self, subscription: QueueSubscription, attempts: AttemptManager) -> None:
         while True:

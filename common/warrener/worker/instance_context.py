@@ -181,13 +181,11 @@ class WorkerConfig:
         lease_s: The lease duration from the settings.
         grace_s: How long running attempts may continue at shutdown, before they are stopped and handed back.
         keep_jobs: Whether jobs on this host keep running at shutdown, for the next worker process to recover.
-        max_slots: The maximum number of slots that the worker can ever have.
         thresholds: Returns the thresholds for load-based throttling. `None` disables throttling.
     """
 
     lease_s: float = DEFAULT_LEASE_S
     grace_s: float = 15.0
-    max_slots: int | None = None
     thresholds: Callable[[], LoadThresholds] | None = None
     keep_jobs: bool = False
 

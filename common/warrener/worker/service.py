@@ -65,7 +65,7 @@ class WorkerService:
         self.ready = asyncio.Event()
         """Set once the worker is consuming dispatches."""
         self._config = config
-        self.slots = SlotPool(identity.slots, config.max_slots, dependencies.resource_pool)
+        self.slots = SlotPool(identity.slots, dependencies.resource_pool)
         self._log_sender = LogSender(instance)
         self._history = WorkerRestartHistory(identity, storage)
         self._slot_limiter = SlotLimiter(
@@ -74,7 +74,7 @@ class WorkerService:
             instance.clock,
             thresholds=config.thresholds,
             sample_host=dependencies.sample_host,
-            on_change=self.on_slots_changed,
+            on_change=self._on_slots_changed,
         )
         self._spooled_reports = SpooledReportSender(instance, storage, executor, self._log_sender)
         self._claims = AttemptClaimSender(instance)
@@ -137,15 +137,10 @@ class WorkerService:
         await self._spooled_reports.drain()
         self.stop()
 
-    def on_slots_changed(self) -> None:
+    def _on_slots_changed(self) -> None:
         """Notify the schedulers that the number of usable slots has changed, and start the dispatches that now fit."""
         self.heartbeats.trigger()
         self._attempts.start_pending()
-
-    @property
-    def accepts_work(self) -> bool:
-        """Whether the worker can be given work, which means that it is neither draining nor limited to zero slots."""
-        return self.heartbeats.state == "up" and self._slot_limiter.limit != 0
 
     async def run(self) -> None:
         """Run until stopped or cancelled. A second cancellation aborts the shutdown, with the effect of a crash.

@@ -56,23 +56,17 @@ class SlotPool:
     """Tracks a worker's slots, and queues the dispatches that wait for them.
 
     Args:
-        count: The initial number of slots.
-        max_slots: The maximum number of slots that the pool can ever have (see `SlotSharingWorkerGroup`).
+        count: The number of slots.
         resource_pool: The resources that jobs need in addition to slots.
     """
 
-    def __init__(self, count: int, max_slots: int | None = None, resource_pool: JobResourcePool | None = None) -> None:
+    def __init__(self, count: int, resource_pool: JobResourcePool | None = None) -> None:
         self._resource_pool = resource_pool
         self.count = count
-        self.target_count = count
-        """The number of slots that the pool should have. It shrinks as attempts end, and grows only through `grow`."""
-        self.max_slots = count if max_slots is None else max_slots
         self.free = count
         """This is negative if an earlier instance with more slots left more attempts than fit."""
         self._by_load = 0
         self._limit: int | None = None
-        self.on_freed: Callable[[], None] = lambda: None
-        """Called when slots are released."""
         self.has_capacity = asyncio.Event()
         """Set while another dispatch could start immediately. It is assumed to need one slot, unless `expect` is used.
         """
@@ -98,7 +92,7 @@ class SlotPool:
         return max(min(self._by_load, self.count), by_limit, 0)
 
     def set_limits(self, *, by_load: int, limit: int | None) -> None:
-        """Keep `by_load` slots empty and use at most `limit` slots, however the slot count changes later."""
+        """Keep `by_load` slots empty and use at most `limit` slots."""
         self._by_load, self._limit = by_load, limit
         self.update_capacity()
 
@@ -177,23 +171,6 @@ class SlotPool:
         self.free += self._get_required_slots(dispatch)
         if self._resource_pool is not None:
             self._resource_pool.release(dispatch)
-        self.on_freed()
-        self.update_capacity()
-
-    @property
-    def offered(self) -> int:
-        """The number of slots that the worker advertises to schedulers, excluding those that it is about to give up."""
-        return min(self.count, self.target_count)
-
-    def release_surplus(self) -> int:
-        """Shrink the pool towards `target_count` by removing free slots, and return how many were removed."""
-        surplus = max(0, min(self.count - self.target_count, self.free))
-        self.grow(-surplus)
-        return surplus
-
-    def grow(self, number: int) -> None:
-        self.count += number
-        self.free += number
         self.update_capacity()
 
     def update_capacity(self) -> None:
@@ -203,8 +180,8 @@ class SlotPool:
             self.has_capacity.clear()
 
     def _get_required_slots(self, dispatch: Dispatch) -> int:
-        # A dispatch that needs more slots than the worker can have takes all of them.
-        return min(max(dispatch.slots, 1), self.max_slots)
+        # A dispatch that needs more slots than the worker has takes all of them.
+        return min(max(dispatch.slots, 1), self.count)
 
 
 def is_direct(item: PendingDispatch) -> bool:

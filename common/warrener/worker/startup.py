@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Sequence
 from contextlib import AsyncExitStack, nullcontext
 from functools import partial
@@ -18,7 +17,6 @@ from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings, SiteSettings, WorkerSettings
-from warrener.core import task_queues
 from warrener.core.clock import SystemClock
 from warrener.core.errors import MembershipUnavailableError
 from warrener.core.ids import WorkerName, new_instance_id
@@ -63,25 +61,12 @@ def get_site(settings: SiteSettings) -> SiteLayout:
     return SiteLayout(settings.site, settings.site_dir, settings.run_storage)
 
 
-class SlotSharingWorkerGroup(ABC):
-    """Workers of several kinds in one process that share a budget of slots."""
-
-    @abstractmethod
-    def get_slot_bounds(self, task_queue: str) -> tuple[int, int]:
-        """Return the initial and the maximum number of slots for the worker of a task queue."""
-
-    @abstractmethod
-    def join(self, task_queue: str, member: WorkerService) -> None:
-        """Add the worker of a task queue to the group, just before it starts. The group may then resize its slots."""
-
-
 async def run_worker(
     settings: Settings,
     broker: Broker | None,
     executor: TaskExecutor,
     *,
     apps: Sequence[str] = (),
-    slot_group: SlotSharingWorkerGroup | None = None,
     failover: WorkerFailoverCoordinator | None = None,
 ) -> None:
     """Run a worker until it is cancelled.
@@ -91,7 +76,6 @@ async def run_worker(
         broker: The broker to use, or `None` to connect to the one in the settings.
         executor: Does the work for the worker's kind of task.
         apps: The apps or targets that the worker serves.
-        slot_group: If given, the worker shares this group's slots instead of using those in the settings.
         failover: If given, the worker first waits as a standby while another worker with its name is active.
 
     Raises:
@@ -102,8 +86,6 @@ async def run_worker(
             on_lost = partial(schedule_forced_exit, settings.stop_timeout, str(executor.kind))
             await stack.enter_async_context(failover.hold_active_role(on_lost))
         name, verifier = get_worker_name(settings, executor.kind, apps), read_verifier(settings.keys_dir)
-        task_queue = task_queues.get_kind_queues(executor.kind, apps if executor.kind is TaskKind.CALL else ())[0]
-        slots, max_slots = slot_group.get_slot_bounds(task_queue) if slot_group else (settings.slots, settings.slots)
         site, clock, rng = get_site(settings), SystemClock(), SystemRandom()
         membership = await stack.enter_async_context(open_membership(settings.gossip))
         connection = await stack.enter_async_context(use_or_open_broker(broker, settings.broker_url, name=name))
@@ -113,7 +95,7 @@ async def run_worker(
             executor.kind,
             tuple(apps),
             site,
-            slots,
+            settings.slots,
             settings.host,
             await _get_member_name(membership),
             detached_jobs=isinstance(executor, RecoverableExecutor) and not executor.enforces_lease,
@@ -126,7 +108,7 @@ async def run_worker(
             sample_host=sample_host_for_process, spool=failover.create_spool(spool_dir) if failover else None,
             failover=failover, resource_pool=_build_resource_pool(identity, attributes, settings),
         )  # fmt: skip
-        config = _build_worker_config(settings, max_slots, is_remote=identity.detached_jobs)
+        config = _build_worker_config(settings, is_remote=identity.detached_jobs)
         service = WorkerService(executor, identity, dependencies, config)
         background_tasks = _start_background_tasks(service, membership, settings)
         description = f"worker of {' '.join(apps) or executor.kind}"
@@ -137,8 +119,6 @@ async def run_worker(
                 ),
                 hold_instance_lock(spool_dir, name) if failover is None else nullcontext(),
             ):
-                if slot_group is not None:
-                    slot_group.join(task_queue, service)
                 with handle_drain_signal(service.drain), export_metrics(service.collect_metrics):
                     await service.run()
         finally:
@@ -173,21 +153,20 @@ async def _report_disks(service: WorkerService, settings: Settings) -> None:
         service.heartbeats.disks = disks
 
 
-def _build_worker_config(settings: Settings, max_slots: int, *, is_remote: bool = False) -> WorkerConfig:
+def _build_worker_config(settings: Settings, *, is_remote: bool = False) -> WorkerConfig:
     """Return the worker's configuration. With `is_remote`, work runs on other hosts, so local load is ignored."""
     stop_timeout_s = settings.stop_timeout.total_seconds()
     return WorkerConfig(
         lease_s=settings.lease.total_seconds(),
         grace_s=max(stop_timeout_s - SHUTDOWN_RESERVE_S, stop_timeout_s / 5),
         keep_jobs=settings.keep_jobs,
-        max_slots=max_slots,
-        thresholds=None if is_remote else lambda: _build_load_thresholds(get_effective_settings(settings), max_slots),
+        thresholds=None if is_remote else lambda: _build_load_thresholds(get_effective_settings(settings)),
     )
 
 
-def _build_load_thresholds(settings: WorkerSettings, max_slots: int) -> LoadThresholds:
+def _build_load_thresholds(settings: WorkerSettings) -> LoadThresholds:
     # With an in-process broker, no other host could take over the work.
-    min_slots = int(settings.has_memory_broker) if settings.load_throttle else max_slots
+    min_slots = int(settings.has_memory_broker) if settings.load_throttle else settings.slots
     return LoadThresholds(
         settings.load_low, settings.load_high, settings.free_memory_low, settings.free_memory_critical, min_slots
     )

@@ -89,8 +89,8 @@ migration: {}
 workers:
   default:
     replicas: 2
-    kinds: [job, stage, env]
-    settings: {slots: 6}
+    kinds: [job, stage, env] # Each kind has `slots` slots, unless it has its own number, as in "env:2".
+    settings: {slots: 4}
     resources:
       requests: {cpu: "1", memory: 1Gi}
       limits: {memory: 4Gi}

@@ -6,10 +6,4 @@
 * `policy` computes how many workers a group should have, without I/O.
 * `drivers` start and stop the workers.
 * `service` runs the control loop, and ensures that only one autoscaler manages each group.
-
-The package also provides `warrener serve worker`, which scales within one process by shifting slots between kinds:
-
-* `queue_slot_shifting` computes how to divide the slots, without I/O.
-* `multi_kind_worker` applies that division to running workers.
-* `multi_kind_service` parses the options and starts the workers.
 """

@@ -1,4 +1,4 @@
-"""`warrener workers autoscaler`, `warrener serve autoscaler` and `warrener serve worker`."""
+"""`warrener workers autoscaler` and `warrener serve autoscaler`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.commands.serve import read_cluster_settings, run_service_and_exit
 from warrener_services.cli.formatting.terminal import format_age, print_json, print_line, print_result, print_table
-from warrener_services.cli.options import JsonOption, open_client, parse_duration_option
+from warrener_services.cli.options import JsonOption, open_client
 
 if TYPE_CHECKING:
     from warrener.api.admin import ScalingGroupView
@@ -99,34 +99,3 @@ def serve_autoscaler() -> None:
     from warrener_plugins.autoscaler.__main__ import run
 
     run_service_and_exit("autoscaler", run, read_cluster_settings())
-
-
-_WORKER_EPILOG = """
-[bold]Example[/bold]
-  WARRENER_SLOTS=16 warrener serve worker --kinds env:1-4,stage,job:2
-
-Slots move to the kind with a backlog. For example, `job:2-8` gives jobs between 2 and 8 slots.
-"""
-
-
-@command(_WORKER_EPILOG)
-def serve_worker(
-    *,
-    kinds: Annotated[str | None, typer.Option(metavar="KINDS", help="The task kinds. Default: env,stage,job.")] = None,
-    app: Annotated[
-        list[str] | None, typer.Option("--app", metavar="MODULE[:WORKER]", help="Also serve this module's functions.")
-    ] = None,
-    rebalance_interval: Annotated[
-        str | None, typer.Option(metavar="DURATION", help="The minimum time between slot moves. Default: 3s.")
-    ] = None,
-) -> None:
-    """Run several kinds of task in one process, with shared slots."""
-    from warrener_plugins.autoscaler.multi_kind_service import DEFAULT_KINDS, create_multi_kind_worker
-    from warrener_plugins.autoscaler.multi_kind_worker import REBALANCE_COOLDOWN
-
-    settings = read_cluster_settings()
-    interval = REBALANCE_COOLDOWN
-    if rebalance_interval is not None:
-        interval = parse_duration_option("--rebalance-interval", rebalance_interval)
-    run = create_multi_kind_worker(kinds or DEFAULT_KINDS, app or [], interval, settings)
-    run_service_and_exit("worker", run, settings)

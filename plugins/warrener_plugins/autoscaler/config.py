@@ -102,7 +102,7 @@ class ScalingGroupConfig(_StrictModel):
     minimum: int = Field(default=0, ge=0, le=10_000)
     maximum: int = Field(ge=0, le=10_000)
     slots: int | None = Field(default=None, ge=1, le=100_000)
-    """The number of slots per worker (default: `WARRENER_SLOTS`)."""
+    """The number of slots per worker for each of its task queues (default: `WARRENER_SLOTS`)."""
     clear_backlog_within: PositiveDuration = timedelta(seconds=30)
     """The target time for clearing the backlog. A shorter time starts more workers for a shorter period."""
     max_wait: PositiveDuration | None = None

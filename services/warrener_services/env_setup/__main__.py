@@ -15,21 +15,19 @@ from warrener.runtime.service import run_service
 from warrener.targets.site_files import open_site_files
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import TaskExecutor
-from warrener.worker.startup import SlotSharingWorkerGroup, get_site, run_worker
+from warrener.worker.startup import get_site, run_worker
 from warrener.worker.targets import create_provider, get_served_targets
 
 
-async def run(
-    settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
-) -> None:
-    """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds."""
+async def run(settings: Settings, broker: Broker | None = None) -> None:
+    """Run the service until cancelled."""
     async with create_provider(settings) as provider, open_site_files(settings, get_site(settings)) as stores:
         executor: TaskExecutor = EnvironmentTaskExecutor(provider)
         if stores.storage is not None:
             from warrener.worker.stored_environments import StoredEnvironments, builds_on_own_disk
 
             executor = StoredEnvironments(provider, stores.storage) if builds_on_own_disk(provider) else executor
-        await run_worker(settings, broker, executor, apps=get_served_targets(settings), slot_group=slot_group)
+        await run_worker(settings, broker, executor, apps=get_served_targets(settings))
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ from warrener.maintenance.site_cleanup import register_owner
 from warrener.runtime.service import run_service
 from warrener.targets.site_files import get_owner
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator
-from warrener.worker.startup import SlotSharingWorkerGroup, get_site, run_worker
+from warrener.worker.startup import get_site, run_worker
 from warrener.worker.targets import create_provider, get_served_targets
 from warrener_services.job_submission.executor import JobExecutor
 from warrener_services.job_submission.factory import open_executor
@@ -29,11 +29,10 @@ from warrener_services.job_submission.outage_reporter import report_target_outag
 async def run(
     settings: Settings,
     broker: Broker | None = None,
-    slot_group: SlotSharingWorkerGroup | None = None,
     *,
     on_executor: Callable[[JobExecutor], None] = lambda _: None,
 ) -> None:
-    """Run the service until cancelled. With `slot_group`, it shares its slots with workers of other kinds.
+    """Run the service until cancelled.
 
     `on_executor` receives the executor before the worker starts.
     """
@@ -50,7 +49,7 @@ async def run(
         async with open_executor(provider, target) as executor:
             on_executor(executor)
             apps = get_served_targets(settings)
-            await run_worker(settings, broker, executor, apps=apps, slot_group=slot_group, failover=failover)
+            await run_worker(settings, broker, executor, apps=apps, failover=failover)
 
 
 if __name__ == "__main__":

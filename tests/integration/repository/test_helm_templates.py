@@ -51,7 +51,7 @@ _OPTIONS = {
         "nodeSelector": {"pool": "services"},
         "tolerations": [{"operator": "Exists"}],
     },
-    "workers": {"longest-name-1": {"kinds": ["job:2-4"], "settings": {"inherit_env": False}}},
+    "workers": {"longest-name-1": {"kinds": ["job:4"], "settings": {"inherit_env": False}}},
     "kubernetes": {"enabled": True, "namespace": "jobs"},
     "ingress": {"enabled": True, "tlsSecret": "tls"},
 }

@@ -71,12 +71,3 @@ def test_pool_has_no_capacity_if_all_slots_are_withheld() -> None:
     assert not slots.has_capacity.is_set()
     slots.set_limits(by_load=3, limit=None)
     assert slots.has_capacity.is_set()
-
-
-def test_limit_still_applies_after_pool_grows() -> None:
-    slots = SlotPool(2, max_slots=8)
-    slots.set_limits(by_load=0, limit=1)
-    slots.grow(6)
-    assert (slots.count, slots.available, slots.withheld) == (8, 1, 7)
-    slots.set_limits(by_load=0, limit=None)
-    assert slots.available == 8

@@ -11,7 +11,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import structlog
 
@@ -29,9 +29,6 @@ from warrener.worker.functions.process_pool import FunctionLoadError, FunctionPr
 from warrener.worker.functions.registry import WorkerTask, register_functions
 from warrener.worker.functions.thread_pool import FunctionThreadPool, run_in_thread
 from warrener.worker.results import format_exception
-
-if TYPE_CHECKING:
-    from warrener.worker.startup import SlotSharingWorkerGroup
 
 log = structlog.get_logger("warrener.worker")
 
@@ -60,15 +57,12 @@ class Worker:
             raise InvalidSettingsError(f"the worker name {app!r} is not valid: {NAME_RULE}")
         self.app, self.modules, self.functions = app, modules, register_functions(app, tasks)
 
-    async def serve(
-        self, settings: Settings, broker: Broker | None = None, slot_group: SlotSharingWorkerGroup | None = None
-    ) -> None:
+    async def serve(self, settings: Settings, broker: Broker | None = None) -> None:
         """Serve calls until cancelled.
 
         Args:
             settings: The worker's settings.
             broker: The broker to use. By default, the one in the settings is used.
-            slot_group: If given, this worker shares its slots with the other workers in that group.
         """
         from warrener.worker.startup import run_worker
 
@@ -76,7 +70,7 @@ class Worker:
         executor = FunctionCallExecutor(self, threads)
         try:
             with capture_output():
-                await run_worker(settings, broker, executor, apps=(self.app,), slot_group=slot_group)
+                await run_worker(settings, broker, executor, apps=(self.app,))
         finally:
             executor.close()
             threads.shutdown()

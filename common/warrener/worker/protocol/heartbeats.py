@@ -184,7 +184,7 @@ class HeartbeatSender:
             site=identity.site.name,
             host=identity.host,
             member=self.member,
-            slots=self._slots.offered,
+            slots=self._slots.count,
             free=max(0, self._slots.available),
             load=max(0.0, self._dependencies.load()),
             withheld=self._slot_limiter.withheld_by_load,

@@ -20,7 +20,6 @@ from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import BrokerUnavailableError, UnroutableError
 from warrener.core.ids import new_token
 from warrener.messages.base import encode
-from warrener.messages.control import SchedulerDemand
 from warrener.messages.heartbeats import QueueRequest, QueuesDeclared
 from warrener.runtime.broker_watchdog import PROBE_KIND
 from warrener.runtime.messaging import decode_deliveries
@@ -42,7 +41,6 @@ class WorkerInbox:
 
     Attributes:
         is_open: Set once a scheduler has declared the queues for the first time.
-        on_demand: Receives the schedulers' demand for this pool. It must be set before the worker starts.
         on_probe: Called whenever the publishing and the consuming connection have both proved to work.
     """
 
@@ -62,7 +60,6 @@ class WorkerInbox:
             get_inbox_queue(self._identity.name, self._identity.instance_id).name, passive=True
         )
         self.is_open = asyncio.Event()
-        self.on_demand: Callable[[SchedulerDemand], None] | None = None
         self.on_probe: Callable[[], None] = lambda: None
         self._is_due, self._was_requested, self._is_confirmed = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._is_missing = True
@@ -132,7 +129,6 @@ class WorkerInbox:
             instance_id=identity.instance_id,
             task_kind=identity.kind,
             apps=list(identity.apps),
-            wants_demand=self.on_demand is not None,
         )
         started_s = now_s()
         self._is_confirmed.clear()
@@ -177,11 +173,6 @@ class WorkerInbox:
             self.request_queues()
 
     async def _route(self, delivery: BrokerDelivery, handle: Callable[[BrokerDelivery], Awaitable[None]]) -> None:
-        if delivery.kind == SchedulerDemand.KIND:
-            for demand in decode_deliveries([delivery], SchedulerDemand):
-                if self.on_demand is not None:
-                    self.on_demand(demand)
-            return
         self._last_message_s = asyncio.get_running_loop().time()
         if delivery.kind == QueuesDeclared.KIND:
             for confirmation in decode_deliveries([delivery], QueuesDeclared):

@@ -27,7 +27,7 @@
   "root" $
   "component" "kubernetes"
   "values" $values
-  "kinds" (list "job" "env:1-2")
+  "kinds" (list "job" "env:2")
   "settings" (dict
     "target" (printf "kubernetes:///%s" $namespace)
     "target_name" "kubernetes"

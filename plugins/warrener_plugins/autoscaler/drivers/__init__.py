@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 
 from warrener.config.settings import Settings
-from warrener.core.errors import InvalidSettingsError
 from warrener_plugins.autoscaler.config import ScalingGroupConfig
 from warrener_plugins.autoscaler.drivers.base import ScalingGroupDriver
 from warrener_plugins.autoscaler.drivers.compose import ComposeDriver
@@ -14,23 +13,13 @@ from warrener_plugins.autoscaler.drivers.scaling_script import ScriptDriver
 
 
 def create_driver(name: str, group: ScalingGroupConfig, settings: Settings) -> ScalingGroupDriver:
-    """Create the driver that a group's configuration selects.
-
-    Raises:
-        InvalidSettingsError: If workers could not start with this configuration.
-    """
+    """Create the driver that a group's configuration selects."""
     drain_timeout_s = group.drain_timeout.total_seconds()
     if group.compose is not None:
         return ComposeDriver(name, group.compose, drain_timeout_s=drain_timeout_s)
     if group.command is not None:
         return ScriptDriver(name, group.command)
     assert group.processes is not None
-    slots = group.slots or settings.slots
-    if not group.processes.argv and slots < len(group.serves):
-        raise InvalidSettingsError(
-            f"groups.{name}: a worker of {len(group.serves)} kinds needs one slot per kind, but has {slots}; "
-            f"write slots: {len(group.serves)} or more"
-        )
     return ProcessDriver(
         name, group.processes.argv or build_worker_argv(group.serves), settings.state / "autoscaler" / name,
         host=settings.host, environment=build_worker_env(os.environ, settings, group), drain_timeout_s=drain_timeout_s,

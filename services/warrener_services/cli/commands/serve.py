@@ -175,6 +175,26 @@ _add_service("data_staging", "Run a worker that transfers files.")
 _add_service("job_submission", "Run a worker that executes jobs.")
 
 
+@serve.command("worker")
+def serve_worker(
+    *,
+    kinds: Annotated[
+        str, typer.Option(metavar="KIND[:SLOTS],…", help="The task kinds. Each has WARRENER_SLOTS slots by default.")
+    ] = "env,stage,job",
+    app: Annotated[
+        list[str] | None, typer.Option("--app", metavar="MODULE[:WORKER]", help="Also serve this module's functions.")
+    ] = None,
+) -> None:
+    """Run the workers of several kinds in one process.
+
+    Example: warrener serve worker --kinds env:2,stage:4,job
+    """
+    from warrener_services.cli.launch.multi_kind_worker import create_multi_kind_worker
+
+    settings = read_cluster_settings()
+    run_service_and_exit("worker", create_multi_kind_worker(kinds, app or [], settings.slots), settings)
+
+
 @serve.command("app")
 def serve_app(
     module: Annotated[str, typer.Argument(metavar="MODULE[:WORKER]", help="The module that has the functions.")],

@@ -73,25 +73,15 @@ def publish_demand(tick: Tick) -> None:
         if peers.others
         else {}
     )
-    queue_slots = tick.state.fleet.count_slots(tick.now)
-    listed = dict.fromkeys((*demands, *_interleave_pools(queue_slots, lambda queue: queue.pool)))
-    slots = {queue: min(queue_slots[queue], MAX_INT32) for queue in islice(listed, _MAX_TASK_QUEUES)}
-    max_task_slots = _get_max_task_slots(tick)
-    detailed = {
-        queue: _add_scaling_details(tick, queue, demand, max_task_slots.get(queue, 1))
-        for queue, demand in demands.items()
-    }
+    detailed = {queue: _add_scaling_details(tick, queue, demand) for queue, demand in demands.items()}
     demand = SchedulerDemand(
         scheduler=peers.name,
         task_queues=detailed,
         used=used,
-        slots=slots,
         resources=_truncate_table(tick.state.attempts.resources.items(), each_bytes=32),
         reserved=dict(islice(reservations.iter_published_reservations(tick), _MAX_RESERVATIONS)),
     )
     tick.outbox.send_hint("demand", demand)
-    for pool in tick.state.fleet.pools.active:
-        tick.outbox.send_to_inboxes(f"demand.{pool}", demand.for_pool(pool))
     peers.mark_published(demands, tick.now)
 
 
@@ -176,21 +166,11 @@ def _iter_startable_tasks(tick: Tick, queue: PoolQueue) -> Iterator[TaskRow]:
             yield from islice(ready_queue.window, count_within_limits(tick.state, ready_queue))
 
 
-def _get_max_task_slots(tick: Tick) -> dict[PoolQueue, int]:
-    """Return the slot count of the largest in-flight task, for each task queue with a multi-slot task in flight."""
-    found: dict[PoolQueue, int] = {}
-    for row in tick.state.attempts.in_flight.values():
-        if row.slots > 1:
-            found[row.pool_queue] = max(row.slots, found.get(row.pool_queue, 1))
-    return found
-
-
-def _add_scaling_details(tick: Tick, queue: PoolQueue, demand: QueueDemand, max_task_slots: int) -> QueueDemand:
-    """Add to a task queue's demand the backlog details that the autoscaler and workers use to decide on its slots."""
+def _add_scaling_details(tick: Tick, queue: PoolQueue, demand: QueueDemand) -> QueueDemand:
+    """Add to a task queue's demand the backlog details that the autoscaler uses to decide on its workers."""
     state = tick.state
     load = state.attempts.queue_loads.get(queue)
     ready = list(islice(_iter_startable_tasks(tick, queue), _MAX_QUEUED))
-    task_slots = [row.slots for row in ready]
     sites: Counter[str] = Counter()
     if queue.task_queue in SITE_BOUND_QUEUES:
         for row in ready:
@@ -200,9 +180,8 @@ def _add_scaling_details(tick: Tick, queue: PoolQueue, demand: QueueDemand, max_
     oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(
         update={
-            "queued": sum(task_slots),
+            "queued": sum(row.slots for row in ready),
             "sites": dict(sites.most_common(_MAX_SITES)),
-            "max_task_slots": max([max_task_slots, *task_slots]),
             "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), MAX_DURATION_S),
             "method": load.placement_method if load else "",
             "mean_s": load.typical_s if load else 0.0,

@@ -92,7 +92,7 @@ def list_worker_queues(request: QueueRequest, pool: str) -> list[QueueDeclaratio
     """Return the inbox of the worker that sent a request, followed by its dispatch queues."""
     task_queues = (*get_kind_queues(request.task_kind, request.apps), get_worker_queue(request.worker))
     return [
-        get_inbox_queue(request.worker, request.instance_id, wants_demand=request.wants_demand),
+        get_inbox_queue(request.worker, request.instance_id),
         *(get_dispatch_queue(task_queue, pool) for task_queue in task_queues),
     ]
 

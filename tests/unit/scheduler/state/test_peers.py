@@ -175,9 +175,7 @@ def test_demand_is_published_periodically(harness: SchedulerHarness) -> None:
     harness.hints.clear()
     harness.advance(seconds=1)
     published = QueueDemand(in_flight=2, ready=3, queued=3, oldest_s=1)
-    assert list_published_demands(harness) == [
-        SchedulerDemand(scheduler="here", task_queues={TASK_QUEUE: published}, slots={TASK_QUEUE: 2})
-    ]
+    assert list_published_demands(harness) == [SchedulerDemand(scheduler="here", task_queues={TASK_QUEUE: published})]
     harness.advance(seconds=1)
     assert len(list_published_demands(harness)) == 2
 
@@ -244,10 +242,10 @@ def test_single_scheduler_repeats_unchanged_demand_every_five_seconds(alone: Sch
         alone.advance(milliseconds=100)
     assert list_published_demands(alone) == []
     alone.advance(milliseconds=100)
-    assert list_published_demands(alone) == [SchedulerDemand(scheduler="here", slots={TASK_QUEUE: 2})]
+    assert list_published_demands(alone) == [SchedulerDemand(scheduler="here")]
 
 
-def test_demand_includes_largest_task_oldest_age_and_mean_run_time(alone: SchedulerHarness) -> None:
+def test_demand_includes_queued_slots_oldest_age_and_mean_run_time(alone: SchedulerHarness) -> None:
     alone.add_workers(FakeWorker("call-a", slots=4))
     alone.submit({"first": call()})
     alone.deliver(alone.workers["call-a"].report(alone.last_dispatch("first"), seconds=3.0))
@@ -256,9 +254,7 @@ def test_demand_includes_largest_task_oldest_age_and_mean_run_time(alone: Schedu
     alone.submit({f"t{n}": {**call(), "slots": 2} for n in range(3)})
     alone.advance(seconds=7)
     published = list_published_demands(alone)[-1].task_queues[TASK_QUEUE]
-    assert (published.in_flight, published.ready, published.queued, published.max_task_slots) == (4, 4, 6, 4), (
-        "ready: the slots they can fill"
-    )
+    assert (published.in_flight, published.ready, published.queued) == (4, 4, 6), "ready: the slots they can fill"
     assert (published.oldest_s, published.mean_s) == (7.0, 3.0)
 
 

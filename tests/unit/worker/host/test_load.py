@@ -58,7 +58,7 @@ def test_low_memory_withholds_all_slots_immediately() -> None:
 
 @pytest.mark.parametrize(("broker", "left"), [("memory:", 1), ("amqp://rabbit/", 0)])
 def test_embedded_mode_always_keeps_one_slot(broker: str, left: int) -> None:
-    thresholds = _build_worker_config(Settings(broker=broker, load_throttle=True), max_slots=8).thresholds
+    thresholds = _build_worker_config(Settings(broker=broker, load_throttle=True, slots=8)).thresholds
     assert thresholds is not None
     assert samples(LoadThrottle(thresholds), load=50, seconds=30, free=0.01)[-1] == 8 - left
 
@@ -103,7 +103,7 @@ def test_no_slots_are_withheld_with_enough_memory(free: float) -> None:
 
 def test_load_throttling_can_be_toggled_at_runtime():
     throttle = LoadThrottle(
-        _build_worker_config(Settings(broker="amqp://broker", load_throttle=True), max_slots=8).thresholds
+        _build_worker_config(Settings(broker="amqp://broker", load_throttle=True, slots=8)).thresholds
     )
     withheld = []
     for configured in ({}, {"load_throttle": "false"}, {}):

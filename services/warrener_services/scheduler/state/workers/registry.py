@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -434,14 +434,6 @@ class WorkerRegistry:
     def list_available_for(self, project: str, task_queue: TaskQueue, now: datetime) -> list[WorkerRecord]:
         """Return the workers that can accept a project's dispatches from a task queue now."""
         return [worker for worker in self.list_known_for(project, task_queue) if self._is_available(worker, now)]
-
-    def count_slots(self, now: datetime) -> Counter[PoolQueue]:
-        """Return the total slots of the available workers of each task queue."""
-        found: Counter[PoolQueue] = Counter()
-        for worker in self:
-            if self._is_available(worker, now):
-                found.update(dict.fromkeys(worker.pool_queues, worker.slots))
-        return found
 
     def is_alive(self, name: str, now: datetime) -> bool:
         """Return whether a worker is known and its next heartbeat is not overdue."""

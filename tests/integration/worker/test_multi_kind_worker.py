@@ -1,4 +1,4 @@
-"""A multi-kind worker on a real RabbitMQ: its slots follow the backlog, and after a drain it exits when idle."""
+"""A multi-kind worker on a real RabbitMQ: each kind has its own slots, and after a drain it exits when idle."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def client(fleet: LocalInstallation) -> Iterator[Client]:
 
 
 def serve(fleet: LocalInstallation, *options: str) -> None:
-    command = [sys.executable, "-m", "warrener_services.cli", "serve", "worker", "--rebalance-interval", "1s", *options]
+    command = [sys.executable, "-m", "warrener_services.cli", "serve", "worker", *options]
     fleet.run("several", command)
 
 
@@ -45,21 +45,19 @@ def until(client: Client, good: Callable[[dict[str, WorkerView]], bool], within_
     return wait_until_sync(lambda: {worker.name: worker for worker in client.list_workers()}, good, timeout_s=within_s)
 
 
-def test_slots_shift_to_kind_with_backlog(fleet: LocalInstallation, client: Client) -> None:
-    serve(fleet, "--kinds", "env,stage:0-2,job")
-    until(client, lambda found: len(found) == 3)
-    run = client.submit(jobs(30, "0.6"), key="a")
-    found = until(client, lambda found: found["job-several"].slots == 5)
+def test_each_kind_runs_tasks_in_its_own_slots(fleet: LocalInstallation, client: Client) -> None:
+    serve(fleet, "--kinds", "env:1,stage:2,job")
+    found = until(client, lambda found: len(found) == 3)
     assert {name: worker.slots for name, worker in found.items()} == {
-        "env-several": 1, "stage-several": 0, "job-several": 5,
+        "env-several": 1, "stage-several": 2, "job-several": 6,
     }  # fmt: skip
+    run = client.submit(jobs(8, "0"), key="a")
     assert run.wait(timeout=60).state == "succeeded"
     staging = client.submit(
         {"workflow": "s", "tasks": {f"t{n}": {"stage": [{"from": "file:/nowhere", "to": "x"}]} for n in range(3)}},
         key="b",
     )
-    assert staging.wait(timeout=60).state == "failed"  # The tasks were executed, although the stage kind had no slots.
-    assert "rebalancing slots to match the backlog" in fleet.read_log("several")
+    assert staging.wait(timeout=60).state == "failed"  # The tasks were executed, and found no file.
 
 
 def test_drained_worker_exits_after_running_tasks_finish(fleet: LocalInstallation, client: Client) -> None:
