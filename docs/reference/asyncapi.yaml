@@ -257,33 +257,6 @@ channels:
     parameters:
       pool:
         description: the worker pool; the suffix `@default` is omitted
-  pool-demands:
-    description: A scheduler's demand in one pool, for its multi-kind workers.
-    address: demand.{pool}
-    messages:
-      demand:
-        $ref: '#/components/messages/demand'
-    bindings:
-      amqp:
-        is: routingKey
-        exchange:
-          name: warrener.inbox
-          type: direct
-          durable: true
-        bindingVersion: 0.3.0
-    x-queue:
-      name: inbox.{worker}.{instance_id}@{pool}
-      durable: true
-      exclusive: false
-      arguments:
-        x-max-priority: 10
-        x-expires: 300000
-        x-max-length: 10000
-        x-max-length-bytes: 16777216
-        x-overflow: drop-head
-    parameters:
-      pool:
-        description: the worker pool; the suffix `@default` is omitted
   heartbeat-requests:
     description: A scheduler that has just started requests a heartbeat from every worker.
     address: heartbeat-request
@@ -542,13 +515,6 @@ operations:
     summary: 'Sent by: scheduler'
     messages:
     - $ref: '#/channels/attribute-requests/messages/heartbeat-request'
-  send-pool-demands:
-    action: send
-    channel:
-      $ref: '#/channels/pool-demands'
-    summary: 'Sent by: scheduler'
-    messages:
-    - $ref: '#/channels/pool-demands/messages/demand'
   send-heartbeat-requests:
     action: send
     channel:
@@ -3140,12 +3106,6 @@ components:
               type: integer
           title: Sites
           type: object
-        max_task_slots:
-          default: 1
-          maximum: 2147483647
-          minimum: 1
-          title: Max Task Slots
-          type: integer
         oldest_s:
           default: 0.0
           maximum: 1000000000.0
@@ -3243,10 +3203,6 @@ components:
           maxItems: 64
           title: Apps
           type: array
-        wants_demand:
-          default: false
-          title: Wants Demand
-          type: boolean
       required:
       - instance_id
       - kind
@@ -3920,9 +3876,7 @@ components:
         frequently.
 
 
-        Schedulers use it to divide a queue''s slots among themselves, multi-kind workers use it to divide their slots among
-
-        kinds, and the autoscaler uses it to start and stop workers.'
+        Schedulers use it to divide a queue''s slots among themselves, and the autoscaler uses it to start and stop workers.'
       properties:
         to:
           default: ''
@@ -3971,16 +3925,6 @@ components:
               minimum: 0
               type: integer
           title: Used
-          type: object
-        slots:
-          additionalProperties:
-            maximum: 2147483647
-            minimum: 0
-            type: integer
-          maxProperties: 10000
-          propertyNames:
-            maxLength: 255
-          title: Slots
           type: object
         resources:
           maxProperties: 10000

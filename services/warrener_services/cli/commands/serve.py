@@ -179,7 +179,8 @@ _add_service("job_submission", "Run a worker that executes jobs.")
 def serve_worker(
     *,
     kinds: Annotated[
-        str, typer.Option(metavar="KIND[:SLOTS],…", help="The task kinds. Each has WARRENER_SLOTS slots by default.")
+        str,
+        typer.Option(metavar="KINDS", help="The task kinds. Each has WARRENER_SLOTS slots, or those after its colon."),
     ] = "env,stage,job",
     app: Annotated[
         list[str] | None, typer.Option("--app", metavar="MODULE[:WORKER]", help="Also serve this module's functions.")

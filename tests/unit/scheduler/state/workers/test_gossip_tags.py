@@ -62,7 +62,7 @@ def test_no_tags_register_a_worker_or_take_anything_from_one(tags: dict[str, str
     fleet.record_members(report("new", tags), NOW)
     named, other = fleet
     assert other.row == other_before
-    assert (named.row.slots, other.row.slots) == (1, 1)
+    assert [worker.slots for worker in fleet.list_available(named.pool_queues[0], NOW)] == [1, 1]
     assert "bwa" in named.attributes["software"]
     del before["software"]
     assert before.items() <= named.attributes.items()
