@@ -89,29 +89,6 @@ async def test_pause_and_resume_a_schedule(page: Page, ui_server: UiServer):
     assert (await read(ui_server, "/deployments/report"))["state"] == "active"
 
 
-async def test_preview_create_pause_resume_and_cancel_a_backfill(page: Page, ui_server: UiServer):
-    await ui_server.client.deploy(SCHEDULED, owner="ada")
-    await page.goto("workflows/report/backfill")
-    await page.get_by_label("First day").fill("2024-01-01")
-    await page.get_by_label("Last day").fill("2024-02-15")
-    await press(page, "Preview")
-    await page.wait_for_url("**/backfill?*")
-    await page.get_by_label("Last day").fill("2024-03-15")
-    await expect(page.locator("#backfill-preview")).to_have_attribute("inert", "")
-    await press(page, "Preview")
-    await page.wait_for_url(re.compile("2024-03-15"))
-    await press(page, "Start 3 runs")
-    await page.wait_for_url(re.compile("view=backfills"))
-
-    for button, state in (("Pause", "paused"), ("Resume", "running"), ("Cancel backfill", "cancelled")):
-        await press(page, button)
-        if state == "cancelled":
-            await confirm(page, button)
-        await expect(page.locator("#workflow-view .state")).to_have_text(state.capitalize())
-        (backfill,) = (await read(ui_server, "/deployments/report"))["backfills"]
-        assert (backfill["state"], backfill["total"]) == (state, 3)
-
-
 async def test_drain_and_resume_a_worker_and_its_host(page: Page, ui_server: UiServer):
     worker = (await wait_until(ui_server.client.list_workers))[0]
     await page.goto(f"workers/{worker.name}")

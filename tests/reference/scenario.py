@@ -532,6 +532,7 @@ class Scenario:
                 self._locations[run_id], self._parents[run_id] = (run, join_path(path, task.name)), row.parent
             else:
                 origin = "manual" if self._submitting or row.origin is None else row.origin.type
+                origin = "backfill" if row.is_backfill else origin
                 workflow, params = self._submitting or (self.workflow, {})
                 run = self.runs[run_id] = RunModel(run_id, f"run{len(self.runs) + 1}", workflow, params, origin)
                 self._locations[run_id] = run, ""

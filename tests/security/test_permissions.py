@@ -106,7 +106,7 @@ MATRIX = [
         "GET ~/runs/$run/tasks/work/dependencies", "GET ~/runs/$run/tasks/work/output",
         "GET ~/runs/$run/tasks/work/explanation", "GET ~/runs/$run/tasks/work/logs",
         "GET ~/runs/$verbose_run/tasks/work/logs/full",
-        "GET ~/runs/$run/tasks/work/logs/text", "GET ~/archived-runs/$archived_run", "GET ~/backfills/$backfill",
+        "GET ~/runs/$run/tasks/work/logs/text", "GET ~/archived-runs/$archived_run",
         "GET ~/alerts/$alert", "GET /runs/$failed_run", "GET /runs/$waiting_run", "GET /runs/$archived_run",
         *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert",
         "GET /runs/$run/image?path=out.gif"),
@@ -122,8 +122,7 @@ MATRIX = [
         ("POST ~/runs/$new_run/skip", {"task": "gate"}), ("POST ~/runs/$new_run/approve", {"task": "gate"}),
         ("POST ~/runs/$new_run/throttle", {"max_parallel": 1}), ("POST ~/runs/$new_run/change", {"priority": 2})),
     *expect("maintainer object", "401 401 404 404 404 403 403 403 403 200 200",
-        "POST ~/backfills/$backfill/pause", "POST ~/backfills/$backfill/resume",
-        "POST ~/backfills/$new_backfill/cancel", ("POST ~/alerts/$new_alert/ack", {"by": "me"})),
+        ("POST ~/alerts/$new_alert/ack", {"by": "me"})),
 
     *expect("submitter body", "401 401 403 404 404 403 403 202 202 202 202", ("POST ~/runs", {"workflow": GATE})),
     *expect("submitter body", "401 401 403 404 404 403 403 200 200 200 200",
@@ -175,7 +174,7 @@ MATRIX = [
         ("PUT ~/secrets/$new_name", {"value": "hunter2"}), "DELETE ~/secrets/$new_secret",
         ("PUT ~/subscriptions/$new_name", {"topics": ["data"]}), "DELETE ~/subscriptions/$new_subscription",
         ("PUT ~/projects/lab/members/user/$new_member", {"role": "submitter"}),
-        "DELETE ~/projects/lab/members/user/$new_member", "GET /workflows/nightly/backfill"),
+        "DELETE ~/projects/lab/members/user/$new_member"),
     *expect("maintainer project", "401 401 404 404 404 403 403 403 403 202 202",
         ("POST ~/deployments/$new_schedule/backfills", {"from": "2020-01-01", "to": "2021-01-01"})),
 

@@ -12,7 +12,7 @@ The modules are:
     executors.py   The simulated task executors and job runners, and a log of what ran where and when.
     client.py      The client that submits, cancels and reruns runs.
     workflows.py   The random workflows.
-    schedules.py   A scheduled workflow with a backfill, and its checks.
+    schedules.py   A scheduled workflow, and its checks.
     events/        Data sets, events, waits and the result cache, and their checks.
     invariants.py  The conditions that must hold after every commit and at the end.
     semantics.py   The checks that runs follow their definitions and the operator's commands.

@@ -1,4 +1,4 @@
-"""A deployed workflow with a few occurrences and a backfill, and the checks on its final history."""
+"""A deployed workflow with a few occurrences, and the checks on its final history."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from tests.simulation.store import START_TIME, SimDatabase
 from warrener.core.timezones import format_timestamp
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
-from warrener.db.rows.schedules import BackfillRow, WorkflowDeploymentRow, get_schedule_shard
-from warrener.scheduling.timetables.schedule import EPSILON
+from warrener.db.rows.schedules import WorkflowDeploymentRow, get_schedule_shard
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row
 from warrener.workflows.spec.schedule import serialize_schedule
@@ -28,7 +27,6 @@ _FORBIDDEN_ROWS = {
     "a run has not finished": "runs WHERE origin_type NOT NULL AND finished_at IS NULL",
     "occurrences are missing": "schedules WHERE (SELECT count(*) FROM occurrences WHERE origin_type = 'schedule') != "
     f"{_OCCURRENCES}",
-    "a backfill is not done": "backfills WHERE finished_at IS NULL OR started + existing != total",
     "a schedule refresh is left": "schedule_refreshes",
     "a task has begun, and the run in its window did not succeed": f"""tasks t JOIN runs r ON r.id = t.run
         JOIN runs awaited ON awaited.logical_time = r.logical_time - {_STEP.seconds}e6
@@ -40,7 +38,7 @@ _FORBIDDEN_ROWS = {
 
 
 def deploy(seed: int, shards: int, tx: Transaction) -> None:
-    """Deploy the seed's workflow unless it exists. Its backfill overlaps with the regular occurrences."""
+    """Deploy the seed's workflow unless it exists."""
     rng = Random(f"schedule {seed}")
     schedule = {
         "every": _STEP.seconds,
@@ -72,10 +70,6 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
             )
         )
         tx.schedules.deploy(version, shard)
-        span = _START, _START + 2 * _STEP
-        tx.schedules.add_backfill(
-            BackfillRow(version, "b", *span, 1, False, False, "batch", 2, "", _START, _START - EPSILON)
-        )
 
 
 def list_schedule_violations(database: SimDatabase) -> list[str]:

@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until_sync
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 _VARYING = re.compile(
-    r"""\b([0-9a-z]{16}|[0-9a-f]{12})\b                               # the ID of a run or a backfill
+    r"""\b([0-9a-z]{16}|[0-9a-f]{12})\b                               # the ID of a run
       | \b(\w{3}\ )?(\d{4}-\d\d-\d\d[T\ ])?\d\d:[\d:]+(Z|\ [A-Z]{3})\b  # a time
       | \b[\d.]+\ (ms|s|min|h|d)\b(\ \d+\ (s|min|h)\b)?               # a duration
       | (?<=127\.0\.0\.1:)\d+                                         # a port

@@ -42,7 +42,7 @@ SCHEDULED: dict[str, Any] = {
     "schedule": {"cron": "30 2 1 * *", "zone": "Asia/Tokyo", "params": {"day": "{{ previous | date }}"}},
     "tasks": GATED["tasks"],
 }
-"""The runs of this monthly workflow stay unfinished, and so do its backfills."""
+"""The runs of this monthly workflow stay unfinished."""
 
 
 async def wait_for_run(client: AsyncClient, run: str, state: str) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, run_sync
 from warrener.api.admin import PauseRequest
-from warrener.api.schedules import BackfillRequest, BackfillView, DeployRequest, DeployResponse
+from warrener.api.schedules import BackfillRequest, BackfillResponse, DeployRequest, DeployResponse
 from warrener.core.ids import RunId
 from warrener.core.timezones import MAX_DATETIME
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
@@ -20,6 +20,20 @@ from warrener_services.gateway.kinds.runs import pause_schedule, resume_schedule
 from warrener_services.gateway.routes import deployments as routes
 
 SCHEDULE_NAME = "default/w"
+
+
+def submit_backfill(gateway: GatewayContext, begins: str, ends: str, **more: Any) -> BackfillResponse:
+    """Backfill the deployed workflow `w`."""
+
+    async def send() -> BackfillResponse:
+        writer = asyncio.create_task(gateway.submission_writer.run())
+        try:
+            request = BackfillRequest(**{"from": begins, "to": ends, **more})
+            return await routes.create_backfill(SCHEDULE_NAME, request, gateway)
+        finally:
+            writer.cancel()
+
+    return asyncio.run(send())
 
 
 class SchedulesHarness(SchedulerHarness):
@@ -65,12 +79,8 @@ class SchedulesHarness(SchedulerHarness):
             )
         )
 
-    def backfill(self, begins: str, ends: str, **more: Any) -> BackfillView:
-        request = BackfillRequest(**{"from": begins, "to": ends, **more})
-        return asyncio.run(routes.create_backfill(SCHEDULE_NAME, request, self.gateway))
-
-    def get_backfill(self, backfill: BackfillView) -> BackfillView:
-        return run_sync(routes.get_backfill(backfill.id, self.gateway))
+    def backfill(self, begins: str, ends: str, **more: Any) -> BackfillResponse:
+        return submit_backfill(self.gateway, begins, ends, **more)
 
     def advance_to(self, moment: str) -> None:
         """Set the clock to a timestamp, or to a UTC time on the current day, and process everything that is due."""

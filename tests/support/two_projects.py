@@ -115,12 +115,6 @@ class TwoProjects:
         await self.call("maintainer", "POST /deployments", {"workflow": build_scheduled(name := await self.new_name())})
         return name
 
-    async def new_backfill(self) -> str:
-        body = {"from": "2000-01-01", "to": "2021-01-01", "parallel": 1}
-        return str(
-            (await self.call("maintainer", f"POST /deployments/{await self.new_schedule()}/backfills", body))["id"]
-        )
-
     async def new_dataset(self) -> str:
         await self.call(
             "owner", "POST /announcements", {"announcements": [{"dataset": (name := await self.new_name())}]}
@@ -319,7 +313,6 @@ async def _add_shared_objects(site: TwoProjects) -> None:
         "waiting_run": waiting,
         "archived_run": ARCHIVED_RUN,
         "worker": worker.name,
-        "backfill": await site.new_backfill(),
         "dead_letter": await site.new_dead_letter(),
         "digest": digest,
         "static": get_static_version(),

@@ -147,7 +147,7 @@ _KINDS = (
         "schedules",
         "project",
         _build_pause_verbs(Role.MAINTAINER, "api.schedules:ScheduleView"),
-        "It starts no new runs, but its backfills continue.",
+        "It starts no new runs.",
     ),
     ObjectKind(
         "schedule-label",
@@ -155,14 +155,6 @@ _KINDS = (
         "project",
         _build_pause_verbs(Role.MAINTAINER, "[api.schedules:ScheduleView]"),
         "The schedules with this label start no new runs.",
-    ),
-    ObjectKind(
-        "backfill",
-        "backfills",
-        "object",
-        _build_pause_verbs(Role.MAINTAINER, "api.schedules:BackfillView"),
-        "It starts no new runs.",
-        needs_scheduler=True,
     ),
     ObjectKind("user", "users", "installation", _build_apply_verb(Role.ADMIN, "api.users:UserDefinition")),
     ObjectKind(
@@ -291,7 +283,6 @@ _LIST_COMMANDS = {
     "run": "warrener runs",
     "schedule": "warrener workflows list",
     "workflow": "warrener workflows list",
-    "backfill": "warrener workflows show WORKFLOW",
     "worker": "warrener workers",
     "host": "warrener workers",
     "site": "warrener workers",

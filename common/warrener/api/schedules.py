@@ -50,8 +50,8 @@ class TriggerRunRequest(AttributedRequest):
 class BackfillRequest(AttributedRequest):
     """A request to run a workflow for past logical times. Times without a UTC offset use the schedule's time zone."""
 
-    id: NameText | None = Field(
-        default=None, description="An idempotency key. The same ID always returns the same backfill."
+    key: NameText | None = Field(
+        default=None, description="An idempotency key for `force` and `failed`. Other backfills need none."
     )
     begins: ShortString = Field(
         alias="from", description="The start of the range, as a date or a timestamp (inclusive)."
@@ -60,14 +60,13 @@ class BackfillRequest(AttributedRequest):
         alias="to", description="The end of the range, as a date (inclusive) or a timestamp (exclusive)."
     )
     parallel: int = Field(default=1, ge=1, le=1_000, description="The maximum number of concurrent runs.")
-    newest_first: bool = False
     force: bool = Field(default=False, description="Also run the logical times that already have a run.")
     failed: bool = Field(
         default=False, description="Run only the logical times whose latest run failed or was cancelled."
     )
     task_class: NameText | None = Field(
         default=None,
-        description="The class of every task. The default is batch, but with the workflow's own retry settings.",
+        description="The class of every task. By default, tasks keep their classes, and get a low priority.",
     )
     confirmed: bool = Field(
         default=False, description=f"Must be true to start more than {MAX_UNCONFIRMED_RUNS:,} runs."
@@ -130,28 +129,21 @@ class ManualRunView(ResponseModel):
     run: LongString
 
 
-class BackfillView(ResponseModel):
-    """A backfill. Each of its `total` logical times is eventually counted in `started`, `existing` or `rejected`."""
+class BackfillResponse(ResponseModel):
+    """The runs that a backfill has submitted or, for a dry run, would submit."""
 
-    id: LongString
     workflow: LongString
     version: Int64
-    deployed_at: UtcDatetime | None = Field(default=None, description="When that version was deployed.")
+    deployed_at: UtcDatetime = Field(description="When that version was deployed.")
     zone: LongString = "UTC"
-    state: LongString = Field(description="planned, running, paused, cancelled, or finished.")
-    begins_at: UtcDatetime
-    ends_at: UtcDatetime
-    total: Int64
-    started: Int64 = 0
-    existing: Int64 = 0
-    only_failed: bool = Field(
-        default=False, description="If true, `existing` counts the logical times that have no failed run."
-    )
-    rejected: Int64 = 0
-    active_runs: Int64 = Field(default=0, description="The number of unfinished runs.")
-    failed: Int64 = Field(default=0, description="The number of runs that failed or were cancelled.")
+    tag: LongString = Field(description="The tag of the runs. Repeating the request gives the same tag.")
+    total: Int64 = Field(description="The number of logical times in the range.")
+    new: Int64 = Field(description="The number of logical times that get a run from this request.")
     times: list[UtcDatetime] = Field(
-        default=[], max_length=MAX_PAGE_SIZE, description="In a dry run, the first logical times that would run."
+        default=[], max_length=MAX_PAGE_SIZE, description="The first of the logical times that get a run."
+    )
+    runs: ResponseList[LongString] = Field(
+        default=[], description="The IDs of the unfinished runs that already had the tag, and then of the new runs."
     )
     manual_runs: list[ManualRunView] = Field(
         default=[],
@@ -161,11 +153,10 @@ class BackfillView(ResponseModel):
 
 
 class ScheduleDetailView(ScheduleView):
-    """A deployed workflow with its latest versions, its latest backfills and its unfinished runs."""
+    """A deployed workflow with its latest versions and its unfinished runs."""
 
     definition: Json = None
     versions: list[WorkflowVersionView] = Field(default=[], max_length=MAX_PAGE_SIZE)
-    backfills: list[BackfillView] = Field(default=[], max_length=MAX_PAGE_SIZE)
     active_runs: list[LongString] = Field(default=[], max_length=MAX_PAGE_SIZE)
 
 
@@ -176,12 +167,11 @@ class ScheduleOccurrenceView(ResponseModel):
     offset_s: Int64 = Field(description="The UTC offset of the schedule's time zone at that time, in seconds.")
     tz: LongString = Field(description="The version of the tz database.")
     origin_type: LongString = Field(description="What created the occurrence: schedule, backfill or manual.")
-    backfill: LongString | None = Field(default=None, description="The ID of the backfill that created it, if any.")
     version: Int64
     state: LongString
     reason: LongString | None = None
     detail: LongString | None = None
-    triggered_by: LongString | None = Field(default=None, description="The user who triggered a manual occurrence.")
+    triggered_by: LongString | None = Field(default=None, description="The user who triggered or backfilled the run.")
     superseded_by: UtcDatetime | None = Field(
         default=None, description="The logical time of the occurrence that replaced this one."
     )

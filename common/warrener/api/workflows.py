@@ -80,7 +80,7 @@ class WorkflowDetailView(ResponseModel):
     description: LongString = ""
     deployment: ScheduleDetailView | None = Field(
         default=None,
-        description="Its versions, schedule and backfills, if it is or was deployed. The `definition` is left out.",
+        description="Its versions and schedule, if it is or was deployed. The `definition` is left out.",
     )
     source_run: LongString | None = Field(
         default=None, description="The run whose definition is described. It is null for the deployed definition."

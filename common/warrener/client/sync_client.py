@@ -302,8 +302,6 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     trigger = blocking(_CombinedClientApi.trigger)
     list_occurrences = blocking(_CombinedClientApi.list_occurrences)
     create_backfill = blocking(_CombinedClientApi.create_backfill)
-    get_backfill = blocking(_CombinedClientApi.get_backfill)
-    cancel_backfill = blocking(_CombinedClientApi.cancel_backfill)
 
     # Uploads
     prepare = blocking(_CombinedClientApi.prepare)

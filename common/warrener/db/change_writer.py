@@ -43,7 +43,6 @@ from warrener.db.tables import (
     alerts,
     attempts,
     audit_entries,
-    backfills,
     dead_letters,
     format_headers,
     get_field_names,
@@ -205,6 +204,7 @@ _SUBMISSION_COLUMNS = (
     "task_class",
     "retry_class",
     "when_full",
+    "is_backfill",
     "notify_ended",
     "notify_failed",
     "notify_late",
@@ -500,15 +500,11 @@ _LIMIT_EDITS = (
 
 # Schedules
 
-_SCHEDULE_COLUMNS = ("name", "cursor", "next_at", "due_at", "waiting", "backfilled_until", "is_lagging")
-_BACKFILL_COLUMNS = ("id", "cursor", "started", "existing", "rejected", "finished_at")
+_SCHEDULE_COLUMNS = ("name", "cursor", "next_at", "due_at", "waiting", "is_lagging")
 
 _SCHEDULE_EDITS = (
     _TableWriteSpec(
         "schedules.updated", "update", schedules, _SCHEDULE_COLUMNS, attrgetter(*_SCHEDULE_COLUMNS), guards=1
-    ),
-    _TableWriteSpec(
-        "schedules.backfills", "update", backfills, _BACKFILL_COLUMNS, attrgetter(*_BACKFILL_COLUMNS), guards=1
     ),
     _build_insert_edit("schedules.occurrences", occurrences, tuple, upsert=True),
     _build_insert_edit("schedules.refreshes", schedule_refreshes, tuple),

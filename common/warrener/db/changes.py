@@ -19,7 +19,7 @@ from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
-from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow
+from warrener.db.rows.schedules import ScheduleOccurrenceRow, ScheduleRow
 from warrener.db.rows.tasks import (
     AttemptUsageRow,
     ConditionalTaskUpdate,
@@ -133,10 +133,9 @@ class LimitUsageChanges:
 
 @dataclass(slots=True)
 class ScheduleChanges:
-    """Changes to schedules, backfills and their occurrences."""
+    """Changes to schedules and their occurrences."""
 
     updated: list[ScheduleRow] = field(default_factory=list)  # Updates their progress.
-    backfills: list[BackfillRow] = field(default_factory=list)  # Updates their progress.
     occurrences: list[ScheduleOccurrenceRow] = field(default_factory=list)  # New rows, or updates of waiting ones.
     refreshes: Sequence[tuple[int, str]] = ()  # Schedules that their leaders must reload, with shards.
     done_refreshes: list[int] = field(default_factory=list)  # IDs of processed refreshes.

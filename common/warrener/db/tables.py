@@ -58,7 +58,7 @@ from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, UploadRow, WorkflowDefinitionRow
-from warrener.db.rows.schedules import BackfillRow, ScheduleOccurrenceRow, ScheduleRow, WorkflowDeploymentRow
+from warrener.db.rows.schedules import ScheduleOccurrenceRow, ScheduleRow, WorkflowDeploymentRow
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
 from warrener.db.rows.suspensions import SuspensionRow
@@ -182,7 +182,9 @@ IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 HOLDS_ORIGIN_SLOT = text("origin_type IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 INHERITS_ORIGIN = text("origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
-IS_QUEUED = text("blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin_type IS NOT NULL)")
+IS_QUEUED = text(
+    "blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin_type IS NOT NULL OR is_backfill)"
+)
 IS_PENDING = text("deferred IS NOT TRUE")
 IS_GRANT = text("action = 'admit'")
 IS_WAITING = text("state = 'waiting'")
@@ -719,16 +721,6 @@ run_outcomes = Table(  # The final states of deleted top-level runs, for the tas
     Column("state", Text),  # NULL marks that the workflow's outcomes up to this time were deleted.
     Column("finished_at", TimestampColumnType, nullable=False),
     Index("run_outcomes_times", "workflow", "time", "run"),
-)
-
-backfills = _build_table(
-    "backfills",
-    BackfillRow,
-    ["id"],
-    Column("schedule", Text, nullable=False),
-    Column("version", Integer, nullable=False),
-    Index("backfills_schedule", "schedule", "finished_at"),
-    exclude={"deployed"},
 )
 
 # The event processor's tables

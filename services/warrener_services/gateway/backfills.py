@@ -1,52 +1,60 @@
-"""Validate, create and control backfills. The scheduler that leads the schedule's shard starts their runs."""
+"""Submit the runs of a deployed workflow for past logical times.
+
+A backfill has no state of its own. It is one submission of ordinary runs with a common tag, whose `concurrency` key
+makes them start oldest first and a few at a time. The schedule's history records each run, so a repeated request finds
+nothing left to submit.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import json
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
-from datetime import datetime
+from dataclasses import replace
+from datetime import datetime, timedelta
 from functools import partial
 from itertools import islice
 
 from warrener.api.base import MAX_PAGE_SIZE
-from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest, BackfillView, ManualRunView
-from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
-from warrener.core.ids import RunId, new_token
+from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest, BackfillResponse, ManualRunView
+from warrener.core.errors import ConflictError, InvalidWorkflowError
+from warrener.core.ids import RunId, RunIdempotencyKey, choose_shard, new_run_id, new_token
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.timezones import SECOND, format_timestamp, parse_datetime
-from warrener.core.validation_messages import format_name
+from warrener.core.timezones import format_timestamp, parse_datetime
 from warrener.db.base import Transaction
-from warrener.db.rows.schedules import BACKFILL_CLASS, BackfillDesiredState, BackfillRow
+from warrener.db.rows.runs import RunRow, build_annotations
+from warrener.db.rows.schedules import ScheduleOccurrenceState, WorkflowDeploymentRow, new_occurrence
+from warrener.events.topics import compute_short_digest
 from warrener.scheduling.timetables.schedule import EPSILON, Schedule
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.spec.schedule import find_self_dependency, load_schedule, render_schedule_params
+from warrener.workflows.spec.schedule import load_schedule, render_schedule_params, try_load_schedule
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import (
-    build_backfill_view,
     check_deployment_owner,
-    get_deployment,
     get_scheduled_deployment,
     load_deployed_definition,
-    request_schedule_refresh,
-    validate_scheduled_run,
 )
+from warrener_services.gateway.submission_admission import admit_submission, enforce_policies, validate_submission
+from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
-_MAX_LOGICAL_TIMES = 100_000
-_MAX_OPEN_BACKFILLS = 10
-_QUERY_BATCH_SIZE = 5_000
+_PRIORITY = 2
+"""The priority of the runs unless the request names a class. It is low, so that scheduled runs go first."""
+_MAX_LOGICAL_TIMES = 10_000
+_MAX_VERSIONS = 100
 
 
-async def create_backfill(gateway: GatewayContext, name: str, request: BackfillRequest) -> BackfillView:
-    """Create a backfill or, for a dry run, report what it would run.
+async def submit_backfill(gateway: GatewayContext, name: str, request: BackfillRequest) -> BackfillResponse:
+    """Submit the runs of a backfill in one transaction or, for a dry run, report what would be submitted.
 
     Raises:
         NotFoundError: If the workflow is not deployed.
         InvalidWorkflowError: If the options, the time range or the workflow's runs are invalid.
-        ConflictError: If the backfill needs confirmation, or conflicts with the deployment or other backfills.
+        ConflictError: If the backfill needs confirmation, or the deployment has no schedule or no valid owner.
+        OverloadedError: If a quota of unfinished runs or the backlog is full.
     """
     if request.force and request.failed:
         raise InvalidWorkflowError(
@@ -57,86 +65,155 @@ async def create_backfill(gateway: GatewayContext, name: str, request: BackfillR
                 )
             ]
         )
-    deployed, now = (await gateway.read(lambda tx: get_scheduled_deployment(tx, name))).deployed, gateway.clock.now()
+    deployed = (await gateway.read(lambda tx: get_scheduled_deployment(tx, name))).deployed
     await check_deployment_owner(gateway, deployed)
     schedule = await asyncio.to_thread(load_schedule, deployed.rule or "")
-    span = _parse_range(schedule, request, now)
-    # A failed run may have a logical time from an earlier version of the schedule.
-    recorded = (
-        await gateway.read(lambda tx: tx.occurrences.list_times_with_runs(name, *span, _MAX_LOGICAL_TIMES + 1))
-        if request.failed
-        else ()
+    span = _parse_range(schedule, request, gateway.clock.now())
+    recorded: Sequence[datetime] = ()
+    if request.failed:  # A failed run may have a logical time from an earlier version of the schedule.
+        recorded = await gateway.read(
+            lambda tx: tx.occurrences.list_times_with_runs(name, *span, _MAX_LOGICAL_TIMES + 1)
+        )
+    all_times = await asyncio.to_thread(_list_logical_times, schedule, *span, recorded)
+    tag = _build_tag(name, request)
+    unfinished = await gateway.read(lambda tx: tx.runs.list_unfinished_with_tag(deployed.project, tag))
+    if request.force:  # While its runs are unfinished, the same request only continues them.
+        times = [] if unfinished else all_times
+    else:
+        times = await gateway.read(lambda tx: _filter_times_to_run(tx, name, all_times, only_failed=request.failed))
+    response = partial(
+        BackfillResponse,
+        workflow=deployed.workflow,
+        version=deployed.version,
+        deployed_at=deployed.at,
+        zone=schedule.zone.key,
+        tag=tag,
+        total=len(all_times),
+        new=len(times),
+        times=times[:MAX_PAGE_SIZE],
+        runs=unfinished,
     )
-    times = await asyncio.to_thread(_list_logical_times, schedule, *span, recorded)
-    definition = await gateway.read(lambda tx: load_deployed_definition(tx, deployed))
-    await validate_scheduled_run(
-        gateway, deployed, definition, times[0], task_class=request.task_class or BACKFILL_CLASS
-    )
-    row = BackfillRow(
-        deployed,
-        request.id or new_token(gateway.rng),
-        times[0],
-        times[-1] + SECOND,
-        request.parallel,
-        request.newest_first,
-        request.force,
-        request.task_class,
-        len(times),
-        request.by,
-        now,
-        cursor=times[-1] + EPSILON if request.newest_first else times[0] - EPSILON,
-        only_failed=request.failed,
-    )
-    to_run = times if request.force else await _filter_times_to_run(gateway, row, times)
-    if request.newest_first and len(to_run) > request.parallel and (reason := find_self_dependency(definition)):
-        raise InvalidWorkflowError([f"cannot run the newest logical times first: {reason}"])
-    if request.dry_run:
-        first = sorted(to_run, reverse=request.newest_first)[:MAX_PAGE_SIZE]
-        plan = {"id": "", "state": "planned", "existing": len(times) - len(to_run), "times": first}
-        if not request.force and (
-            manual := await gateway.read(lambda tx: tx.monitoring.list_manual_successes(deployed))
-        ):
-            plan["manual_runs"] = await asyncio.to_thread(_match_manual_runs, definition, schedule, first, manual)
-        return build_backfill_view(row, {}).model_copy(update=plan)
-    if len(to_run) > MAX_UNCONFIRMED_RUNS and not request.confirmed:
+    if not times:
+        return response()
+    if len(times) > MAX_UNCONFIRMED_RUNS and not (request.confirmed or request.dry_run):
         raise ConflictError(
-            f"this backfill would start {len(to_run):,} runs; "
+            f"this backfill would start {len(times):,} runs; "
             f"set `confirmed` to start more than {MAX_UNCONFIRMED_RUNS:,}"
         )
-    return await gateway.write(lambda tx: _insert_backfill(tx, row))
+    definition = await gateway.read(lambda tx: load_deployed_definition(tx, deployed))
+    submission = await _validate_runs(gateway, deployed, definition, times, request)
+    _limit_concurrency(gateway, submission.rows, tag, request.parallel)
+    if request.dry_run:
+        await enforce_policies(gateway, submission)
+        if request.force:
+            return response()
+        manual = await gateway.read(lambda tx: tx.monitoring.list_manual_successes(deployed))
+        repeated = await asyncio.to_thread(_match_manual_runs, definition, schedule, times[:MAX_PAGE_SIZE], manual)
+        return response(manual_runs=repeated)
+    occurrences = []
+    annotations = []
+    for logical_time, run in zip(times, submission.rows, strict=True):
+        occurrence = new_occurrence(
+            deployed, logical_time, schedule.zone, gateway.clock.now(), origin_type="backfill", origin=run.id
+        )
+        occurrences.append(
+            occurrence._replace(state=ScheduleOccurrenceState.STARTED, run=run.id, triggered_by=request.by)
+        )
+        annotations += build_annotations(run.id, [tag], "")
+    await gateway.write(lambda tx: tx.schedules.mark_backfilled(name, times[-1]))
+    submitted = await admit_submission(gateway, replace(submission, occurrences=occurrences, annotations=annotations))
+    new = [run.id for run in submitted.runs if run.new]
+    return response(new=len(new), runs=[*unfinished, *new])
 
 
-def get_backfill_status(tx: Transaction, backfill: str) -> BackfillView:
-    """Return a backfill's progress. Raise `NotFoundError` if it does not exist."""
-    row = get_backfill_row(tx, backfill)
-    return build_backfill_view(row, tx.occurrences.count_backfill_states(row))
+def _build_tag(name: str, request: BackfillRequest) -> str:
+    """Return the tag of a backfill's runs, which is the same whenever the request is repeated."""
+    digest = compute_short_digest(dump_json([name, request.begins, request.ends, request.force]))
+    return f"backfill-{digest[:10]}"
 
 
-def set_backfill_state(tx: Transaction, backfill: str, desired_state: BackfillDesiredState) -> None:
-    """Store the state that a user has requested for a backfill.
+async def _validate_runs(
+    gateway: GatewayContext,
+    deployed: WorkflowDeploymentRow,
+    definition: Json,
+    times: Sequence[datetime],
+    request: BackfillRequest,
+) -> ValidatedSubmission:
+    """Validate a run for each logical time, and return them as one submission."""
+    schedules = [load_schedule(deployed.rule or "")]
+    if request.failed:
+        versions = await gateway.read(lambda tx: tx.schedules.list_versions(deployed.schedule, _MAX_VERSIONS))
+        schedules += await asyncio.to_thread(_load_earlier_timetables, schedules[0], versions)
+    # A time that has had a run before needs a key that differs from that run's.
+    is_repetition = request.force or request.failed
+    key_suffix = f"/{request.key or new_token(gateway.rng)}"[:32] if is_repetition else ""
+
+    def build_body(page: Sequence[datetime]) -> bytes:
+        runs = [
+            {
+                "key": f"backfill {deployed.workflow}@{format_timestamp(logical_time)}{key_suffix}",
+                "logical_time": logical_time.isoformat(),
+                "params": _render_params(schedules, logical_time),
+                "task_class": request.task_class,
+                "priority": None if request.task_class else _PRIORITY,
+            }
+            for logical_time in page
+        ]
+        return json.dumps({"workflow": definition, "owner": deployed.owner, "runs": runs}).encode()
+
+    parts = []
+    for first in range(0, len(times), MAX_PAGE_SIZE):
+        body = await asyncio.to_thread(build_body, times[first : first + MAX_PAGE_SIZE])
+        parts.append(await validate_submission(gateway, deployed.project, body, has_stored_owner=True))
+    rows = [run for part in parts for run in part.rows]
+    for run in rows:
+        run.is_backfill = True
+    return replace(parts[0], rows=rows, violations=[violation for part in parts for violation in part.violations])
+
+
+def _load_earlier_timetables(schedule: Schedule, versions: Sequence[WorkflowDeploymentRow]) -> list[Schedule]:
+    """Return copies of a schedule with the timetables of its earlier versions."""
+    rules = dict.fromkeys(version.rule for version in versions)
+    earlier = filter(None, map(try_load_schedule, rules))
+    return [replace(schedule, timetable=other.timetable, zone=other.zone) for other in earlier]
+
+
+def _render_params(schedules: Sequence[Schedule], logical_time: datetime) -> dict[str, Json]:
+    """Return a run's parameters. `previous` and `next` come from the first timetable that has its logical time."""
+    with_time = (
+        schedule
+        for schedule in schedules
+        if schedule.timetable.with_bounds().seek(logical_time - EPSILON) == logical_time
+    )
+    return render_schedule_params(next(with_time, schedules[0]), logical_time, TemplateCostBudget())
+
+
+def _limit_concurrency(gateway: GatewayContext, runs: Sequence[RunRow], tag: str, parallel: int) -> None:
+    """Make runs start in the given order, and at most `parallel` at once.
+
+    A run has only one concurrency key. If its workflow has one, that key stays, with a lower maximum. Otherwise the tag
+    becomes the key.
 
     Raises:
-        NotFoundError: If the backfill does not exist.
-        ConflictError: If the backfill has already finished or been cancelled.
+        InvalidWorkflowError: If the runs have several keys, which together allow more than `parallel` runs.
     """
-    row = get_backfill_row(tx, backfill)
-    if row.desired_state == desired_state == "cancelled":
-        return
-    if row.finished_at is not None or row.desired_state == "cancelled":
-        raise ConflictError(
-            f"backfill {row.id} has already ended; create a new backfill for the logical times that have no run"
+    runs_by_key = Counter(run.concurrency for run in runs)
+    allowed = sum(min(count, runs[0].max_runs or 1) for count in runs_by_key.values())
+    if len(runs_by_key) > 1 and allowed > parallel:
+        message = (
+            f"concurrency.key: it differs between these logical times, so {allowed:,} of their runs could be active "
+            f"at once; allow that with --parallel {allowed}, choose a shorter range, or use a constant key"
         )
-    tx.schedules.set_backfill_state(backfill, desired_state)
-    request_schedule_refresh(tx, get_deployment(tx, row.deployed.schedule))
-
-
-def get_backfill_row(tx: Transaction, backfill: str) -> BackfillRow:
-    """Return a backfill. Raise `NotFoundError` if it does not exist."""
-    if (row := tx.schedules.get_backfill(backfill)) is None:
-        raise NotFoundError(
-            f"there is no backfill '{format_name(backfill)}'; `warrener workflows show WORKFLOW` lists them"
-        )
-    return row
+        raise InvalidWorkflowError([message])
+    now = gateway.clock.now()
+    for n, run in enumerate(runs):
+        if run.concurrency is None:
+            run.concurrency = f"{run.project}/{tag}"
+            run.shard = choose_shard(RunIdempotencyKey("", tag, run.project), gateway.get_shard_count())
+        run.max_runs = min(parallel, run.max_runs or parallel)
+        run.when_full = None
+        run.accepted_at = now + timedelta(microseconds=n)
+        run.id = new_run_id(run.accepted_at, run.shard, gateway.rng)  # The ID contains the shard.
 
 
 def _parse_range(schedule: Schedule, request: BackfillRequest, now: datetime) -> tuple[datetime, datetime]:
@@ -171,19 +248,11 @@ def _list_logical_times(
     return times
 
 
-async def _filter_times_to_run(gateway: GatewayContext, row: BackfillRow, times: Sequence[datetime]) -> list[datetime]:
-    """Return the logical times for which the backfill would currently start a run."""
-
-    def filter_batch(batch: Sequence[datetime], tx: Transaction) -> set[datetime]:
-        name = row.deployed.schedule
-        return (
-            tx.occurrences.filter_failed(name, batch)
-            if row.only_failed
-            else {*batch} - tx.occurrences.filter_with_runs(name, batch)
-        )
-
-    batches = (times[n : n + _QUERY_BATCH_SIZE] for n in range(0, len(times), _QUERY_BATCH_SIZE))
-    return [item for batch in batches for item in await gateway.read(partial(filter_batch, batch))]
+def _filter_times_to_run(tx: Transaction, name: str, times: Sequence[datetime], *, only_failed: bool) -> list[datetime]:
+    """Return the logical times that have no run or, with `only_failed`, whose latest run has not succeeded."""
+    if only_failed:
+        return sorted(tx.occurrences.filter_failed(name, times))
+    return sorted({*times} - tx.occurrences.filter_with_runs(name, times))
 
 
 def _match_manual_runs(
@@ -209,27 +278,7 @@ def _match_manual_runs(
         with suppress(InvalidWorkflowError, ValueError):  # The run may have used another version's parameters.
             runs[identify(logical_time, json.loads(params))] = run
     for moment in times:
-        with suppress(InvalidWorkflowError):  # The scheduler rejects this logical time, and records why.
+        with suppress(InvalidWorkflowError):  # All times share one budget here.
             if found := runs.get(identify(moment, render_schedule_params(schedule, moment, budget))):
                 matches.append(ManualRunView(logical_time=moment, run=found))
     return matches
-
-
-def _insert_backfill(tx: Transaction, row: BackfillRow) -> BackfillView:
-    name = row.deployed.schedule
-    tx.schedules.lock(name)
-    if (existing := tx.schedules.get_backfill(row.id)) is not None:
-        if (existing.deployed.schedule, existing.begins_at) != (name, row.begins_at):
-            raise ConflictError(f"another backfill already has the ID {row.id}; choose a different ID")
-        return get_backfill_status(tx, row.id)
-    if (
-        sum(item.desired_state != "cancelled" for item in tx.schedules.list_open_backfills([name]))
-        >= _MAX_OPEN_BACKFILLS
-    ):
-        raise ConflictError(
-            f"{row.deployed.workflow} already has {_MAX_OPEN_BACKFILLS} unfinished backfills; "
-            "wait for one to finish, or cancel one"
-        )
-    request_schedule_refresh(tx, get_scheduled_deployment(tx, name))
-    tx.schedules.add_backfill(row)
-    return build_backfill_view(row, {})

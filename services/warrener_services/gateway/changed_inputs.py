@@ -127,7 +127,7 @@ async def check_definition(gateway: GatewayContext, run: RunRow, *, check_files:
         if check_files:
             check_embedded_files(definition, root.id)
 
-    if root.origin_type is None:
+    if root.origin_type is None and not root.is_backfill:
         await asyncio.to_thread(check)
 
 

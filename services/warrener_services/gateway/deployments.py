@@ -1,4 +1,4 @@
-"""Deploy workflows, trigger their runs, and build the views of their schedules, occurrences and backfills.
+"""Deploy workflows, trigger their runs, and build the views of their schedules and occurrences.
 
 Each deployment of a changed workflow creates a new version. A run keeps the version with which it started.
 """
@@ -16,7 +16,6 @@ from typing import Any
 
 from warrener.api.runs import SubmittedRun
 from warrener.api.schedules import (
-    BackfillView,
     DailyOccurrenceCountsView,
     DeployRequest,
     DeployResponse,
@@ -31,14 +30,12 @@ from warrener.core.cpu_limit import CpuClock, CpuTimeLimit
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError, StoreRejectedError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import get_timezone
 from warrener.core.validation_messages import find_non_json, format_name, format_problems, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
 from warrener.db.rows.schedules import (
     SCHEDULE_ORIGIN,
-    BackfillRow,
     ScheduleOccurrenceRow,
     ScheduleOccurrenceState,
     ScheduleRow,
@@ -131,25 +128,6 @@ async def check_deployment_owner(gateway: GatewayContext, deployed: WorkflowDepl
     """Raise `ConflictError` if the schedulers would reject a deployment's runs because of its owner."""
     if rejection := await gateway.read(lambda tx: get_owner_rejection(tx, deployed.owner, deployed.project)):
         raise ConflictError(rejection)
-
-
-async def validate_scheduled_run(
-    gateway: GatewayContext,
-    deployed: WorkflowDeploymentRow,
-    definition: Json,
-    logical_time: datetime,
-    **extra: Any,
-) -> list[str]:
-    """Validate the run that a schedule would start for a logical time, and return any warnings. Nothing is stored.
-
-    Raises:
-        InvalidWorkflowError: If the run would be rejected.
-    """
-    submission = await _validate_run(
-        gateway, deployed, logical_time, {}, keeps_owner=True, workflow=definition, **extra
-    )
-    await enforce_policies(gateway, submission)
-    return await find_unplaceable_tasks(gateway, submission)
 
 
 async def trigger_run(
@@ -248,32 +226,13 @@ def build_schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> Sche
 
 
 def load_schedule_details(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
-    """Load a deployed workflow's recent versions, backfills and active runs, for its detail view."""
+    """Load a deployed workflow's recent versions and active runs, for its detail view."""
     return {
         "versions": build_views(tx.schedules.list_versions(row.name, _MAX_RECENT_ITEMS), WorkflowVersionView.from_row),
-        "backfills": build_views(
-            tx.schedules.list_backfills(row.name, _MAX_RECENT_ITEMS),
-            lambda item: build_backfill_view(item, tx.occurrences.count_backfill_states(item)),
-        ),
         "active_runs": tx.schedules.get_active_runs([row.name]).get((row.name, SCHEDULE_ORIGIN), ())[
             :_MAX_RECENT_ITEMS
         ],
     }
-
-
-def build_backfill_view(row: BackfillRow, run_counts: Mapping[str, int]) -> BackfillView:
-    """Build the view of a backfill. `run_counts` maps run states to the number of its runs in each."""
-    schedule = try_load_schedule(row.deployed.rule)
-    return BackfillView.from_row(
-        row,
-        workflow=row.deployed.workflow,
-        version=row.deployed.version,
-        deployed_at=row.deployed.at,
-        zone="UTC" if schedule is None else schedule.zone.key,
-        state=row.desired_state if row.finished_at is None or row.desired_state == "cancelled" else "finished",
-        active_runs=sum(number for state, number in run_counts.items() if state not in FINAL_RUN_STATES),
-        failed=run_counts.get(RunState.FAILED, 0) + run_counts.get(RunState.CANCELLED, 0),
-    )
 
 
 def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: int) -> ScheduleOccurrencePage:
@@ -290,9 +249,8 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
     runs = tx.runs.load([item.run for item in occurrences if item.run is not None])
 
     def view(occurrence: ScheduleOccurrenceRow) -> ScheduleOccurrenceView:
-        backfill = occurrence.origin if occurrence.origin_type == "backfill" else None
         state = runs[occurrence.run].state if occurrence.run in runs else occurrence.run_state
-        return ScheduleOccurrenceView.from_row(occurrence, backfill=backfill, run_state=state)
+        return ScheduleOccurrenceView.from_row(occurrence, run_state=state)
 
     return ScheduleOccurrencePage(
         occurrences=build_views(occurrences, view),
@@ -362,7 +320,7 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
 
 
 def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
-    """Remove a workflow by deploying an empty version, which stops its schedule and cancels its backfills.
+    """Remove a workflow by deploying an empty version, which stops its schedule.
 
     Raises:
         NotFoundError: If the workflow was never deployed.
@@ -374,8 +332,6 @@ def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
         row.deployed = WorkflowDeploymentRow(name, old.version + 1, None, None, now, old.owner, by, now)
         tx.schedules.deploy(row.deployed, row.shard)
         link_workflow(journal, row.deployed, None)
-        for backfill in tx.schedules.list_open_backfills([name]):
-            tx.schedules.set_backfill_state(backfill.id, "cancelled")
         request_schedule_refresh(tx, row)
     return row
 
@@ -431,7 +387,9 @@ async def _validate_next_run(
             *warnings,
             "the schedule has no future occurrences; use `warrener workflows backfills create` to run past ones",
         ]
-    return [*warnings, *await validate_scheduled_run(gateway, version, definition.definition, first)]
+    submission = await _validate_run(gateway, version, first, {}, keeps_owner=True, workflow=definition.definition)
+    await enforce_policies(gateway, submission)
+    return [*warnings, *await find_unplaceable_tasks(gateway, submission)]
 
 
 def _describe_changes(

@@ -32,7 +32,7 @@ class RoleScope(Enum):
     PUBLIC = auto()  # The route needs no login. It verifies its own signature or token, if any.
     INSTALLATION = auto()
     PROJECT = auto()  # In the project that the request selects, or else in the caller's default project.
-    OBJECT = auto()  # In the project of the run, backfill or alert that the request names.
+    OBJECT = auto()  # In the project of the run or alert that the request names.
     BODY = auto()  # In the project of each run in the request's body.
     SECTIONS = auto()  # In any project. Each section of the file in the body also needs the permission of its kind.
     LIST = auto()  # In the project that the request selects, or else in any project.
@@ -137,8 +137,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/deployments": MAINTAIN_PROJECT,
     "DELETE /api/v1/deployments/{workflow}": MAINTAIN_PROJECT,
     "POST /api/v1/deployments/{workflow}/backfills": MAINTAIN_PROJECT,
-    "GET /api/v1/backfills/{backfill}": VIEW_OBJECT,
-    "POST /api/v1/backfills/{backfill}/cancel": MAINTAIN_OBJECT,
     "GET /api/v1/uploads/directory": USE_PROJECT,
     "POST /api/v1/uploads/missing": USE_PROJECT,
     "POST /api/v1/uploads/chunks": USE_PROJECT,
@@ -225,7 +223,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /datasets": VIEW_PROJECT,
     "GET /datasets/{path}": VIEW_PROJECT,
     "GET /workflows/{name}/start": USE_PROJECT,
-    "GET /workflows/{name}/backfill": MAINTAIN_PROJECT,
     "GET /workers": VIEW_SHARED,
     "GET /workers/{name}": VIEW_SHARED,
     "GET /queues": VIEW_SHARED,

@@ -376,7 +376,7 @@ def _handle_wakeup_message(tick: Tick, message: SchedulerWakeupMessage) -> None:
         tick.state.events.has_wakeups = True
         tick.state.events.is_signalled = True
     else:
-        tick.state.schedules.request_poll(tick.now)  # It may have added a backfill or a delayed run.
+        tick.state.schedules.request_poll(tick.now)  # It may have added a manually triggered or delayed run.
 
 
 def _propagate_results(tick: Tick) -> None:

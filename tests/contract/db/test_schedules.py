@@ -14,7 +14,7 @@ from warrener.core.timezones import get_timezone
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges, TaskChanges
 from warrener.db.rows.runs import WorkflowDefinitionRow
-from warrener.db.rows.schedules import BackfillRow, RunOrigin, WorkflowDeploymentRow, new_occurrence
+from warrener.db.rows.schedules import RunOrigin, WorkflowDeploymentRow, new_occurrence
 
 NAME = "default/w"
 FIRST = WorkflowDeploymentRow(NAME, 1, "d", "{}", NOW, "me", "me", NOW)
@@ -81,7 +81,6 @@ async def test_times_with_runs_include_only_scheduled_and_backfilled_runs(store:
     await write(store, ChangeSet(schedules=ScheduleChanges(occurrences=[*started[:2], *more, *started[4:]])))
     span = NAME, TIMES[1], TIMES[5]
     assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 9)) == [TIMES[1], TIMES[4]]
-    assert await store.read(lambda tx: tx.occurrences.list_times_with_runs(*span, 1, newest_first=True)) == [TIMES[4]]
 
 
 async def test_active_runs_are_listed_oldest_first(store: Store) -> None:
@@ -89,48 +88,33 @@ async def test_active_runs_are_listed_oldest_first(store: Store) -> None:
     await write(
         store,
         ChangeSet(
-            runs=RunChanges(new=[make_run_row(run, id=run, origin_type="backfill", origin_id="b") for run in ids])
+            runs=RunChanges(new=[make_run_row(run, id=run, origin_type="trigger", origin_id="b") for run in ids])
         ),
     )
-    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {
-        (NAME, RunOrigin("backfill", "b")): ids
-    }
+    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {(NAME, RunOrigin("trigger", "b")): ids}
 
 
-async def test_backfill_tracks_its_runs(store: Store) -> None:
-    backfill = BackfillRow(FIRST, "b", TIMES[0], TIMES[2], 1, False, False, "batch", 2, "me", NOW, NOW)
-    await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.add_backfill(backfill)))
-    failed = make_run_row(
-        "b", origin_type="backfill", origin_id="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1]
-    )
-    runs = [make_run_row("a", origin_type="backfill", origin_id="b"), failed, make_run_row("c")]
+async def test_failed_times_are_known_after_their_runs_are_deleted(store: Store) -> None:
+    failed = make_run_row("b", is_backfill=True, state="failed", finished_at=NOW - DAY, logical_time=TIMES[1])
+    runs = [make_run_row("a", is_backfill=True), failed, make_run_row("c")]
     occurrences = [
-        occurrence._replace(origin_type="backfill", origin="b", run=run.id)
+        occurrence._replace(origin_type="backfill", origin=run.id, run=run.id)
         for occurrence, run in zip(OCCURRENCES, runs[:2], strict=False)
     ]
-    backfill.started = 2
-    await write(
-        store,
-        ChangeSet(runs=RunChanges(new=runs), schedules=ScheduleChanges(occurrences=occurrences, backfills=[backfill])),
-    )
-    assert await store.read(lambda tx: tx.schedules.get_active_runs([NAME])) == {
-        (NAME, RunOrigin("backfill", "b")): [runs[0].id]
-    }
-    assert await store.read(lambda tx: tx.schedules.list_open_backfills([NAME])) == [backfill]
-    assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
+    await write(store, ChangeSet(runs=RunChanges(new=runs), schedules=ScheduleChanges(occurrences=occurrences)))
     await store.transact(lambda tx: tx.retention.delete_rows(tx.retention.find_expired_rows(failed.shard, NOW, 9), NOW))
     assert await store.read(lambda tx: tx.runs.load([failed.id])) == {}
     assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == {TIMES[1]}
-    await write(
-        store,
-        ChangeSet(
-            schedules=ScheduleChanges(
-                occurrences=[OCCURRENCES[1]._replace(origin_type="backfill", origin="a", run=runs[2].id, at=NOW + DAY)]
-            )
-        ),
-    )
+    repair = OCCURRENCES[1]._replace(origin_type="backfill", origin=runs[2].id, run=runs[2].id, at=NOW + DAY)
+    await write(store, ChangeSet(schedules=ScheduleChanges(occurrences=[repair])))
     assert await store.read(lambda tx: tx.occurrences.filter_failed(NAME, TIMES)) == set()
-    assert await store.read(lambda tx: tx.occurrences.count_backfill_states(backfill)) == {"accepted": 1, "failed": 1}
+
+
+async def test_latest_backfilled_time_never_decreases(store: Store) -> None:
+    await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
+    await store.transact(lambda tx: tx.schedules.mark_backfilled(NAME, TIMES[2]))
+    await store.transact(lambda tx: tx.schedules.mark_backfilled(NAME, TIMES[1]))
+    assert (await store.read(lambda tx: tx.schedules.load([NAME])))[NAME].backfilled_until == TIMES[2]
 
 
 async def test_compaction_keeps_counts_and_which_times_have_run(store: Store) -> None:

@@ -34,11 +34,9 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
         terminal.check_output("pause", "schedule/beat", "--reason", "enough")
         assert "paused" in terminal.check_output("workflows", "schedules")
         assert "3 of 3 done." in terminal.check_output("workflows", "backfills", "create", *RANGE)
-        assert "finished" in terminal.check_output("workflows", "backfills", "list")
         assert "would start 0 runs" in terminal.check_output("workflows", "backfills", "create", *RANGE, "--dry-run")
-        assert "3 of 3 done, 3 skipped." in terminal.check_output(
-            "workflows", "backfills", "create", *RANGE, "--failed"
-        )
+        repeated = terminal.run("workflows", "backfills", "create", *RANGE, "--failed")
+        assert "Submitted 0 runs of beat; 3 of its logical times have no failed run." in repeated.stderr
         assert "2019-12-31 18:30:02Z" in terminal.check_output("runs")
         assert "--yes" in terminal.run("workflows", "backfills", "create", *RANGE[:-1], "2020-01-01T01:00").stderr
         assert "succeeded" in terminal.check_output("workflows", "trigger", "beat", "-p", "at=007", "--watch")
@@ -60,3 +58,21 @@ def test_deployed_workflow_fires_and_can_be_backfilled(tmp_path: Path) -> None:
     noted = log.read_text().split()
     assert len(noted) == len({*noted}) == sum(occurrence["run"] is not None for occurrence in occurrences)
     assert {"007", "2020-01-01T00:00:02+05:30"} <= {*noted}
+
+
+def test_backfill_is_listed_and_cancelled_by_its_tag(tmp_path: Path) -> None:
+    terminal = Terminal.create(tmp_path)
+    (tmp_path / "slow.yaml").write_text('workflow: slow\nschedule: "@yearly"\ntasks: {a: {argv: [sleep, "600"]}}')
+    command = ("workflows", "backfills", "create", "slow", "--from", "2001-01-01", "--to", "2004-01-01", "--detach")
+
+    def list_states() -> list[str]:
+        runs = json.loads(terminal.check_output("runs", "--tag", tag, "--json"))["runs"]
+        return [run["state"] for run in sorted(runs, key=lambda run: run["logical_time"])]
+
+    with terminal.run_up():
+        terminal.check_output("deploy", "slow.yaml")
+        tag = terminal.run(*command).stdout.strip()
+        assert terminal.run(*command).stdout.strip() == tag
+        wait_until_sync(lambda: list_states() == ["running", "accepted", "accepted", "accepted"])
+        terminal.check_output("cancel", "--tag", tag, "--wait")
+        assert list_states() == ["cancelled"] * 4

@@ -99,10 +99,8 @@ class _Builder:
         client = self._client
         await self._submit("archived", "daily-sales", "grace", {"day": self._get_day(90), "currency": "CHF"})
         await self._wait_until_idle()
-        backfill = await client.create_backfill(
-            "daily-sales", self._get_day(9), self._get_day(6), parallel=2, by="grace"
-        )
-        await poll_until(lambda: client.get_backfill(backfill.id), lambda view: view.state == "finished")
+        await client.create_backfill("daily-sales", self._get_day(9), self._get_day(6), parallel=2, by="grace")
+        await self._wait_until_idle()
         for days_ago in (5, 4, 3, 2):
             await client.trigger("satellite-ingest", {"orbit": 22 + 14 * days_ago})
             await client.trigger("daily-sales", {"day": self._get_day(days_ago)})

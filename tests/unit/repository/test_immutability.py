@@ -35,7 +35,6 @@ MUTABLE_CLASSES = {
     "AlertRow",
     "NotificationRow",
     "ScheduleRow",
-    "BackfillRow",
 }
 """The classes that a scheduler or an alert processor modifies in memory, usually before writing them to the store."""
 

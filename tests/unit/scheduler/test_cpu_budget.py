@@ -98,10 +98,10 @@ def _map(task: dict[str, Any], **top: Any) -> Callable[[Harness], object]:
     return lambda harness: insert_run(harness, {"m": {**task, "for_each": MANY}}, **top)
 
 
-def _backfill(harness: Harness) -> None:
-    harness.deploy({"cron": "* * * * *", "params": {"p": SLOW}}, params={"p": {"type": "string"}})
-    harness.backfill("2026-01-01T00:00", "2026-01-01T16:00", parallel=1000)
-    harness.now += timedelta(seconds=1)
+def _missed_occurrences(harness: Harness) -> None:
+    schedule = {"cron": "* * * * *", "misfire": "all", "overlap": "allow", "params": {"p": SLOW}}
+    harness.deploy(schedule, params={"p": {"type": "string"}})
+    harness.now += timedelta(hours=16)
 
 
 def _accepted_runs(harness: Harness) -> None:
@@ -124,7 +124,7 @@ EXPENSIVE: dict[str, Callable[[Harness], object]] = {
     "arguments of map items": _map(call(args={"x": SLOW})),
     "switches that are all due": _tasks(SLOW_SWITCH),
     "exponential sub-workflows": lambda harness: insert_run(harness, {"a": {"workflow": "w0"}}, workflows=_DOUBLING),
-    "a backfill": _backfill,
+    "missed occurrences": _missed_occurrences,
     "a backlog of accepted runs": _accepted_runs,
 }
 

@@ -70,7 +70,7 @@ class ObjectApi(ClientApiBase):
 
         Args:
             reference: A run ID, `last`, or `KIND/NAME`, such as `schedule/nightly` or `host/node7`.
-            reason: The reason to show to other users. Backfills, triggers and sources do not record it.
+            reason: The reason to show to other users. Triggers and sources do not record it.
             project: The project, if it is not the default project.
             begins_at: For a group of workers or tasks, the time at which the pause begins. The default is now.
             ends_at: For such a group, the time at which the pause ends by itself.

@@ -44,7 +44,7 @@ class ScheduleApi(UploadApi):
         return response
 
     async def undeploy(self, workflow: str, *, project: str | None = None) -> api.schedules.ScheduleView:
-        """Remove a deployed workflow, which ends its schedule and backfills. Its runs and its history are kept.
+        """Remove a deployed workflow, which ends its schedule. Its runs and its history are kept.
 
         Raises:
             NotFoundError: If the workflow is not deployed.
@@ -194,8 +194,8 @@ class ScheduleApi(UploadApi):
 
     async def create_backfill(
         self, /, workflow: str, start: date | str, end: date | str, *, project: str | None = None, **extra: Any
-    ) -> api.schedules.BackfillView:
-        """Start a backfill, which runs a deployed workflow for past logical times.
+    ) -> api.schedules.BackfillResponse:
+        """Submit a run of a deployed workflow for each past logical time in a range.
 
         Args:
             workflow: The name of the deployed workflow.
@@ -207,27 +207,10 @@ class ScheduleApi(UploadApi):
         Raises:
             NotFoundError: If the workflow is not deployed.
             InvalidWorkflowError: If the arguments are invalid.
-            ConflictError: If the backfill needs `confirmed`, its ID is taken, or too many backfills are unfinished.
+            ConflictError: If the backfill needs `confirmed`, or the workflow has no schedule.
         """
-        # The client chooses the ID, so that retries are safe.
-        body = {"by": self._owner, "id": token_hex(6), "from": str(start), "to": str(end), **extra}
+        # The client chooses the key, so that retries are safe.
+        body = {"by": self._owner, "key": token_hex(6), "from": str(start), "to": str(end), **extra}
         return await self._post(
-            api.schedules.BackfillView, build_path("deployments", workflow, "backfills"), body, project=project
+            api.schedules.BackfillResponse, build_path("deployments", workflow, "backfills"), body, project=project
         )
-
-    async def get_backfill(self, backfill: str) -> api.schedules.BackfillView:
-        """Return the progress of a backfill.
-
-        Raises:
-            NotFoundError: If there is no such backfill.
-        """
-        return await self._get(api.schedules.BackfillView, build_path("backfills", backfill))
-
-    async def cancel_backfill(self, backfill: str) -> api.schedules.BackfillView:
-        """Cancel a backfill. The runs that it has already started continue.
-
-        Raises:
-            NotFoundError: If there is no such backfill.
-            ConflictError: If the backfill has already ended.
-        """
-        return await self._post(api.schedules.BackfillView, build_path("backfills", backfill, "cancel"))

@@ -499,6 +499,7 @@ class MonitoringQueries(BaseQueries):
             runs.c.project == deployed.project,
             runs.c.state == RunState.SUCCEEDED,
             runs.c.parent.is_(None),
+            runs.c.is_backfill.is_not(True),
             runs.c.origin_type.is_(None) | runs.c.id.in_(triggered),
         )
         query = select(*runs.c["id", "logical_time", "params"]).where(self._is_in(runs.c.id, latest), is_match)

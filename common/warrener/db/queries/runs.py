@@ -74,7 +74,6 @@ from warrener.db.tables import (
     IS_QUEUED,
     IS_TAG,
     attempts,
-    backfills,
     build_creation_key,
     build_filter_key,
     get_field_names,
@@ -283,13 +282,19 @@ class RunQueries(BaseQueries):
         )
         return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
 
+    def list_unfinished_with_tag(self, project: str, tag: str) -> list[RunId]:
+        """Return the unfinished runs of a project that have a tag, in the order of their acceptance."""
+        tagged = select(run_annotations.c.run).where(IS_TAG, run_annotations.c.text == tag)
+        query = select(runs.c.id).where(runs.c.id.in_(tagged), runs.c.project == project, runs.c.finished_at.is_(None))
+        return [*self._connection.scalars(query.order_by(runs.c.accepted_at))]
+
     def list_unfinished_linked(self, ids: Collection[RunId]) -> list[RunId]:
         """Return the unfinished linked runs that continue these runs."""
         query = select(runs.c.id).where(runs.c.finished_at.is_(None), self._is_in(runs.c.continues, ids))
         return [*self._connection.scalars(query)]
 
     def is_any_active(self, ids: Collection[RunId] | None = None) -> bool:
-        """Return whether any of these runs, or any run or backfill at all, still needs a scheduler.
+        """Return whether any of these runs, or any run at all, still needs a scheduler.
 
         A paused run needs one only while it has an attempt in flight. A finished run that is paused is being reopened.
         """
@@ -301,10 +306,7 @@ class RunQueries(BaseQueries):
             (run_commands.c.run, select(run_commands.c.run)),
         ]
         if ids is None:
-            backfill = select(backfills.c.id).where(
-                backfills.c.finished_at.is_(None), backfills.c.desired_state != "paused"
-            )
-            conditions = [backfill.exists(), *(query.exists() for _, query in queries)]
+            conditions = [query.exists() for _, query in queries]
         else:
             conditions = [query.where(column.in_(sorted(ids))).exists() for column, query in queries]
         return bool(self._connection.scalar(select(or_(*conditions))))

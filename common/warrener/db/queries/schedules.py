@@ -1,4 +1,4 @@
-"""SQL queries for deployed workflows, their schedules and backfills, and the history of their occurrences.
+"""SQL queries for deployed workflows, their schedules, and the history of their occurrences.
 
 Old occurrences are compacted into one row per schedule and day, with one bit for each second of the day.
 """
@@ -46,8 +46,6 @@ from warrener.db.queries.base import (
 )
 from warrener.db.rows.schedules import (
     ActiveRunLimitSlot,
-    BackfillDesiredState,
-    BackfillRow,
     DailyOccurrenceCounts,
     RunOrigin,
     ScheduleOccurrenceRow,
@@ -61,7 +59,6 @@ from warrener.db.tables import (
     INHERITS_ORIGIN,
     IS_GRANT,
     IS_WAITING,
-    backfills,
     compacted_occurrences,
     deployed,
     get_field_names,
@@ -182,26 +179,12 @@ class ScheduleOccurrenceQueries(BaseQueries):
         latest = self._fetch_dict(query)
         return {time for time, state in latest.items() if state in (RunState.FAILED, RunState.CANCELLED)}
 
-    def list_times_with_runs(
-        self, schedule: str, start: datetime, end: datetime, limit: int, *, newest_first: bool = False
-    ) -> Sequence[datetime]:
+    def list_times_with_runs(self, schedule: str, start: datetime, end: datetime, limit: int) -> Sequence[datetime]:
         """Return the first logical times in `[start, end)` that have a scheduled or backfilled run."""
         time = occurrences.c.logical_time
         conditions = occurrences.c.schedule == schedule, _HAS_RUN
         query = select(time).distinct().where(*conditions, time >= start, time < end)
-        return self._connection.scalars(query.order_by(time.desc() if newest_first else time).limit(limit)).all()
-
-    def count_backfill_states(self, backfill: BackfillRow) -> Mapping[str, int]:
-        """Count a backfill's runs by state, as far as the database still has records of them."""
-        query = select(_RUN_STATE, func.count()).select_from(_OCCURRENCES_WITH_RUNS)
-        conditions = (
-            occurrences.c.schedule == backfill.deployed.schedule,
-            occurrences.c.origin == backfill.id,
-            occurrences.c.origin_type == "backfill",
-            _RUN_STATE.is_not(None),
-        )
-        query = query.where(*conditions, occurrences.c.logical_time.between(backfill.begins_at, backfill.ends_at))
-        return self._fetch_dict(query.group_by(_RUN_STATE))
+        return self._connection.scalars(query.order_by(time).limit(limit)).all()
 
     def list_compacted_days(self, schedule: str, before: datetime, limit: int) -> Sequence[DailyOccurrenceCounts]:
         """Return a schedule's latest daily summaries, which replace its old occurrences, before the given time."""
@@ -279,11 +262,10 @@ def _decompress_bitmap(seconds: bytes) -> int:
 _SELECT_REFRESHES = select(schedule_refreshes.c.id, schedule_refreshes.c.schedule)
 _DEPLOYMENT_COLUMN_COUNT = len(WorkflowDeploymentRow._fields)
 _SCHEDULE_COLUMNS = get_field_names(ScheduleRow)[1:]
-_BACKFILL_COLUMNS = get_field_names(BackfillRow)[1:]
 
 
 class ScheduleQueries(BaseQueries):
-    """Queries for deployed workflows, their schedules and their backfills."""
+    """Queries for deployed workflows and their schedules."""
 
     def list_refreshes(
         self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()
@@ -349,13 +331,20 @@ class ScheduleQueries(BaseQueries):
         """Pause a schedule, or resume it if `at` is `None`."""
         self._update(name, paused_at=at, pause_reason=reason)
 
+    def mark_backfilled(self, name: str, until: datetime) -> None:
+        """Make a schedule check whether its logical times up to `until` have a run, before it starts one."""
+        is_earlier = schedules.c.backfilled_until.is_(None) | (schedules.c.backfilled_until < until)
+        self._connection.execute(
+            update(schedules).where(schedules.c.name == name, is_earlier).values(backfilled_until=until)
+        )
+
     def _update(self, name: str, **values: Any) -> None:
         self._connection.execute(update(schedules).where(schedules.c.name == name).values(**values))
 
     def get_active_runs(self, names: Collection[str]) -> Mapping[tuple[str, RunOrigin], Sequence[RunId]]:
         """Return the IDs of these deployed workflows' active runs, oldest first, by workflow and origin.
 
-        The origin is the schedule, backfill or trigger that started the run. Manually triggered runs count as the
+        The origin is the schedule or trigger that started the run. Manually triggered runs count as the
         schedule's own.
         """
         query, bound = _build_select_active_runs(self._dialect)
@@ -366,7 +355,7 @@ class ScheduleQueries(BaseQueries):
         return found
 
     def list_origin_slots(self, names: Collection[str]) -> Sequence[ActiveRunLimitSlot]:
-        """Return the runs that use, or wait for, a place under the run limit of a schedule, backfill or trigger.
+        """Return the runs that use, or wait for, a place under the run limit of a schedule or trigger.
 
         All runs of these deployed workflows are read from one snapshot. A run that has just been given a place can
         appear twice.
@@ -380,30 +369,6 @@ class ScheduleQueries(BaseQueries):
         requested = set(names)
         return [slot for slot in found if slot.schedule in requested]
 
-    def list_open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
-        """Return the unfinished backfills of these schedules, oldest first."""
-        query, bound = _build_select_open_backfills(self._dialect)
-        return self._fetch_all(_to_backfill_row, query, bound.bind_values(names))
-
-    def list_backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
-        """Return a schedule's backfills, with the unfinished ones first and otherwise newest first."""
-        query = _select_backfills(backfills).where(backfills.c.schedule == name).limit(limit)
-        order = backfills.c.finished_at.is_not(None), backfills.c.at.desc()
-        return self._fetch_all(_to_backfill_row, query.order_by(*order))
-
-    def get_backfill(self, backfill_id: str) -> BackfillRow | None:
-        row = self._fetch_first(_to_backfill_row, _select_backfills(backfills).where(backfills.c.id == backfill_id))
-        return row if row is not None and self.is_visible(row.deployed.project) else None
-
-    def add_backfill(self, row: BackfillRow) -> None:
-        values = _get_values(row, _BACKFILL_COLUMNS) | _get_values(row.deployed, ("schedule", "version"))
-        self._connection.execute(insert(backfills), values)
-
-    def set_backfill_state(self, backfill_id: str, desired_state: BackfillDesiredState) -> None:
-        self._connection.execute(
-            update(backfills).where(backfills.c.id == backfill_id).values(desired_state=desired_state)
-        )
-
 
 def _get_values(row: object, names: Iterable[str]) -> dict[str, Any]:
     return {name: getattr(row, name) for name in names}
@@ -413,10 +378,6 @@ def _to_schedule_row(*values: Any) -> ScheduleRow:
     return ScheduleRow(WorkflowDeploymentRow(*values[:_DEPLOYMENT_COLUMN_COUNT]), *values[_DEPLOYMENT_COLUMN_COUNT:])
 
 
-def _to_backfill_row(*values: Any) -> BackfillRow:
-    return BackfillRow(WorkflowDeploymentRow(*values[:_DEPLOYMENT_COLUMN_COUNT]), *values[_DEPLOYMENT_COLUMN_COUNT:])
-
-
 def _is_version(name: ColumnElement[str], version: ColumnElement[int]) -> ColumnElement[bool]:
     return (deployed.c.schedule == name) & (deployed.c.version == version)
 
@@ -424,11 +385,6 @@ def _is_version(name: ColumnElement[str], version: ColumnElement[int]) -> Column
 def _select_schedules(source: FromClause) -> Select[Any]:
     query = select(deployed, *(schedules.c[name] for name in _SCHEDULE_COLUMNS))
     return query.select_from(source.join(deployed, _is_version(schedules.c.name, schedules.c.version)))
-
-
-def _select_backfills(source: FromClause) -> Select[Any]:
-    query = select(deployed, *(backfills.c[name] for name in _BACKFILL_COLUMNS))
-    return query.select_from(source.join(deployed, _is_version(backfills.c.schedule, backfills.c.version)))
 
 
 @lru_cache
@@ -452,13 +408,6 @@ def _is_not_owned_by(owners: Sequence[str]) -> ColumnElement[bool]:
 def _build_select_by_names(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_text_parameter(dialect)
     return _select_schedules(bound.table.join(schedules, schedules.c.name == bound.table.c.text)), bound
-
-
-@lru_cache
-def _build_select_open_backfills(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
-    bound = build_text_parameter(dialect)
-    query = _select_backfills(bound.table.join(backfills, backfills.c.schedule == bound.table.c.text))
-    return query.where(backfills.c.finished_at.is_(None)).order_by(backfills.c.at, backfills.c.id), bound
 
 
 @lru_cache

@@ -95,7 +95,7 @@ class RunRow:
     hidden_tasks: int | None = None
     """How many of `tasks` are helpers that users do not see, or have `TaskFlag.UNCOUNTED`."""
     origin_max: int | None = None
-    """The maximum number of active runs of this run's backfill or trigger. A schedule uses its current `overlap`."""
+    """The maximum number of active runs of this run's trigger. A schedule uses its current `overlap`."""
     origin_workflow: str | None = None
     """The workflow of the top-level run, if this is a child run that inherited that run's origin."""
     waits_for: Literal["quota", "origin"] | None = None
@@ -130,6 +130,8 @@ class RunRow:
     """The random ID under which a local server keeps the environment variables of a top-level run's command."""
     waits_for_env: bool | None = None
     """Whether a local server has paused the run because those variables were lost in a restart."""
+    is_backfill: bool | None = None
+    """Whether a backfill has submitted the run. Such a run reads its workflow's state, but never saves it."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 
@@ -167,7 +169,7 @@ class RunRow:
 
     @property
     def origin(self) -> RunOrigin | None:
-        """The schedule, backfill or trigger whose limit on active runs applies to this run."""
+        """The schedule or trigger whose limit on active runs applies to this run."""
         return None if self.origin_type is None else RunOrigin(self.origin_type, self.origin_id)
 
     @origin.setter
@@ -176,7 +178,7 @@ class RunRow:
 
     @property
     def origin_schedule(self) -> str:
-        """The deployed workflow whose schedule, backfill or trigger started this run or its top-level run."""
+        """The deployed workflow whose schedule or trigger started this run or its top-level run."""
         return build_schedule_name(self.project, self.origin_workflow or self.workflow)
 
     @property

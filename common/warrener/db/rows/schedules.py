@@ -1,4 +1,4 @@
-"""Row types for deployed workflows, their schedules and backfills, and their occurrences.
+"""Row types for deployed workflows, their schedules, and their occurrences.
 
 An occurrence records the decision for one scheduled time.
 
@@ -19,19 +19,17 @@ from warrener.core.ids import RunId, RunIdempotencyKey, choose_shard
 from warrener.core.timezones import SECOND, TZ_VERSION
 
 COMPACT_AFTER = timedelta(days=90)
-BACKFILL_CLASS = "batch"
 
 OriginType = Literal["schedule", "backfill", "manual"]
-RunOriginType = Literal["schedule", "backfill", "trigger"]
-BackfillDesiredState = Literal["running", "paused", "cancelled"]
+RunOriginType = Literal["schedule", "trigger"]
 
 
 class RunOrigin(NamedTuple):
-    """The schedule, backfill or trigger of a deployed workflow whose limit on active runs applies to a run."""
+    """The schedule or trigger of a deployed workflow whose limit on active runs applies to a run."""
 
     type: RunOriginType
     id: str | None = None
-    """The ID of the backfill or the name of the trigger. A workflow has only one schedule, which needs no ID."""
+    """The name of the trigger. A workflow has only one schedule, which needs no ID."""
 
 
 SCHEDULE_ORIGIN = RunOrigin("schedule")
@@ -86,7 +84,7 @@ class ScheduleRow:
     """The time at which the shard leader must next process the schedule."""
     waiting: int = 0
     backfilled_until: datetime | None = None
-    """The latest logical time for which a backfill has started a run."""
+    """The latest logical time for which a backfill has submitted a run. Gateways write it."""
     is_lagging: bool = False
     paused_at: datetime | None = None
     pause_reason: str = ""
@@ -104,8 +102,8 @@ class ScheduleOccurrenceRow(NamedTuple):
     """The record of one scheduled time of a workflow: whether it is waiting, started a run, or was skipped.
 
     `offset_s` is the UTC offset of the schedule's time zone, according to version `tz` of the time zone database.
-    `origin` is the ID of the backfill or of the manually triggered run, depending on `origin_type`. It is
-    part of the primary key, and therefore empty instead of null for the schedule's own occurrences.
+    `origin` is the ID of the run if a user has triggered or backfilled it. It is part of the primary key, and
+    therefore empty instead of null for the schedule's own occurrences.
     """
 
     schedule: str
@@ -125,7 +123,7 @@ class ScheduleOccurrenceRow(NamedTuple):
     run_finished_at: datetime | None = None
     """The time at which that run finished."""
     triggered_by: str | None = None
-    """The user who triggered a manual occurrence."""
+    """The user who triggered or backfilled the run."""
     superseded_by: datetime | None = None
     """The logical time of the occurrence that replaced this one."""
 
@@ -154,39 +152,8 @@ class DailyOccurrenceCounts(NamedTuple):
     skipped: int
 
 
-@dataclass(slots=True)
-class BackfillRow:
-    """A backfill, which runs one version of a workflow for the logical times in `[begins_at, ends_at)`."""
-
-    deployed: WorkflowDeploymentRow
-    id: str
-    begins_at: datetime
-    ends_at: datetime
-    parallel: int
-    newest_first: bool
-    force: bool
-    task_class: str | None
-    """The task class that the user chose. Without one, tasks get `BACKFILL_CLASS` but keep their own retries."""
-    total: int
-    by: str
-    at: datetime
-    cursor: datetime
-    desired_state: BackfillDesiredState = "running"
-    started: int = 0
-    existing: int = 0
-    rejected: int = 0
-    finished_at: datetime | None = None
-    only_failed: bool = False
-    """Whether only failed logical times are run. If so, `existing` counts all logical times that are skipped."""
-
-    @property
-    def origin(self) -> RunOrigin:
-        """The origin of this backfill's runs."""
-        return RunOrigin("backfill", self.id)
-
-
 class ActiveRunLimitSlot(NamedTuple):
-    """A run that counts against the limit on active runs of its schedule, backfill or trigger, or waits to do so.
+    """A run that counts against the limit on active runs of its schedule or trigger, or waits to do so.
 
     `is_granted` is true if an `admit` command has given the run a slot that it has not taken yet.
     """

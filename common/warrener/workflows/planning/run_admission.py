@@ -215,7 +215,9 @@ def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) 
     """
     if run.concurrency is None or run.when_full != "reject":
         return None
-    others = tx.runs.list_by_concurrency_key(run.concurrency, run.max_runs or 1)
+    with_key = tx.runs.list_by_concurrency_key(run.concurrency, run.max_runs or 1)
+    # The runs of a backfill also wait for its own limit, so the key may have room although they are waiting.
+    others = [other for other in with_key if other.blocked is False or not other.is_backfill]
     is_full = len(others) + pending_count >= (run.max_runs or 1)
     return f"concurrency: {format_concurrency_full(run, others)}" if is_full else None
 

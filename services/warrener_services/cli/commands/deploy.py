@@ -98,7 +98,7 @@ def deploy(
 
 @command()
 def undeploy(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
-    """Remove a deployed workflow, and stop its schedule and backfills.
+    """Remove a deployed workflow, and stop its schedule.
 
     Active runs continue, and the history is kept.
 

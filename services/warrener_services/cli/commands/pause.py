@@ -104,7 +104,7 @@ def resume(
     text: _ObjectArgument, *, reason: RunReasonOption = "", project: ProjectOption = None, as_json: JsonOption = False
 ) -> None:
     """Resume what `pause` has paused."""
-    from warrener_services.cli.formatting.schedules import describe_next_occurrence, format_backfill_progress
+    from warrener_services.cli.formatting.schedules import describe_next_occurrence
 
     reference = parse_reference("resume", text)
     with open_client() as client, _suggest_kind(text):
@@ -117,8 +117,6 @@ def resume(
             message += f" To follow it: warrener status {done.id} --watch"
         case "schedule":
             message += f" {describe_next_occurrence(done)}"
-        case "backfill":
-            message += f"\n{format_backfill_progress(done)}"
     _print_outcome(reference, done, message, as_json=as_json)
 
 

@@ -29,7 +29,6 @@ from warrener_services.cli.options import (
     RunArgument,
     RunOrTaskArgument,
     RunReasonOption,
-    RunsArgument,
     TaskArgument,
     WatchOption,
     open_client,
@@ -67,6 +66,7 @@ _STATUS_EPILOG = """
 _CANCEL_EPILOG = """
 [bold]Examples[/bold]
   warrener cancel k7f2 --wait
+  warrener cancel --tag first-sweep
   warrener cancel $(warrener runs --state running --json | jq -r '.runs[].id')
 
 With --wait, Ctrl-C stops waiting but does not undo the cancellation.
@@ -305,8 +305,11 @@ def _watch(run: str, *, as_json: bool) -> int:
 
 @command(_CANCEL_EPILOG)
 def cancel(
-    runs: RunsArgument,
+    runs: Annotated[
+        list[str] | None, typer.Argument(metavar="RUN", help="Run IDs, unique prefixes of them, or `last`.")
+    ] = None,
     *,
+    tag: Annotated[str | None, typer.Option(help="Cancel all waiting and running runs with this tag.")] = None,
     wait: Annotated[bool, typer.Option("--wait", help="Wait until the runs have stopped.")] = False,
     reason: Annotated[str, typer.Option(help="A reason to show on the cancelled tasks.")] = "",
     as_json: JsonOption = False,
@@ -315,8 +318,11 @@ def cancel(
 
     `finally` tasks still run. Cancel a second time to stop them too.
     """
+    if bool(runs) == bool(tag):
+        raise InvalidRequestError("name the runs to cancel, or give --tag TAG, but not both")
     with open_client() as client:
-        run_ids, exit_code = _cancel_runs(client, runs, reason)
+        selected = _list_active_runs(client, tag) if tag else runs or []
+        run_ids, exit_code = _cancel_runs(client, selected, reason)
         try:
             ended = [client.get_run(run).wait() for run in run_ids] if wait else []
         except KeyboardInterrupt:
@@ -330,6 +336,21 @@ def cancel(
     for run in () if wait else run_ids:
         print_line(f"{run} will be cancelled. To follow it: warrener status {run} --watch")
     raise typer.Exit(exit_code)
+
+
+def _list_active_runs(client: Client, tag: str) -> list[str]:
+    """Return the waiting and running runs with a tag. The newest come first, so that none starts in a freed slot."""
+    runs: list[RunView] = []
+    before = None
+    while True:
+        page = client.list_runs(state=["accepted", "running"], tags=[tag], before=before, limit=1_000)
+        runs += page.runs
+        before = page.next
+        if before is None:
+            break
+    if not runs:
+        print_stderr(f"No waiting or running run has the tag {tag}.")
+    return [run.id for run in sorted(runs, key=lambda run: run.accepted_at, reverse=True)]
 
 
 def _cancel_runs(client: Client, runs: Sequence[str], reason: str) -> tuple[list[str], int]:

@@ -52,7 +52,7 @@ _GROUP_EPILOG = """
 See also the top-level commands validate, submit and deploy.
 """
 
-workflows = create_group("Create and import workflows; see schedules, backfills and stats.", _GROUP_EPILOG)
+workflows = create_group("Create and import workflows; see schedules and stats; backfill.", _GROUP_EPILOG)
 
 
 @workflows.command("list")
@@ -73,7 +73,7 @@ def list_schedules(*, project: WorkflowProjectOption = None, as_json: JsonOption
 
 @workflows.command()
 def show(workflow: WorkflowArgument, *, project: WorkflowProjectOption = None, as_json: JsonOption = False) -> None:
-    """Show a deployed workflow's schedule, runs, backfills and versions.
+    """Show a deployed workflow's schedule, runs and versions.
 
     Example: warrener workflows show nightly
     """

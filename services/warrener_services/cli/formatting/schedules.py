@@ -1,4 +1,4 @@
-"""Print schedules, their occurrences and backfills. Times are shown in the schedule's time zone."""
+"""Print schedules and their occurrences. Times are shown in the schedule's time zone."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta, timezone
 
 from warrener.api.schedules import (
-    BackfillView,
     ScheduleDetailView,
     ScheduleOccurrencePage,
     ScheduleOccurrenceView,
@@ -89,8 +88,6 @@ def print_schedule(view: ScheduleDetailView) -> None:
         print_line(f"Unfinished runs: {', '.join(view.active_runs)}")
     if view.waiting:
         print_line(f"Occurrences waiting for an earlier run, a quota or the end of a pause: {view.waiting:,}")
-    for item in view.backfills:
-        print_line(format_backfill_progress(item))
     print_line()
     rows = [
         (str(item.version), (item.digest or "removed")[:12], item.by, format_age(item.at)) for item in view.versions
@@ -134,33 +131,6 @@ def print_history(page: ScheduleOccurrencePage) -> None:
         print_stderr(f"For earlier occurrences, add --before {format_timestamp(page.next)}")
 
 
-def print_backfills(views: Sequence[BackfillView]) -> None:
-    """Print a table with one row per backfill."""
-    rows = [
-        (view.id, view.workflow, view.state, format_local_time(view.begins_at, view.zone), _format_counts(view))
-        for view in views
-    ]
-    print_table(("BACKFILL", "WORKFLOW", "STATE", "FROM", "PROGRESS"), rows, empty="There are no backfills.")
-
-
-def format_backfill_progress(view: BackfillView) -> str:
-    """Format the progress of a backfill."""
-    return f"Backfill {view.id} is {view.state}: {_format_counts(view)}."
-
-
-def _format_counts(view: BackfillView) -> str:
-    done = view.started - view.active_runs + view.existing + view.rejected
-    existing_label = "skipped" if view.only_failed else "already run"
-    totals = {
-        "running": view.active_runs,
-        existing_label: view.existing,
-        "failed": view.failed,
-        "rejected": view.rejected,
-    }
-    counts = "".join(f", {number:,} {label}" for label, number in totals.items() if number)
-    return f"{done:,} of {view.total:,} done{counts}"
-
-
 def _format_recurrence(view: ScheduleView) -> str:
     fields = view.schedule or {}
     given = {name: fields[name] for name in ("cron", "every", "at") if fields.get(name)}
@@ -177,8 +147,8 @@ def _format_stored_time(occurrence: ScheduleOccurrenceView) -> str:
 
 
 def _list_occurrence_notes(occurrence: ScheduleOccurrenceView) -> Iterator[str]:
-    if occurrence.backfill is not None:
-        yield f"backfill {occurrence.backfill}"
+    if occurrence.origin_type == "backfill":
+        yield "backfill"
     if occurrence.triggered_by is not None:
         yield f"triggered by {occurrence.triggered_by}"
     elif occurrence.superseded_by is not None:

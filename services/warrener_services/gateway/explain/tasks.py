@@ -352,7 +352,7 @@ def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -
         )
     if run.waits_for == "origin":
         bound = (
-            f"its backfill or trigger allows {run.origin_max} in parallel"
+            f"its trigger allows {run.origin_max} in parallel"
             if run.origin != SCHEDULE_ORIGIN
             else "limited by its schedule's `overlap` policy"
         )

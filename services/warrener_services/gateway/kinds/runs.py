@@ -1,4 +1,4 @@
-"""Pauses and resumes runs, and the schedules and backfills that start them."""
+"""Pauses and resumes runs, and the schedules that start them."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from warrener.api.runs import (
     RunCommandResponse,
 )
 from warrener.api.schedules import (
-    BackfillView,
     ScheduleView,
 )
 from warrener.core.errors import ConflictError, NotFoundError
@@ -21,7 +20,7 @@ from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.workflows.spec.schedule import get_schedule_label
-from warrener_services.gateway import backfills, deployments
+from warrener_services.gateway import deployments
 from warrener_services.gateway.changed_inputs import InputChanges, find_changed_inputs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view
@@ -65,7 +64,7 @@ def _build_run_command(fields: PauseRequest) -> RunCommandRequest:
 
 @handles("pause", "schedule")
 async def pause_schedule(request: KindRequest, fields: PauseRequest) -> ScheduleView:
-    """Pause a deployed workflow's schedule, so that it starts no new runs. Its existing runs and backfills continue."""
+    """Pause a deployed workflow's schedule, so that it starts no new runs. Its existing runs continue."""
     name, now = build_schedule_name(request.project, request.name), request.gateway.clock.now()
     return build_schedule_view(await request.gateway.write(lambda tx: _pause(tx, name, fields, now)), now)
 
@@ -90,20 +89,6 @@ async def pause_labelled(request: KindRequest, fields: PauseRequest) -> list[Sch
 async def resume_labelled(request: KindRequest, _fields: PauseRequest) -> list[ScheduleView]:
     """Resume all schedules that have the label, in a single transaction."""
     return await _update_labelled(request.gateway, request.project, request.name, _resume)
-
-
-@handles("pause", "backfill")
-async def pause_backfill(request: KindRequest, _fields: PauseRequest) -> BackfillView:
-    """Pause a backfill. The runs that it has already started continue."""
-    await request.gateway.write(lambda tx: backfills.set_backfill_state(tx, request.name, "paused"))
-    return await request.gateway.read(lambda tx: backfills.get_backfill_status(tx, request.name))
-
-
-@handles("resume", "backfill")
-async def resume_backfill(request: KindRequest, _fields: PauseRequest) -> BackfillView:
-    """Resume a paused backfill."""
-    await request.gateway.write(lambda tx: backfills.set_backfill_state(tx, request.name, "running"))
-    return await request.gateway.read(lambda tx: backfills.get_backfill_status(tx, request.name))
 
 
 async def _update_labelled(

@@ -36,7 +36,7 @@ ROUTE_MODULES = {
     "apply": r"apply",
     "dry_runs": r"dry-runs",
     "workflows": r"workflows",
-    "deployments": r"deployments|backfills",
+    "deployments": r"deployments",
     "uploads": r"uploads",
     "email_addresses": r"email-addresses",
     "datasets": r"announcements|retractions|checks|dataset",

@@ -128,15 +128,11 @@ def grant_access(request: Request, permission: Permission) -> RequestAccess:
 
 
 def _find_object(tx: Transaction, path_params: dict[str, Any]) -> tuple[str, str | None]:
-    """Return the project of the run, backfill or alert in a request's path, and the owner of a run."""
+    """Return the project of the run or alert in a request's path, and the owner of a run."""
     if "run" in path_params:
         run = find_run(tx, path_params["run"])
         path_params["run"] = run.id  # By the time the route runs, `last` or a prefix could mean another run.
         return run.project, run.owner
-    if "backfill" in path_params:
-        from warrener_services.gateway.backfills import get_backfill_row
-
-        return get_backfill_row(tx, format_name(path_params["backfill"])).deployed.project, None
     from warrener_services.gateway.queries.alerts import get_alert_row
 
     if not re.fullmatch(r"[0-9]{1,18}", alert_id := path_params["alert_id"]):

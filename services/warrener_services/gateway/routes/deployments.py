@@ -11,7 +11,7 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
 from warrener.api.schedules import (
     BackfillRequest,
-    BackfillView,
+    BackfillResponse,
     DeployRequest,
     DeployResponse,
     ScheduleDetailView,
@@ -93,7 +93,7 @@ async def list_occurrences(
 
 @router.delete("/deployments/{workflow}", summary="Remove a deployed workflow")
 async def undeploy(name: ScheduleNameDep, by: ActorDep, gateway: GatewayDep) -> ScheduleView:
-    """Remove a deployed workflow, which stops its schedule and cancels its backfills.
+    """Remove a deployed workflow, which stops its schedule.
 
     Its existing runs continue, and its history is kept.
     """
@@ -112,24 +112,10 @@ async def trigger(name: ScheduleNameDep, request: TriggerRunRequest, gateway: Ga
     return await deployments.trigger_run(gateway, name, request)
 
 
-@router.post("/deployments/{workflow}/backfills", status_code=202, summary="Create a backfill")
-async def create_backfill(name: ScheduleNameDep, request: BackfillRequest, gateway: GatewayDep) -> BackfillView:
-    """Create a backfill, which starts runs for a range of past logical times.
+@router.post("/deployments/{workflow}/backfills", status_code=202, summary="Submit runs for past times")
+async def create_backfill(name: ScheduleNameDep, request: BackfillRequest, gateway: GatewayDep) -> BackfillResponse:
+    """Submit a run for each past logical time in a range. The response is sent once all of them are committed.
 
-    The response is sent once the backfill is committed. It keeps using the workflow version that is current at that
-    time.
+    They are ordinary runs with a common tag. They start oldest first, and at most `parallel` are active at once.
     """
-    return await backfills.create_backfill(gateway, name, request)
-
-
-@router.get("/backfills/{backfill}", summary="Get a backfill")
-async def get_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
-    """Return the progress of a backfill."""
-    return await gateway.read(lambda tx: backfills.get_backfill_status(tx, backfill))
-
-
-@router.post("/backfills/{backfill}/cancel", summary="Cancel a backfill")
-async def cancel_backfill(backfill: _NameParam, gateway: GatewayDep) -> BackfillView:
-    """Cancel a backfill. The runs that it has already started continue."""
-    await gateway.write(lambda tx: backfills.set_backfill_state(tx, backfill, "cancelled"))
-    return await get_backfill(backfill, gateway)
+    return await backfills.submit_backfill(gateway, name, request)

@@ -20,7 +20,6 @@ from warrener.core.json_utils import dump_json, dump_json_unicode
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.task_states import AWAITED_RUN_FAILED, IN_FLIGHT_STATES, DeferredWaitType, TaskState, TaskTransition
 from warrener.db.rows.events import (
-    ANY_KEY,
     EVENT_PROCESSOR_SHARD,
     EventProcessorInboxType,
     TaskWakeReason,
@@ -216,12 +215,6 @@ def notify_event_processor(tick: Tick) -> bool:
         for project, name, time in {*tick.outbox.changed_runs, *occurrences}
     }:
         tick.add_inbox_item(EventProcessorInboxType.RUNS, "", dump_json(sorted(updates)))
-    if ended := [entry.deployed for entry in tick.changes.schedules.backfills if entry.finished_at]:
-        tick.add_inbox_item(
-            EventProcessorInboxType.RUNS,
-            "",
-            dump_json([(format_topic("runs", entry.project, entry.workflow), ANY_KEY) for entry in ended]),
-        )
     if keys := {*_iter_stopped_leader_keys(tick)}:
         tick.add_inbox_item(EventProcessorInboxType.RUNS, "", dump_json([(CACHE_TOPIC, key) for key in sorted(keys)]))
     if tick.outbox.subscription_events:

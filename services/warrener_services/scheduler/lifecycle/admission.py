@@ -3,13 +3,14 @@
 Every run passes the same three checks in this order, whether it is new or is restarting after it finished:
 
 1. **Quotas** of the owner and project. A new run is checked before it is created, because it counts as soon as it
-  exists. If the quota is full, a submission is refused, and a schedule, backfill or trigger creates its run later. A
+  exists. If the quota is full, a submission is refused, and a schedule or trigger creates its run later. A
   restart waits.
-2. **The limit of the run's origin:** the `overlap` of its schedule, the `parallel` of its backfill, or one run for a
+2. **The limit of the run's origin:** the `overlap` of its schedule, or one run for a
   trigger with `consume: latest`. Only the leader of the deployed workflow's shard assigns these slots. It creates
   scheduled runs when a slot is free. For a waiting run in another scheduler's shard, it writes an `admit` command, and
   counts the slot as taken from that commit on.
 3. **The run's `concurrency` key.** All runs with the same key are in one shard, so that shard's leader decides.
+  A backfill limits its runs with such a key too.
 
 Each limit is therefore enforced by one scheduler at a time, and the shard's epoch fences its decisions. Because the
 order of the checks is fixed, two runs cannot deadlock on each other's slots.
@@ -108,7 +109,7 @@ def queue_restart(tick: Tick, run: RunRow) -> None:
 
 
 def handle_admit(tick: Tick, run: RunRow, _: RunCommand) -> bool:
-    """Handle an `admit` command, which tells a waiting run that its schedule, backfill or trigger has room for it.
+    """Handle an `admit` command, which tells a waiting run that its schedule or trigger has room for it.
 
     If the run no longer needs the slot, the schedule is refreshed so that another run can get it.
     """
@@ -287,7 +288,7 @@ def _has_free_slot(active: int, max_active: int | None) -> bool:
 
 
 class RunSlotsByOrigin:
-    """Counts the active runs of each schedule, backfill and trigger (a run's *origin*), and admits waiting runs.
+    """Counts the active runs of each schedule and trigger (a run's *origin*), and admits waiting runs.
 
     It covers some deployed workflows during one tick. Only the scheduler that leads their shards may use it.
     """
@@ -318,21 +319,21 @@ class RunSlotsByOrigin:
                 self._waiting[name].setdefault(origin, []).append(run_id)
 
     def get_holders(self, schedule: str, origin: RunOrigin) -> Sequence[RunId]:
-        """Return the active runs that count against the run limit of a schedule, backfill or trigger."""
+        """Return the active runs that count against the run limit of a schedule or trigger."""
         return self._holders[schedule, origin]
 
     def has_capacity(self, schedule: str, origin: RunOrigin, max_active: int | None, runs: int = 1) -> bool:
-        """Return whether a schedule, backfill or trigger may create this many new runs. Waiting runs go first."""
+        """Return whether a schedule or trigger may create this many new runs. Waiting runs go first."""
         taken = len(self._holders[schedule, origin]) + len(self._waiting[schedule].get(origin, ()))
         return _has_free_slot(taken + runs - 1, max_active)
 
     def assign_slot(self, run: RunRow) -> None:
-        """Count a run against the run limit of the schedule, backfill or trigger that started it."""
+        """Count a run against the run limit of the schedule or trigger that started it."""
         assert run.origin is not None
         self._holders[run.origin_schedule, run.origin].append(run.id)
 
     def admit_waiting(self, row: ScheduleRow) -> None:
-        """Admit as many of a deployed workflow's waiting runs as its schedule, backfills and trigger have room for."""
+        """Admit as many of a deployed workflow's waiting runs as its schedule and trigger have room for."""
         tick = self._tick
         for origin, waiting in self._waiting[row.name].items():
             page = tick.runs.read_many({*waiting[:_PAGE_SIZE]}).values()
@@ -346,7 +347,7 @@ class RunSlotsByOrigin:
 
 
 def _get_origin_maximum(row: ScheduleRow, run: RunRow) -> int | None:
-    """Return how many active runs the schedule, backfill or trigger that started a run may have, or None for no limit.
+    """Return how many active runs the schedule or trigger that started a run may have, or None for no limit.
 
     A removed schedule has no limit, and a corrupt one has a limit of 1.
     """
@@ -442,7 +443,7 @@ def _may_be_awaited(run: RunRow) -> bool:
     That is possible for a restart, and for a run of a schedule, backfill or trigger, because it can be queued behind a
     run with a later logical time. The database query `runs.list_queued` selects the same runs.
     """
-    return run.previous_state is not None or run.origin is not None
+    return run.previous_state is not None or run.origin is not None or bool(run.is_backfill)
 
 
 @dataclass(slots=True)

@@ -136,7 +136,7 @@ def _acquire_state(tick: Tick, row: TaskRow) -> str | None:
 
 def _is_backfill(tick: Tick, run: RunRow) -> bool:
     earlier = tick.runs.read_many({run.continues}).get(run.continues) if run.continues else None
-    return run.origin_type == "backfill" or (earlier is not None and _is_backfill(tick, earlier))
+    return bool(run.is_backfill) or (earlier is not None and _is_backfill(tick, earlier))
 
 
 def commit_state(tick: Tick, row: TaskRow) -> None:

@@ -5,7 +5,7 @@ An occurrence, its run and its schedule's cursor are written in one transaction,
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from datetime import datetime, timedelta
 
 from warrener.core.errors import InvalidWorkflowError
@@ -14,9 +14,7 @@ from warrener.core.ids import qualify_workflow
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import (
-    BACKFILL_CLASS,
     SCHEDULE_ORIGIN,
-    BackfillRow,
     ScheduleOccurrenceRow,
     ScheduleOccurrenceState,
     ScheduleRow,
@@ -34,7 +32,7 @@ from warrener_services.scheduler.lifecycle.admission import RunSlotsByOrigin
 from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
 
 MAX_PER_SCHEDULE = 100
-"""The maximum number of occurrences of one schedule or backfill per tick, so that it cannot starve the others."""
+"""The maximum number of occurrences of one schedule per tick, so that it cannot starve the others."""
 RECHECK_INTERVAL = timedelta(minutes=1)
 """How often a blocked schedule is checked. A finished run triggers a check, but nothing signals that a quota has room.
 """
@@ -82,16 +80,6 @@ class ScheduleOccurrenceBatch:
             self._next_entries[key] = schedule.timetable.get_next_entry(row.cursor)
         return self._next_entries[key]
 
-    def filter_with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return those of the logical times that already have a run."""
-        return self.tick.tx.occurrences.filter_with_runs(schedule, times) | self._get_started_times(
-            schedule
-        ).intersection(times)
-
-    def filter_failed(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return the logical times whose runs have all finished, and whose last run failed or was cancelled."""
-        return self.tick.tx.occurrences.filter_failed(schedule, times) - self._get_started_times(schedule)
-
     def save(self, occurrence: ScheduleOccurrenceRow) -> ScheduleOccurrenceRow:
         """Save an occurrence when this tick commits."""
         self.occurrences[occurrence.schedule, occurrence.logical_time, occurrence.origin] = occurrence
@@ -106,11 +94,7 @@ class ScheduleOccurrenceBatch:
         )
 
     def start(
-        self,
-        occurrence: ScheduleOccurrenceRow,
-        deployed: WorkflowDeploymentRow,
-        schedule: Schedule,
-        backfill: BackfillRow | None = None,
+        self, occurrence: ScheduleOccurrenceRow, deployed: WorkflowDeploymentRow, schedule: Schedule
     ) -> ScheduleOccurrenceRow:
         """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `rejected`."""
         (text, plan), self._last_started = self._get_definition(deployed), deployed.schedule
@@ -120,7 +104,7 @@ class ScheduleOccurrenceBatch:
             return self.skip(occurrence, OccurrenceSkipReason.REJECTED, rejection)
         try:
             definition = WorkflowDefinition.load_stored(text, lambda: plan)
-            run = self._build_run(occurrence, deployed, schedule, definition, backfill)
+            run = self._build_run(occurrence, deployed, schedule, definition)
         except InvalidWorkflowError as error:
             return self.skip(
                 occurrence, OccurrenceSkipReason.REJECTED, sanitize_for_storage(error.problems[0][:_MAX_DETAIL_LENGTH])
@@ -133,20 +117,12 @@ class ScheduleOccurrenceBatch:
             )
         )
 
-    def _get_started_times(self, schedule: str) -> set[datetime]:
-        return {
-            occurrence.logical_time
-            for occurrence in self.occurrences.values()
-            if occurrence.schedule == schedule and occurrence.run
-        }
-
     def _build_run(
         self,
         occurrence: ScheduleOccurrenceRow,
         deployed: WorkflowDeploymentRow,
         schedule: Schedule,
         definition: WorkflowDefinition,
-        backfill: BackfillRow | None,
     ) -> RunRow:
         tick = self.tick
         config = self.tick.config
@@ -154,10 +130,7 @@ class ScheduleOccurrenceBatch:
         work = TemplateCostBudget()
         try:
             params = render_schedule_params(schedule, occurrence.logical_time, work)
-            task_class = None if backfill is None else backfill.task_class or BACKFILL_CLASS
-            request = RunSubmission(
-                key="occurrence", params=params, logical_time=occurrence.logical_time, task_class=task_class
-            )
+            request = RunSubmission(key="occurrence", params=params, logical_time=occurrence.logical_time)
             run = planner.create_run(
                 deployed.owner,
                 request,
@@ -172,13 +145,8 @@ class ScheduleOccurrenceBatch:
         # Including the run's ID guarantees that no other run has this key.
         run.key = f"{run.workflow}@{format_timestamp(occurrence.logical_time)}/{run.id}"
         run.target = config.default_target
-        run.origin = SCHEDULE_ORIGIN if backfill is None else backfill.origin
-        if backfill is not None:
-            run.origin_max, run.when_full = backfill.parallel, None
-            run.retry_class = None if backfill.task_class else ""
-        run.deadline_base_at = (
-            occurrence.logical_time if occurrence.origin_type == "schedule" and occurrence.reason is None else None
-        )
+        run.origin = SCHEDULE_ORIGIN
+        run.deadline_base_at = occurrence.logical_time if occurrence.reason is None else None
         return run
 
     def _get_definition(self, deployed: WorkflowDeploymentRow) -> tuple[str, str | None]:

@@ -9,8 +9,7 @@ which every submission to a gateway triggers.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from datetime import datetime, timedelta
 from itertools import chain, zip_longest
 from operator import attrgetter
@@ -19,11 +18,11 @@ from warrener.core.ids import get_creation_key
 from warrener.core.run_states import RunState
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import BackfillRow, ScheduleRow, get_schedule_shard
+from warrener.db.rows.schedules import ScheduleRow, get_schedule_shard
 from warrener.workflows.spec.schedule import load_schedule
 from warrener_services.scheduler.handlers.run_commands import handle_command
 from warrener_services.scheduler.handlers.submissions import format_expiry_reason
-from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, advance_backfill, close_removed_schedule
+from warrener_services.scheduler.schedules.evaluator import ScheduleEvaluator, close_removed_schedule
 from warrener_services.scheduler.schedules.occurrences import ScheduleOccurrenceBatch
 from warrener_services.scheduler.state.schedule_poll_timer import LOOKAHEAD
 from warrener_services.scheduler.tick.tick import Tick
@@ -32,7 +31,7 @@ _DUE_PER_REFRESH = 10
 """The number of due schedules per refresh request while there is a backlog. Most refreshes find nothing to do."""
 _SEARCH_INTERVAL = timedelta(seconds=1)
 """The time between searches for other owners' schedules behind a backlog. One search of 10,000 takes a whole tick."""
-_get_schedule_progress = attrgetter("cursor", "next_at", "due_at", "waiting", "backfilled_until", "is_lagging")
+_get_schedule_progress = attrgetter("cursor", "next_at", "due_at", "waiting", "is_lagging")
 
 
 def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
@@ -72,16 +71,13 @@ def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
 def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
     """Evaluate schedules, and return the names of those that must wait for the next tick."""
     batch, postponed = ScheduleOccurrenceBatch(tick, rows), set()
-    backfills = defaultdict(list)
-    for backfill in tick.tx.schedules.list_open_backfills([row.name for row in rows]):
-        backfills[backfill.deployed.schedule].append(backfill)
     for row in rows:
         if batch.is_full or not tick.cpu.allows(row.deployed):
             postponed.add(row.name)
         elif tick.owns(row.shard):
             tick.current_row, before = ("schedule", row.name), _get_schedule_progress(row)
             with tick.cpu.step(row.deployed):
-                _evaluate_schedule(batch, row, backfills[row.name])
+                _evaluate_schedule(batch, row)
             if _get_schedule_progress(row) != before:
                 tick.changes.schedules.updated.append(row)
     tick.current_row = None
@@ -89,19 +85,17 @@ def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
     return postponed
 
 
-def _evaluate_schedule(batch: ScheduleOccurrenceBatch, row: ScheduleRow, backfills: Sequence[BackfillRow]) -> None:
-    tick, moments = batch.tick, []
+def _evaluate_schedule(batch: ScheduleOccurrenceBatch, row: ScheduleRow) -> None:
+    tick = batch.tick
     if tick.state.quarantine.holds(tick.current_row, tick.now):
         row.due_at = tick.state.quarantine.get_end(tick.current_row)
         return
     batch.slots.admit_waiting(row)
     if row.deployed.rule is None:
         close_removed_schedule(batch, row)
+        row.due_at = None
     else:
-        moments.append(ScheduleEvaluator(batch, row, load_schedule(row.deployed.rule)).evaluate())
-    moments += [advance_backfill(batch, row, backfill) for backfill in backfills]
-    tick.changes.schedules.backfills += backfills
-    row.due_at = min(filter(None, moments), default=None)
+        row.due_at = ScheduleEvaluator(batch, row, load_schedule(row.deployed.rule)).evaluate()
 
 
 _RUN_TIMER_BATCH_SIZE = 500

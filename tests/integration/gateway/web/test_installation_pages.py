@@ -148,7 +148,7 @@ async def test_targets_show_their_pauses_but_not_their_configuration(ui_server: 
 
 
 @pytest.mark.slow
-async def test_workflow_shows_its_schedule_and_previews_a_backfill(ui_server: UiServer):
+async def test_workflow_shows_its_schedule_and_its_start_form(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     await client.deploy(SCHEDULED | {"description": "First"}, owner="ada")
     await client.deploy(SCHEDULED, owner="ada")
@@ -171,16 +171,6 @@ async def test_workflow_shows_its_schedule_and_previews_a_backfill(ui_server: Ui
         assert (field["value"], field["placeholder"]) == (value, "1")
         assert not page.select("x-hostile")
 
-    page = await fetch("/workflows/report/backfill?from=2024-01-01&to=2024-02-29")
-    assert list_texts(page, "#backfill-preview li") == ["Mon 2024-01-01 02:30", "Thu 2024-02-01 02:30"]
-    page = await fetch("/workflows/report/backfill?from=2024-01-01&to=2024-02-29&mode=failed")
-    assert get_text(page, ".empty-title") == "Nothing to run"
-    for query in ("from=2024-01-02&to=2024-01-03", "from=2024-01-02", "from=2024-01-02&to=2024-03-01&parallel=0"):
-        page = await fetch(f"/workflows/report/backfill?{query}", status=422)
-        assert page.select(".notice")
-        assert page.select("[name=from]")[0]["value"] == "2024-01-02"
-    assert not (await fetch("/workflows/report?view=backfills")).select("#workflow-view table")
-
 
 @pytest.mark.slow
 async def test_duration_chart_measures_only_runs_that_have_run(ui_server: UiServer):
@@ -196,19 +186,6 @@ async def test_duration_chart_measures_only_runs_that_have_run(ui_server: UiServ
         page = await fetch(path)
         assert [bar["height"] for bar in page.select(".run-bars a rect")] == [minimum] * 2
         assert list_texts(page, ".run-bars title")[0].startswith("Cancelled before it started")
-
-
-@pytest.mark.slow
-async def test_backfill_preview_warns_about_manual_runs_apart_from_its_times(ui_server: UiServer):
-    client, fetch = ui_server.client, ui_server.fetch
-    await client.deploy(SCHEDULED | {"tasks": {"a": {"argv": ["true"]}}}, owner="ada")
-    run = await client.trigger("report", {"day": "2024-01-01"})
-    await wait_for_run(client, run.id, "succeeded")
-    page = await fetch("/workflows/report/backfill?from=2024-01-01&to=2024-02-29")
-    assert list_texts(page, "#backfill-preview li") == ["Mon 2024-01-01 02:30", "Thu 2024-02-01 02:30"]
-    assert list_texts(page, "#manual-runs p")[1].startswith("Thu 2024-02-01 02:30: run")
-    assert get_link(page, "#manual-runs a") == f"/runs/{run.id}"
-    assert "typically" not in get_text(await fetch("/workflows/report"), "#workflow-cards")
 
 
 @pytest.mark.slow
@@ -359,9 +336,8 @@ async def test_links_and_actions_stay_in_the_project_of_their_page(ui_server: Ui
     assert "sales/default" not in str(dataset)
     workflow = await click(ui_server, run_page, "#run-facts a[href^='/workflows']")
     assert "Of north" in get_text(workflow, "main")
-    backfill = await fetch("/workflows/report/backfill?project=north&from=2020-01-01&to=2020-02-01")
     lists = [await fetch(f"/{name}?project=north") for name in ("workflows", "datasets")]
-    for page in (dataset, workflow, backfill, *lists, await click(ui_server, workflow, "a[href*='/start']")):
+    for page in (dataset, workflow, *lists, await click(ui_server, workflow, "a[href*='/start']")):
         assert get_text(page, "#project") == "Project north"
         for element in page.select("main a[href], main form[action]"):
             target = str(element.get("href") or element["action"])
@@ -369,7 +345,7 @@ async def test_links_and_actions_stay_in_the_project_of_their_page(ui_server: Ui
                 assert target.endswith("project=north"), target
         for form in page.select("main form[action]:not([data-method])"):
             assert form.select("input[name=project][value=north]")
-    for page in (dataset, backfill, *lists):
+    for page in (dataset, *lists):
         assert get_text(page, ".page-command code").endswith(" --project north")
 
     (await ui_server.http.post(str(workflow.select("#pause form")[0]["action"]), json={"by": "ada"})).raise_for_status()

@@ -68,7 +68,7 @@ async def test_pages_have_no_foreign_data_and_no_forbidden_links(ui_server: UiSe
         assert any(failed in visit.response.text for visit in visits) == (user != "new")
         buttons[user] = list_buttons(visits)
     assert buttons["vic"] == buttons["new"] == {"Create a token…"}
-    maintainers_only = {"Pause…", "Backfill…", "Pause schedule…", "Add a member…"}
+    maintainers_only = {"Pause…", "Pause schedule…", "Add a member…"}
     assert "Start a run…" in buttons["sam"]
     assert maintainers_only <= buttons["ada"] - buttons["sam"]
     assert "Drain…" not in buttons["ada"]

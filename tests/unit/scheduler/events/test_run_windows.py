@@ -188,14 +188,16 @@ def test_at_least_applies_even_if_members_are_ignored(events_harness: EventsHarn
     )
 
 
-def test_pending_backfill_times_are_expected_until_backfill_ends(events_harness: EventsHarness) -> None:
+def test_window_waits_for_a_queued_run_of_a_backfill(events_harness: EventsHarness) -> None:
     events_harness.deploy_workflow("up", schedule="@daily")
     backfill = events_harness.client.create_backfill("up", "2026-02-25", "2026-02-28")
     events_harness.advance_and_settle()
     run = start_waiting_run(events_harness, "TODAY-1", before_first="ignore")
     assert events_harness.get_task(run).message == "waiting for up in TODAY-1"
-    events_harness.client.cancel_backfill(backfill.id)
-    events_harness.advance_and_settle()
+    for earlier in backfill.runs:
+        assert events_harness.get_task(run).state == "deferred"
+        events_harness.finish_attempts(earlier)
+        events_harness.advance_and_settle()
     assert (events_harness.get_task(run).state, events_harness.get_task(run).message) == ("dispatched", None)
 
 

@@ -15,9 +15,9 @@ import pytest
 from tests.support.cluster_harness import ClusterHarness, sleep_job
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, force_chunking
-from tests.support.schedules_harness import SCHEDULE_NAME
+from tests.support.schedules_harness import SCHEDULE_NAME, submit_backfill
 from warrener.api.runs import ChangeRunRequest, RerunRequest
-from warrener.api.schedules import BackfillRequest, DeployRequest, TriggerRunRequest
+from warrener.api.schedules import DeployRequest, TriggerRunRequest
 from warrener.core.errors import ConflictError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
@@ -25,7 +25,7 @@ from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunFilter, RunRow
-from warrener.db.rows.schedules import SCHEDULE_ORIGIN, RunOrigin
+from warrener.db.rows.schedules import SCHEDULE_ORIGIN
 from warrener_services.gateway import deployments
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import deployments as deployment_routes
@@ -122,12 +122,11 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
         assert max(Counter(run.concurrency for run in rows).values(), default=0) <= key_max
         by_origin = Counter(run.origin for run in rows)
         assert by_origin[SCHEDULE_ORIGIN] <= overlap
-        assert by_origin[RunOrigin("backfill", "fill")] <= parallel
+        assert sum(bool(run.is_backfill) for run in rows) <= parallel
 
     workflow = {"workflow": "w", "tasks": tasks, "schedule": {"every": "20s", "overlap": overlap}, **top}
     asyncio.run(deployment_routes.deploy(DeployRequest(workflow=workflow, owner="me"), "default", gateway()))
-    past = {"from": "2026-03-01T11:57:40Z", "to": "2026-03-01T11:59:10Z", "parallel": parallel, "id": "fill"}
-    asyncio.run(deployment_routes.create_backfill(SCHEDULE_NAME, BackfillRequest(**past), gateway()))
+    submit_backfill(gateway(), "2026-03-01T11:58:00Z", "2026-03-01T11:59:00Z", parallel=parallel)
     with force_chunking(monkeypatch, max_tasks=seed % 2):
         for step in range(30):
             ids = [run.id for run in all_runs()]

@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import call, run_sync
-from tests.support.schedules_harness import SCHEDULE_NAME, SchedulesHarness
-from warrener.api.admin import PauseRequest
+from tests.support.scheduler_harness import call
+from tests.support.schedules_harness import SchedulesHarness
 from warrener.core.errors import ConflictError, InvalidWorkflowError
-from warrener_services.gateway.kinds.base import KindRequest
-from warrener_services.gateway.kinds.runs import pause_backfill, resume_backfill
-from warrener_services.gateway.routes import deployments as routes
 
 
 @pytest.fixture
@@ -23,30 +20,32 @@ def schedules_harness() -> SchedulesHarness:
     return schedules_harness
 
 
+def list_running_days(harness: SchedulesHarness) -> list[int]:
+    runs = map(harness.get_run, harness.list_runs())
+    return sorted(run.logical_time.day for run in runs if run.state == "running")
+
+
 @pytest.mark.parametrize("is_compacted", [False, True])
 def test_backfill_creates_exactly_one_run_per_time_in_range(
     schedules_harness: SchedulesHarness, is_compacted: bool
 ) -> None:
     """Cover the problems reported in apache/airflow#47886, #1266 and #1089."""
-    first = schedules_harness.backfill("2025-01-01", "2025-01-03")
-    for _ in range(3):
+    schedules_harness.backfill("2025-01-01", "2025-01-03")
+    for day in (1, 2, 3):
         schedules_harness.finish_calls()
-        (run,) = schedules_harness.list_active_runs()
-        assert schedules_harness.get_task(run).policy.task_class == "batch"
+        assert list_running_days(schedules_harness) == [day]
     schedules_harness.finish_calls()
     assert schedules_harness.format_history("%d") == ["01 started", "02 started", "03 started"]
-    assert schedules_harness.get_backfill(first).state == "finished"
     if is_compacted:
+        schedules_harness.now += timedelta(seconds=1)
         assert schedules_harness.transact(lambda tx: tx.occurrences.compact(schedules_harness.now, 100)) == 3
     second = schedules_harness.backfill("2025-01-01", "2025-01-03")
+    assert (second.total, second.new, second.runs) == (3, 0, [])
     schedules_harness.advance_to("2025-03-19T00:00Z")
-    assert [
-        occurrence.reason for occurrence in schedules_harness.list_occurrences() if occurrence.origin == second.id
-    ] == ["exists"] * 3
     assert (schedules_harness.format_history("%m-%d")[-1], len(schedules_harness.list_runs())) == ("03-19 started", 4)
     schedules_harness.backfill("2025-01-01", "2025-01-03T00:00Z", force=True, parallel=5)
     schedules_harness.finish_calls()
-    assert len(schedules_harness.list_active_runs()) == 2
+    assert list_running_days(schedules_harness) == [1, 2]
 
 
 def test_failed_only_backfill_repeats_each_failure_once() -> None:
@@ -66,31 +65,73 @@ def test_failed_only_backfill_repeats_each_failure_once() -> None:
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
     assert [occurrence.logical_time.day for occurrence in events_harness.list_occurrences()] == [1, 2, 2, 3, 3, 4]
-    assert {(item.state, item.existing) for item in map(events_harness.get_backfill, both)} == {
-        ("finished", 3),
-        ("finished", 5),
-    }
+    assert [(item.total, item.new) for item in both] == [(5, 2), (5, 0)]
     assert events_harness.backfill(*days, failed=True, dry_run=True).times == []
     with pytest.raises(InvalidWorkflowError, match="cannot be combined"):
         events_harness.backfill(*days, failed=True, force=True)
 
 
-def test_backfill_has_own_order_and_is_paused_independently(schedules_harness: SchedulesHarness) -> None:
-    backfill = schedules_harness.backfill("2025-01-01", "2025-01-09", parallel=2, newest_first=True)
+def test_runs_start_oldest_first_although_the_schedule_is_paused(schedules_harness: SchedulesHarness) -> None:
     schedules_harness.pause()
-    schedules_harness.finish_calls()
-    assert schedules_harness.format_history("%d") == ["08 started", "09 started"]
-    request = KindRequest(schedules_harness.gateway, backfill.id)
-    for act, started in (
-        (lambda: pause_backfill(request, PauseRequest()), 2),
-        (lambda: resume_backfill(request, PauseRequest()), 4),
-        (lambda: routes.cancel_backfill(backfill.id, request.gateway), 4),
-    ):
-        run_sync(act())
+    schedules_harness.backfill("2025-01-01", "2025-01-05", parallel=2)
+    for days in ([1, 2], [3, 4], [5]):
         schedules_harness.finish_calls()
-        assert schedules_harness.get_backfill(backfill).started == started
-    with pytest.raises(ConflictError, match="has already ended"):
-        run_sync(resume_backfill(request, PauseRequest()))
+        assert list_running_days(schedules_harness) == days
+
+
+@pytest.mark.parametrize(("maximum", "parallel"), [(2, 4), (4, 2)])
+def test_lower_of_concurrency_and_parallel_applies(
+    schedules_harness: SchedulesHarness, maximum: int, parallel: int
+) -> None:
+    schedules_harness.deploy("@daily", concurrency={"key": "k", "max": maximum})
+    schedules_harness.backfill("2025-01-01", "2025-01-05", parallel=parallel)
+    schedules_harness.finish_calls()
+    assert list_running_days(schedules_harness) == [1, 2]
+
+
+def test_parallel_must_allow_all_runs_if_their_keys_differ(schedules_harness: SchedulesHarness) -> None:
+    schedules_harness.deploy("@daily", concurrency={"key": "{{ run.logical_time | date }}"})
+    with pytest.raises(InvalidWorkflowError, match="allow that with --parallel 3"):
+        schedules_harness.backfill("2025-01-01", "2025-01-03", parallel=2)
+    schedules_harness.backfill("2025-01-01", "2025-01-03", parallel=3)
+    schedules_harness.finish_calls()
+    assert list_running_days(schedules_harness) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("when_full", ["queue", "replace_waiting", "cancel_running"])
+def test_scheduled_run_overtakes_a_backfill_and_replaces_none_of_its_runs(
+    schedules_harness: SchedulesHarness, when_full: str
+) -> None:
+    schedules_harness.deploy("@daily", concurrency={"key": "k", "when_full": when_full})
+    schedules_harness.backfill("2025-01-01", "2025-01-03")
+    schedules_harness.advance_to("2025-03-19T00:00Z")
+    for day in (1, 19, 2, 3):
+        assert list_running_days(schedules_harness) == [day]
+        schedules_harness.finish_calls()
+    assert [schedules_harness.get_run(run).state for run in schedules_harness.list_runs()] == ["succeeded"] * 4
+
+
+def test_waiting_runs_of_a_backfill_do_not_make_the_key_reject_others() -> None:
+    harness = EventsHarness()
+    harness.deploy_workflow("w", schedule="@daily", concurrency={"key": "k", "max": 2, "when_full": "reject"})
+    harness.backfill("2026-01-10", "2026-01-15")
+    harness.advance_and_settle()
+    harness.client.trigger("w")
+    harness.advance_and_settle()
+    assert list_running_days(harness) == [1, 10]
+
+
+def test_backfilled_run_gets_the_slot_of_a_run_that_awaits_it() -> None:
+    harness = EventsHarness()
+    awaits = [{"workflow": "self", "runs": "TODAY-1", "before_first": "ignore"}]
+    harness.deploy_workflow("w", schedule="@daily", concurrency={"key": "k"}, awaits=awaits)
+    harness.backfill("2026-02-26", "2026-02-28")
+    harness.advance_and_settle()
+    harness.client.trigger("w")
+    for _ in range(5):
+        harness.advance_and_settle(seconds=10)
+        harness.finish_attempts()
+    assert [run.state for run in harness.list_runs_of("w")] == ["succeeded"] * 4
 
 
 def test_schedule_skips_times_backfilled_while_it_was_paused(schedules_harness: SchedulesHarness) -> None:
@@ -103,20 +144,21 @@ def test_schedule_skips_times_backfilled_while_it_was_paused(schedules_harness: 
     assert schedules_harness.format_history("%d") == ["19 started", "19 exists"]
 
 
-def test_backfill_is_cancelled_when_workflow_is_undeployed(schedules_harness: SchedulesHarness) -> None:
-    backfill = schedules_harness.backfill("2025-01-01", "2025-01-09")
-    run_sync(routes.undeploy(SCHEDULE_NAME, "me", schedules_harness.gateway))
-    schedules_harness.advance_to("2025-03-20T00:00Z")
-    assert (schedules_harness.list_occurrences(), schedules_harness.get_backfill(backfill).state) == ([], "cancelled")
-
-
-def test_repeated_request_creates_one_backfill(schedules_harness: SchedulesHarness) -> None:
-    for _ in range(2):
-        schedules_harness.backfill("2025-01-01", "2025-01-01", id="same", force=True)
-    with pytest.raises(ConflictError, match="another backfill"):
-        schedules_harness.backfill("2025-01-02", "2025-01-03", id="same")
+@pytest.mark.parametrize("force", [False, True])
+def test_repeated_request_continues_the_same_runs(schedules_harness: SchedulesHarness, force: bool) -> None:
+    first = schedules_harness.backfill("2025-01-01", "2025-01-03", force=force)
     schedules_harness.finish_calls()
-    assert len(schedules_harness.list_runs()) == 1
+    schedules_harness.finish_calls()
+    second = schedules_harness.backfill("2025-01-01", "2025-01-03", force=force)
+    assert (second.tag, second.new, second.runs) == (first.tag, 0, first.runs[1:])
+    assert len(schedules_harness.list_runs()) == 3
+
+
+def test_forced_backfill_repeats_finished_runs_unless_it_has_the_same_key(schedules_harness: SchedulesHarness) -> None:
+    for key, new in (("one", 1), ("one", 0), ("two", 1)):
+        assert schedules_harness.backfill("2025-01-01", "2025-01-01", force=True, key=key).new == new
+        schedules_harness.finish_calls()
+        schedules_harness.finish_calls()
 
 
 def test_invalid_or_too_large_ranges_start_nothing(schedules_harness: SchedulesHarness) -> None:
@@ -131,14 +173,12 @@ def test_invalid_or_too_large_ranges_start_nothing(schedules_harness: SchedulesH
 
 
 @pytest.mark.parametrize("past", [{"workflow": "self", "runs": "TODAY-1"}, {"dataset": "sums"}])
-def test_workflow_that_awaits_its_earlier_runs_cannot_backfill_newest_first(
+def test_workflow_that_awaits_its_earlier_runs_is_warned_about_newest_first(
     schedules_harness: SchedulesHarness, past: dict[str, str]
 ) -> None:
     schedule = {"cron": "0 0 * * *", "order": "newest_first"}
     (warning,) = schedules_harness.deploy(schedule, awaits=[past], tasks={"a": call(produces=["sums"])}).warnings
     assert "awaits[0] may wait for an older run" in warning
-    with pytest.raises(InvalidWorkflowError, match="start the oldest first"):
-        schedules_harness.backfill("2025-01-01", "2025-01-09", parallel=2, newest_first=True)
     assert schedules_harness.backfill("2025-01-01", "2025-01-09", parallel=2).total == 9
 
 
@@ -161,36 +201,23 @@ def test_backfill_skips_time_whose_older_run_is_retried() -> None:
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("task_class", [None, "batch"])
 @pytest.mark.parametrize(
-    ("inner", "outer", "by_default", "with_batch"),
-    [
-        ({}, None, 0, 3),
-        ({"retries": 1}, None, 1, 1),
-        ({"task_class": "batch"}, None, 3, 3),
-        ({}, {}, 0, 3),
-        ({}, {"task_class": "batch"}, 3, 3),
-        ({}, {"retries": 0}, 0, 0),
-        ({"retries": 1}, {"retries": 0}, 1, 1),
-    ],
+    ("task_class", "fields", "retries"),
+    [(None, {}, 0), (None, {"task_class": "batch"}, 3), ("batch", {}, 3), ("batch", {"retries": 1}, 1)],
 )
 def test_backfill_adds_retries_only_if_class_is_chosen_explicitly(
-    task_class: str | None, inner: dict[str, Any], outer: dict[str, Any] | None, by_default: int, with_batch: int
+    task_class: str | None, fields: dict[str, Any], retries: int
 ) -> None:
-    events_harness, tasks, top = EventsHarness(), {"a": call(**inner)}, {}
-    if outer is not None:
-        tasks, top = {"sub": {"workflow": "in", **outer}}, {"workflows": {"in": {"tasks": tasks}}}
-    events_harness.deploy_workflow("w", tasks, schedule="@daily", **top)
+    events_harness = EventsHarness()
+    events_harness.deploy_workflow("w", {"a": call(**fields)}, schedule="@daily")
     events_harness.backfill("2026-01-01", "2026-01-01", task_class=task_class)
     events_harness.advance_and_settle()
     (dispatch,) = events_harness.list_in_flight()
     task = events_harness.get_task(dispatch.run)
-    assert (task.policy.retries.count, task.priority) == (with_batch if task_class else by_default, 2)
+    assert (task.policy.retries.count, task.priority) == (retries, 2)
 
 
-@pytest.mark.parametrize("newest_first", [False, True])
-def test_failures_are_backfilled_after_deploy_changes_schedule_hour(newest_first: bool) -> None:
+def test_failures_are_backfilled_after_deploy_changes_schedule_hour() -> None:
     events_harness, days = EventsHarness(), ("2026-03-02", "2026-03-04")
 
     def deploy(hour: int) -> None:
@@ -204,11 +231,10 @@ def test_failures_are_backfilled_after_deploy_changes_schedule_hour(newest_first
     failed = [(run.logical_time, run.params) for run in events_harness.list_runs_of("w") if run.state == "failed"]
     deploy(1)
     events_harness.advance_and_settle()
-    backfill = events_harness.backfill(*days, failed=True, parallel=5, newest_first=newest_first)
+    backfill = events_harness.backfill(*days, failed=True, parallel=5)
     events_harness.advance_and_settle()
     assert sorted((run.logical_time, run.params) for run in events_harness.list_runs_of("w")[3:]) == failed
-    progress = events_harness.get_backfill(backfill)
-    assert (progress.started, progress.existing) == (2, progress.total - 2)
+    assert backfill.new == 2
 
 
 def test_plan_lists_successful_manual_runs_with_the_same_parameters() -> None:

@@ -338,9 +338,7 @@ def test_each_logical_time_has_one_occurrence_under_random_faults(seed: int, mon
     )
     for _ in range(25):
         apply_random_event(schedules_harness, rng, engines)
-        assert sum(
-            schedules_harness.get_run(run).origin_type != "backfill" for run in schedules_harness.list_active_runs()
-        ) <= {
+        assert sum(not schedules_harness.get_run(run).is_backfill for run in schedules_harness.list_active_runs()) <= {
             "allow": 15,
             2: 2,
         }.get(overlap, 1)

@@ -1,4 +1,4 @@
-"""The list of workflows, a workflow's page, and the forms that start a run or a backfill."""
+"""The list of workflows, a workflow's page, and the form that starts a run."""
 
 from __future__ import annotations
 
@@ -6,11 +6,9 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Path, Request, Response
 
-from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest
-from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import SanitizeForStorage, UtcDatetime
 from warrener.db.rows.schedules import build_schedule_name
-from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
+from warrener_services.gateway.request_errors import parse_query
 from warrener_services.gateway.routes import deployments, runs, workflows
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 from warrener_services.gateway.web.grids import load_run_grid
@@ -22,9 +20,6 @@ router = APIRouter(prefix="/workflows")
 
 _NameParam = Annotated[str, Path(max_length=200), SanitizeForStorage]
 _LISTED_RUNS = 30
-_BACKFILL_FIELDS = ("from", "to", "parallel", "newest_first")
-_BACKFILL_MODES = ("failed", "force")
-"""The values of the query parameter `mode`. Each is the name of a flag of `BackfillRequest`."""
 
 
 @router.get("")
@@ -43,7 +38,7 @@ async def show_workflow(
     project: ProjectDep,
     gateway: GatewayDep,
     *,
-    view: Literal["runs", "grid", "source", "history", "backfills", "versions", "definition"] = "runs",
+    view: Literal["runs", "grid", "source", "history", "versions", "definition"] = "runs",
     before: UtcDatetime | None = None,
     before_run: str | None = None,
     path: str = "",
@@ -88,34 +83,3 @@ async def show_start_form(
     """Show the form that starts a run. With `source_run`, it has that run's definition and parameter values."""
     workflow = await workflows.get_workflow(name, project, gateway, source_run)
     return render(request, "start_run.html", project=project, workflow=workflow, is_copy=source_run is not None)
-
-
-@router.get("/{name}/backfill")
-async def show_backfill_form(request: Request, name: _NameParam, project: ProjectDep, gateway: GatewayDep) -> Response:
-    """Show the form for a backfill and, once it has been filled in, the runs that the backfill would start."""
-    schedule_name = build_schedule_name(project, name)
-    schedule = (await workflows.get_workflow(name, project, gateway)).deployment
-    given = {field: text for field in _BACKFILL_FIELDS if (text := request.query_params.get(field, "").strip())}
-    mode = request.query_params.get("mode", "")
-    options, preview, problems = None, None, tuple[str, ...]()
-    if given:
-        flags = {flag: flag == mode for flag in _BACKFILL_MODES}
-        try:
-            options = parse_query(BackfillRequest, {**given, **flags, "dry_run": True})
-            preview = await deployments.create_backfill(schedule_name, options, gateway)
-        except (MalformedRequestError, InvalidWorkflowError) as error:
-            problems = tuple(error.problems)
-    return render(
-        request,
-        "backfill.html",
-        project=project,
-        status_code=422 if problems else 200,
-        name=name,
-        schedule=schedule,
-        given=given,
-        mode=mode,
-        options=options,
-        preview=preview,
-        problems=problems,
-        max_unconfirmed_runs=MAX_UNCONFIRMED_RUNS,
-    )

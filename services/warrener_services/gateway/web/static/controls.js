@@ -66,15 +66,6 @@ document.addEventListener("formdata", ({ target, formData }) => {
   for (const [name, value] of entries) if (value !== "") formData.append(name, value);
 });
 
-// Forms
-
-// A preview no longer shows what would happen once the form that it is `data-preview-of` has been edited.
-document.addEventListener("input", ({ target }) => {
-  for (const preview of document.querySelectorAll("[data-preview-of]")) {
-    if (target.closest("form")?.getAttribute("id") === preview.getAttribute("data-preview-of")) preview.inert = true;
-  }
-});
-
 // Copying
 
 async function copyText(text, button) {

@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
-from itertools import islice, product
+from itertools import islice
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, get_creation_key
@@ -24,7 +24,6 @@ from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.timezones import MIN_DATETIME, SECOND, format_timestamp
 from warrener.db.rows.events import ANY_KEY, RunWithLogicalTime, TaskWaitRow, TaskWakeReason
 from warrener.db.rows.schedules import (
-    BackfillRow,
     ScheduleOccurrenceRow,
     ScheduleOccurrenceState,
     ScheduleRow,
@@ -288,19 +287,12 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
     """
     times = [*map(datetime.fromisoformat, texts)]
     span = row.name, times[0], times[-1] + EPSILON, _MAX_ROWS
-    backfills = journal.tx.schedules.list_open_backfills([row.name])
     occurrence_states, history = defaultdict[datetime, set[str]](set), journal.tx.occurrences.list_between(*span)
     for time, state in (
         *((item.logical_time, item.state) for item in history),
         *journal.tx.occurrences.list_compacted_between(*span).items(),
     ):
         occurrence_states[time].add(state)
-    for backfill, time in product(backfills, times):
-        repeats = backfill.force or backfill.only_failed
-        if _is_pending_in_backfill(backfill, time) and (
-            repeats or ScheduleOccurrenceState.STARTED not in occurrence_states[time]
-        ):
-            occurrence_states[time].add(ScheduleOccurrenceState.WAITING)
     first = journal.tx.occurrences.get_first_scheduled_time(row.name) or row.next_at
     found = {**_get_archived_runs(history), **{item.run: item for item in journal.rows.list_runs_between(*span)}}
     runs = {item.time: item for item in sorted(found.values(), key=_get_run_rank)}
@@ -317,12 +309,6 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
         else:
             member_states[text] = _get_run_state(run), run.run
     return member_states
-
-
-def _is_pending_in_backfill(backfill: BackfillRow, time: datetime) -> bool:
-    """Return whether `time` is within a backfill's range and the backfill has not reached it yet."""
-    is_pending = time < backfill.cursor if backfill.newest_first else time > backfill.cursor
-    return is_pending and backfill.begins_at <= time < backfill.ends_at
 
 
 def _get_archived_runs(occurrences: Sequence[ScheduleOccurrenceRow]) -> dict[RunId, RunWithLogicalTime]:
