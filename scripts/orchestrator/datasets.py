@@ -5,7 +5,7 @@
     AMQP → source ─────┘
 
 The campaign is set up through the REST API. Events enter through the exchange `warrener.in`, and the results are
-counted from the queue of a subscription.
+counted from the events of a subscription.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from typing import Any
 
 from scripts.orchestrator.generator import LoadMix
 from scripts.orchestrator.waiting import wait_until
-from warrener.broker.base import Broker, Message, QueueSubscription
-from warrener.broker.topology import INGEST_EXCHANGE, get_subscription_queue
+from warrener.broker.base import Broker, Message
+from warrener.broker.topology import INGEST_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import ConflictError, GatewayUnavailableError
 from warrener.core.run_states import FINAL_RUN_STATES
@@ -45,7 +45,6 @@ class DataCampaign:
         """The name of the campaign's project, source and subscription."""
         self._expected: Facts = Counter()
         self._observed: Facts = Counter()
-        self._offset = 0
 
     async def run(self, events: int, *, rate: float, timeout_s: float) -> tuple[dict[str, float], list[str]]:
         """Run the campaign, and return the totals and a message for each fact that is lost or duplicated."""
@@ -54,13 +53,11 @@ class DataCampaign:
         )
         async with AsyncExitStack() as undo:
             await self._set_up(undo, occurrences=min(_MAX_OCCURRENCES, 2 + int(events / rate)))
-            pages = await self._broker.subscribe([get_subscription_queue(self._name, self._name)], prefetch=10)
-            undo.push_async_callback(pages.close)
             started_s = time.monotonic()
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout_s):
                     await self._send(events, rate)
-                    await self._listen(pages)
+                    await self._listen()
             found = self._observed + await self._fetch_histories()
         wrong = {"lost": self._expected - found, "duplicated": found - self._expected}
         sorts = Counter(sort for sort, _, _ in found.elements())
@@ -76,7 +73,7 @@ class DataCampaign:
 
     async def _set_up(self, undo: AsyncExitStack, occurrences: int) -> None:
         client, name = self._client, self._name
-        await client.apply({"subscriptions": {name: {"topics": ["runs", "data"], "amqp": True}}}, project=name)
+        await client.apply({"subscriptions": {name: {"topics": ["runs", "data"]}}}, project=name)
         undo.push_async_callback(client.delete, f"subscription/{name}", project=name)
         rule = {"filter": "event.size > 0", "key": "event.id"}
         await client.apply({"sources": {name: {**rule, "map": {"announce": "raw/{{ event.id }}"}}}}, project=name)
@@ -138,20 +135,24 @@ class DataCampaign:
             Message(INGEST_EXCHANGE, f"{self._name}.{self._name}", "", body.encode(), message_id)
         )
 
-    async def _listen(self, pages: QueueSubscription) -> None:
-        """Count announcements and finished runs. Raise `TimeoutError` once all have arrived and no more follow."""
+    async def _listen(self) -> None:
+        """Count announcements and finished runs, until all have arrived and no more follow."""
+        offset = None
         while True:
             is_open = any(sort in ("run", "announcement") for sort, _, _ in self._expected - self._observed)
-            deliveries = await asyncio.wait_for(pages.receive(10), None if is_open else _QUIET_S)
-            for event in (event for delivery in deliveries for event in json.loads(delivery.body)["events"]):
-                if event["offset"] <= self._offset:
-                    continue  # Pages are delivered at least once.
-                self._offset = event["offset"]
+            try:
+                page = await self._client.poll_events(self._name, after=offset, wait_s=_QUIET_S, project=self._name)
+            except GatewayUnavailableError:
+                await asyncio.sleep(_QUIET_S)
+                continue
+            if not (is_open or page.events):
+                return
+            offset = page.offset
+            for event in page.events:
                 if event["topic"] == "data":
                     self._observed["announcement", f"{event['dataset']}/{event['partition']}", event["state"]] += 1
                 elif event["state"] in FINAL_RUN_STATES:
                     self._observed["run", event["workflow"], event["state"]] += 1
-            await pages.ack(deliveries)
 
     async def _fetch_histories(self) -> Facts:
         """Fetch the schedule's occurrences and the events' outcomes, which subscriptions do not report."""

@@ -15,8 +15,6 @@ from warrener.core.errors import InvalidRequestError, TaskFailedError
 from warrener.files.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.events import ingestion
 
-DAYS = f"{['2026-01-01'] * 100} | {'date | ' * 7}length > 0"
-
 
 def with_source(**rule: Any) -> EventsHarness:
     events_harness = EventsHarness()
@@ -50,12 +48,6 @@ def test_announcements_to_many_subscribers_are_spread_over_several_steps() -> No
     for n in range(20):
         events_harness.client.apply({"subscriptions": {f"s{n}": {}}})
     assert 0 < count_left_after_one_step(events_harness, 1, 100) < 100
-
-
-def test_batch_of_expensive_events_closes_before_exceeding_one_step() -> None:
-    events_harness = with_source(filter=DAYS, batch={"max": 1_000})
-    count_left_after_one_step(events_harness, 1, 100)
-    assert events_harness.client.get("sources")[0].counts.get("accepted", 0) > 1
 
 
 def test_oversized_broker_event_is_stored_truncated() -> None:

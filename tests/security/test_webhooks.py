@@ -11,10 +11,21 @@ from pathlib import Path
 import pytest
 
 from tests.support.gateway import make_http_client, make_settings, run_gateway, write_secret
-from warrener_services.gateway.events.webhook_signatures import StandardWebhookSigner, WebhookBodySigner
+from warrener_services.gateway.events.webhook_signatures import StandardWebhookVerifier
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 KEY = b64decode(SECRET.removeprefix("whsec_"))
+
+
+def sign_with_time(body: bytes, now: datetime) -> dict[str, str]:
+    webhook_id = f"msg_{body.hex()}"
+    timestamp = str(int(now.timestamp()))
+    signature = b64encode(hmac.digest(KEY, f"{webhook_id}.{timestamp}.".encode() + body, "sha256")).decode()
+    return {"webhook-id": webhook_id, "webhook-timestamp": timestamp, "webhook-signature": f"v1,{signature}"}
+
+
+def sign_body(body: bytes, key: bytes) -> dict[str, str]:
+    return {"x-warrener-signature": f"sha256={hmac.digest(key, body, 'sha256').hex()}"}
 
 
 @pytest.mark.parametrize(
@@ -29,7 +40,7 @@ def test_signature_must_be_recent_and_its_id_must_have_no_dot(webhook_id: str, a
         "webhook-timestamp": timestamp,
         "webhook-signature": f"v1,older v1,{signature}",
     }
-    assert StandardWebhookSigner(KEY).verify(b"body", headers) == (webhook_id if is_valid else None)
+    assert StandardWebhookVerifier(KEY).verify(b"body", headers) == (webhook_id if is_valid else None)
 
 
 async def test_replays_use_no_rate_limit_and_only_timestamped_signatures_are_accepted(tmp_path: Path) -> None:
@@ -37,16 +48,16 @@ async def test_replays_use_no_rate_limit_and_only_timestamped_signatures_are_acc
     settings = make_settings(tmp_path, secrets=tmp_path)
     async with run_gateway(settings) as client, make_http_client(settings) as sender:
         await client.apply({"sources": {"s": {"secret": "secret://s", "rate": 1, "map": {"signal": "x"}}}})
-        now, timed = datetime.now(UTC), StandardWebhookSigner(KEY)
+        now = datetime.now(UTC)
         for event, headers, status in [
-            *[(1, timed.build_headers(b"1", now), 202)] * 5,
-            (2, timed.build_headers(b"1", now), 401),
-            (2, timed.build_headers(b"2", now - timedelta(minutes=6)), 401),
-            (2, {**timed.build_headers(b"2", now), "webhook-id": "other"}, 401),
-            (2, {**timed.build_headers(b"2", now), "webhook-timestamp": "9" * 5_000}, 401),
-            (2, WebhookBodySigner(KEY).build_headers(b"2", now), 401),
-            (2, WebhookBodySigner(SECRET.encode()).build_headers(b"2", now), 401),
-            (2, timed.build_headers(b"2", now), 202),
+            *[(1, sign_with_time(b"1", now), 202)] * 5,
+            (2, sign_with_time(b"1", now), 401),
+            (2, sign_with_time(b"2", now - timedelta(minutes=6)), 401),
+            (2, {**sign_with_time(b"2", now), "webhook-id": "other"}, 401),
+            (2, {**sign_with_time(b"2", now), "webhook-timestamp": "9" * 5_000}, 401),
+            (2, sign_body(b"2", KEY), 401),
+            (2, sign_body(b"2", SECRET.encode()), 401),
+            (2, sign_with_time(b"2", now), 202),
         ]:
             answer = await sender.post("/api/v1/hooks/s", json=event, headers=headers)
             assert answer.status_code == status

@@ -19,9 +19,8 @@ from warrener.worker import results
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener_services.gateway.events import deferred_task_callbacks
 from warrener_services.scheduler import config, engine
-from warrener_services.scheduler.events import consumer, processor
+from warrener_services.scheduler.events import processor
 from warrener_services.scheduler.events.conditions import run_windows
-from warrener_services.scheduler.events.consumer import PendingEventBatches
 from warrener_services.scheduler.handlers import claims, reports, run_commands
 from warrener_services.scheduler.lifecycle import attempt_specs, successors, waits
 from warrener_services.scheduler.loop.tick_loop import TickLoop
@@ -208,21 +207,6 @@ def _drop_watched_events() -> Sequence[Patch]:
     return [(processor, "append_subscription_events", lambda journal, name, lines: original(journal, name, lines[:3]))]
 
 
-def _consume_retracted_versions() -> Sequence[Patch]:
-    """Allow triggers to consume a data set version in any state, including retracted."""
-    return [(consumer, "rank_version_state", lambda state: 1)]
-
-
-def _disable_debounce() -> Sequence[Patch]:
-    """Release a pending batch as soon as it is created, without debouncing."""
-    original = PendingEventBatches.hold
-
-    def hold(held: PendingEventBatches, key: str, offsets: Sequence[int], at: Any, due_at: Any, *size: int) -> None:
-        original(held, key, offsets, at, due_at and min(at, due_at), *size)
-
-    return [(PendingEventBatches, "hold", hold)]
-
-
 def _meet_every_window() -> Sequence[Patch]:
     """Evaluate a window of runs as if it had no members."""
     original = run_windows._decide_window
@@ -262,8 +246,6 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "disable-single-flight": _disable_single_flight,
     "wake-no-wait": _wake_no_wait,
     "drop-watched-events": _drop_watched_events,
-    "consume-retracted-versions": _consume_retracted_versions,
-    "disable-debounce": _disable_debounce,
     "meet-every-window": _meet_every_window,
     "ignore-callbacks": _ignore_callbacks,
 }

@@ -115,12 +115,6 @@ class TwoProjects:
         await self.call("maintainer", "POST /deployments", {"workflow": build_scheduled(name := await self.new_name())})
         return name
 
-    async def new_dataset(self) -> str:
-        await self.call(
-            "owner", "POST /announcements", {"announcements": [{"dataset": (name := await self.new_name())}]}
-        )
-        return name
-
     async def new_trigger(self) -> str:
         workflow = GATE | {"workflow": (name := await self.new_name()), "on": {"datasets": ["never"]}}
         await self.call("maintainer", "POST /deployments", {"workflow": workflow})
@@ -175,7 +169,7 @@ class TwoProjects:
         return "backlog"
 
     async def new_alert(self, text: str = MARKER, project: str = PROJECT) -> int:
-        alert = Alert(AlertKind.DATA_STALE, f"{project}/{await self.new_name()}", text, project=project)
+        alert = Alert(AlertKind.SCHEDULE_LAGGING, f"{project}/{await self.new_name()}", text, project=project)
         await self.store.transact(lambda tx: tx.write(ChangeSet(alerts=[(alert, datetime.now(UTC))])))
         return (await self.store.read(lambda tx: tx.alerts.list(AlertFilter(subject=alert.subject))))[0].id
 

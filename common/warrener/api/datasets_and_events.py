@@ -22,7 +22,6 @@ from warrener.core.field_types import (
     MessageText,
     SanitizeForStorage,
     Seconds,
-    SecretReference,
     SequenceNumber,
     ShortString,
     UtcDatetime,
@@ -33,8 +32,7 @@ from warrener.core.task_states import TaskState
 from warrener.core.yaml_shorthands import ensure_list
 from warrener.messages.base import KeyText, NameText, NoteText, RunIdText
 from warrener.scheduling.dataset_partitions import (
-    CheckResult,
-    DatasetVersionState,
+    DATA_EVENT_STATE,
     validate_partition_path,
     validate_topic_name,
 )
@@ -42,7 +40,6 @@ from warrener.scheduling.dataset_partitions import (
 PathText = Annotated[str, Field(max_length=2_000), AfterValidator(validate_partition_path)]
 TopicText = Annotated[ShortString, AfterValidator(validate_topic_name)]
 LineageDirection = Literal["upstream", "downstream"]
-_Checks = Annotated[dict[TopicText, CheckResult], Field(max_length=50)]
 
 
 class DatasetAnnouncementRequest(RequestModel):
@@ -51,7 +48,6 @@ class DatasetAnnouncementRequest(RequestModel):
     dataset: PathText = Field(description="The dataset and its partition, as in sst/2026-03-01.")
     digest: Annotated[ShortString, SanitizeForStorage] = ""
     uri: Annotated[str, Field(max_length=2_000), SanitizeForStorage] = ""
-    checks: _Checks = Field(default={})
     key: KeyText | None = Field(
         default=None, description="An idempotency key. The same partition and key always return the same version."
     )
@@ -68,23 +64,6 @@ class DatasetAnnouncementBatchRequest(AttributedRequest):
     )
 
 
-class _DatasetVersionRequest(AttributedRequest):
-    dataset: PathText
-    version: Count | None = Field(default=None, description="The version number. The default is the newest version.")
-
-
-class DatasetRetractionRequest(_DatasetVersionRequest):
-    """A request to retract a dataset version, so that it is no longer used."""
-
-    reason: NoteText = ""
-
-
-class DatasetChecksRequest(_DatasetVersionRequest):
-    """A request to record the results of checks on a dataset version."""
-
-    checks: _Checks
-
-
 class DatasetVersionView(ResponseModel):
     """A version of a dataset partition.
 
@@ -95,8 +74,6 @@ class DatasetVersionView(ResponseModel):
     dataset: ShortString
     version: Int64
     offset: SequenceNumber
-    state: ShortString
-    checks: dict[ShortString, ShortString] = Field(max_length=MAX_RESPONSE_ITEMS)
     digest: LongString
     uri: LongString
     by: ShortString
@@ -104,7 +81,6 @@ class DatasetVersionView(ResponseModel):
     run: ShortString | None = None
     task: LongString | None = None
     attempt: Int64 | None = None
-    reason: LongString = ""
     consumed_by: ResponseList[ShortString] = Field(
         default=[], description="The first runs that this version triggered or that waited for it."
     )
@@ -117,8 +93,6 @@ class DatasetView(ResponseModel):
     dataset: ShortString
     versions: Int64
     newest_at: UtcDatetime | None = None
-    fresh_s: Seconds | None = None
-    is_stale: bool = False
     latest: DatasetVersionView | None = Field(
         default=None, description="The newest version, with the run and the task that made it. It is set only in lists."
     )
@@ -308,45 +282,30 @@ class CircuitBreakerView(ResponseModel):
 
 
 def _validate_state(name: str) -> str:
-    if name not in (known := sorted({*TaskState, *RunState, *DatasetVersionState})):
+    if name not in (known := sorted({*TaskState, *RunState, DATA_EVENT_STATE})):
         raise ValueError(f"expected one of {', '.join(known)}")
     return name
 
 
 class SubscriptionRequest(RequestModel):
-    """A request to create a subscription, with its event filters and push destination. An empty filter matches all."""
+    """A request to create a subscription, with its event filters. An empty filter matches all."""
 
     topics: list[Literal["runs", "tasks", "data"]] = Field(default=[], max_length=3)
     workflows: list[NameText] = Field(default=[], max_length=100)
     owners: list[NameText] = Field(default=[], max_length=100)
     states: list[Annotated[ShortString, AfterValidator(_validate_state)]] = Field(default=[], max_length=30)
     datasets: list[TopicText] = Field(default=[], max_length=100)
-    webhook: Annotated[str, Field(max_length=2_000), SanitizeForStorage] | None = None
-    secret: SecretReference | None = None
-    amqp: bool = False
 
     _accept_single_value = field_validator("topics", "workflows", "owners", "states", "datasets", mode="before")(
         ensure_list
     )
 
-    @model_validator(mode="after")
-    def _validate_push_target(self) -> Self:
-        if bool(self.webhook) != bool(self.secret):
-            raise ValueError("webhook requests are signed, so specify both webhook and secret (as secret://NAME)")
-        if self.webhook and self.amqp:
-            raise ValueError(
-                "a subscription pushes either to a webhook or over AMQP; create two subscriptions to use both"
-            )
-        return self
-
 
 class SubscriptionView(ResponseModel):
-    """An event subscription. Its events have been pushed up to `offset`, and `error` explains any delay."""
+    """An event subscription with its filters."""
 
     name: ShortString
     rule: dict[str, Json]
-    offset: SequenceNumber
-    error: MessageText = ""
 
 
 class SubscriptionEventPage(ResponseModel):

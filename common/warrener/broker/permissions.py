@@ -46,8 +46,8 @@ def _build_service_permissions(queues: str, *, publishes_to: str, binds_to: str)
 SERVICE_PERMISSIONS: Mapping[str, BrokerPermissions] = {
     "scheduler": BrokerPermissions(".*", ".*", ".*"),
     "gateway": _build_service_permissions(
-        r"(control|events|ingest|subscriptions)\..*",
-        publishes_to="control|events|inbox|reports",
+        r"(control|events|ingest)\..*",
+        publishes_to="control|inbox|reports",
         binds_to=r"control|events|in|up\..*",
     ),
     "gossip": _build_service_permissions(r"control\..*|alerts", publishes_to="control", binds_to="control|reports"),

@@ -11,7 +11,6 @@ warrener.in            direct  <source>                                   ingest
 warrener.reports       direct  <shard>@<pool> (forwarded or replayed)     reports.<routing key>
                                submissions, alerts                        <routing key>
 warrener.events        topic   runs, tasks                                any queue that a subscriber binds
-                               subscriptions.<project>.<name>             <routing key>
 warrener.control       topic   wake, wake.<shard>, demand, member,        the control queues of schedulers, gateways,
                                autoscaler, probe.<token>                  gossip services and autoscalers
                                heartbeat-request                          every inbox, and the gossip services
@@ -192,12 +191,4 @@ def get_ingest_queue(project: str, source: str) -> QueueDeclaration:
         max_length=100_000,
         max_bytes=64 * 1024 * 1024,
         rejects_when_full=True,
-    )
-
-
-def get_subscription_queue(project: str, subscription: str) -> QueueDeclaration:
-    """Return the queue to which an event subscription is pushed. When it is full, events wait in the database."""
-    name = f"subscriptions.{project}.{subscription}"
-    return QueueDeclaration(
-        name, [(EVENTS_EXCHANGE, name)], max_length=10_000, max_bytes=64 * 1024 * 1024, rejects_when_full=True
     )

@@ -276,8 +276,6 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     # Datasets and events
     announce = blocking(_CombinedClientApi.announce)
     announce_many = blocking(_CombinedClientApi.announce_many)
-    retract = blocking(_CombinedClientApi.retract)
-    check_dataset = blocking(_CombinedClientApi.check_dataset)
     list_datasets = blocking(_CombinedClientApi.list_datasets)
     get_dataset = blocking(_CombinedClientApi.get_dataset)
     get_provenance = blocking(_CombinedClientApi.get_provenance)

@@ -378,7 +378,7 @@ class SiteSettings(CommonSettings):
     stage_hosts: CommaList = ()
     """A comma-separated list of hosts with private addresses, as `host` or `host:port`, that staging may fetch from.
 
-    The webhooks of workflows and subscriptions may use these hosts too.
+    The webhooks of workflows may use these hosts too.
     """
     stage_sftp: CommaList = ()
     """A comma-separated list of directories on SSH hosts that `sftp:` and `scp:` sources and destinations may refer to.

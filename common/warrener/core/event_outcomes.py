@@ -13,6 +13,5 @@ class EventDeliveryOutcome(StrEnum):
     DROPPED = "dropped"
     SUPERSEDED = "superseded"
     INCOMPLETE = "incomplete"
-    WITHDRAWN = "withdrawn"
     DEAD = "dead"
     REPLAYED = "replayed"

@@ -68,7 +68,7 @@ class TaskFlag(IntFlag):
     SURVIVES_WORKER = 4  # The attempt keeps running without its worker and without a lease, as a batch job does.
     APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
     CACHE_HIT = 16  # The task succeeded with a cached result.
-    HAS_NOTE = 32  # The task succeeded, but its message is a warning, such as a failed data quality check.
+    HAS_NOTE = 32  # The task succeeded, but its message is a warning.
     FORCED = 128  # A user has rerun the task, so it does not take a cached result. Nor do its items or its child run.
     TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted.
     IRREPRODUCIBLE = 1024  # Its missing outputs were created again with other contents, so it must be rerun.

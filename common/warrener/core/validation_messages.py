@@ -280,10 +280,31 @@ _FOREIGN_RESOURCE_HINTS = {
 }
 """The same for the fields of `resources`."""
 
+_REMOVED_EVENT_RULE_HINTS = {
+    "batch": "start a run for each event, or process the accumulated data in a workflow with a schedule",
+    "debounce": "write concurrency: {key: NAME, when_full: replace_waiting} in the workflow",
+    "throttle": "limit the active runs with concurrency: {key: NAME, max: N} in the workflow",
+    "drop_above": "write concurrency: {key: NAME, max: N, when_full: reject} in the workflow",
+}
+_REMOVED_QUALITY_HINT = "delete it, and let the task that produces the data set fail if the data is bad"
+
 REMOVED_FIELD_HINTS: dict[str, dict[str, str]] = {
     "WorkflowFieldsSpec": {
+        "datasets": "to notice late data, schedule a workflow that awaits the data set with max_age and a timeout",
         "workflows": "share tasks with include: [FILE], or call one Python workflow from another",
         "groups": "write limits: [NAME] in the tasks, or max_parallel at the top level or in for_each",
+    },
+    "DatasetTriggerSpec": {**_REMOVED_EVENT_RULE_HINTS, "quality": _REMOVED_QUALITY_HINT},
+    "EventSourceSpec": _REMOVED_EVENT_RULE_HINTS,
+    "DatasetConditionSpec": {"quality": _REMOVED_QUALITY_HINT},
+    "ProducedDatasetSpec": {
+        "checks": "check the data in the task that has produces, and let that task fail if the data is bad",
+        "warn": "check the data in a task of its own, with allow_failure: true",
+    },
+    "SubscriptionRequest": {
+        "webhook": "poll with `warrener events read`, or write notify: URL in the workflow",
+        "secret": "delete it, because subscriptions are no longer pushed",
+        "amqp": "poll with `warrener events read`, or bind a queue to the exchange warrener.events",
     },
     "TaskFieldsSpec": {
         "repeat": "write the loop in a Python workflow, or in the task's command",
@@ -328,13 +349,18 @@ def convert_validation_error(
             yield ValidationProblem((*path, *location), format_error_detail(detail)), detail["input"]
 
 
+def format_removed_field(model_name: str, field: str) -> str:
+    """Return the error for a field in `REMOVED_FIELD_HINTS`."""
+    return f"the field '{field}' has been removed; {REMOVED_FIELD_HINTS[model_name][field]}"
+
+
 def _format_unknown_field(model: type[BaseModel], location: JsonPath, other_fields: Iterable[str]) -> str:
     name = str(location[-1])
     section = location[:-1]
     known: list[str] = []
     if owner := _find_nested_model(model, section):
-        if advice := REMOVED_FIELD_HINTS.get(owner.__name__, {}).get(name):
-            return f"the field '{name}' has been removed; {advice}"
+        if name in REMOVED_FIELD_HINTS.get(owner.__name__, ()):
+            return format_removed_field(owner.__name__, name)
         known += list_public_fields(owner)
     if not section:
         known += other_fields

@@ -747,7 +747,7 @@ journal = Table(
 inbox_items = _build_event_table("inbox_items", events.EventProcessorInboxRow, 1)
 wakeups = _build_event_table("wakeups", events.TaskWakeupRow, 1)
 entries = _build_event_table("entries", events.EventJournalEntryRow, 1, "topic offset", "key topic offset", "due_at")
-datasets = _build_event_table("datasets", events.DatasetRow, 1, "due_at")
+datasets = _build_event_table("datasets", events.DatasetRow, 1)
 versions = _build_event_table(
     "versions", events.DatasetVersionRow, 1, "topic partition offset", "topic offset", "root", "key"
 )

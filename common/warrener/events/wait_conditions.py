@@ -19,7 +19,6 @@ from pydantic import Field, TypeAdapter
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.db.rows.events import TaskWaitRow
-from warrener.scheduling.dataset_partitions import RequiredQuality
 from warrener.scheduling.wait_state import CacheOutcome
 
 
@@ -127,7 +126,6 @@ class DatasetCondition(BaseWaitCondition):
     paths: list[str]
     is_window: bool
     at_least: int | None = None
-    quality: RequiredQuality
     max_age: timedelta | None = None
 
 

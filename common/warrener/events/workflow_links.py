@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 
-from warrener.core.durations import parse_duration
 from warrener.core.event_outcomes import EventDeliveryOutcome
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
@@ -17,10 +16,9 @@ from warrener.core.timezones import MAX_DATETIME, SUPPORTED_YEARS, format_timest
 from warrener.core.validation_messages import format_location, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
-from warrener.db.rows.events import ANY_KEY, DatasetRow, EventConsumerRow, WorkflowTopicLinkRow
+from warrener.db.rows.events import ANY_KEY, EventConsumerRow, WorkflowTopicLinkRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import WorkflowDeploymentRow, build_schedule_name
-from warrener.events.datasets import update_freshness
 from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_topic, get_display_name, split_data_path
 from warrener.scheduling.timetables.relative_windows import parse_window
@@ -37,11 +35,10 @@ _MAX_COMPARED_DATASETS, _MAX_SUGGESTION_CANDIDATES = 10, 100
 
 
 def get_workflow_links(project: str, definition: Mapping[str, Json]) -> TopicLinks:
-    """Return the topics that a workflow consumes, produces, awaits or checks for freshness, as (role, topic) pairs."""
+    """Return the topics that a workflow consumes, produces or awaits, as (role, topic) pairs."""
     found = {
         ("consumes", split_data_path(project, item)[0]) for item in parse_trigger(definition, []).get("datasets", ())
     }
-    found |= {("fresh", format_topic("data", project, name)) for name in definition.get("datasets") or ()}
     for role in ("produces", "awaits"):
         for item in find_data_references(definition, role):
             if item.dataset:
@@ -122,13 +119,13 @@ def find_misspelled_datasets(rows: EventQueries, project: str, links: TopicLinks
 def link_workflow(
     journal: EventJournal, deployed: WorkflowDeploymentRow, definition: Mapping[str, Json] | None
 ) -> None:
-    """Register the trigger, topic links and data set `max_age` values of a newly deployed workflow version.
+    """Register the trigger and the topic links of a newly deployed workflow version.
 
     If `definition` is None, they are removed instead.
     """
     project, name = deployed.project, format_topic("trigger", deployed.project, deployed.workflow)
     rule = {} if definition is None else parse_trigger(definition, [])
-    old = _replace_links(journal, name, () if definition is None else get_workflow_links(project, definition))
+    _replace_links(journal, name, () if definition is None else get_workflow_links(project, definition))
     rule = rule and {
         **rule,
         "map": {
@@ -139,16 +136,6 @@ def link_workflow(
     _upsert_consumer(
         journal, EventConsumerRow(name, "trigger", project, deployed.owner, dump_json(rule), journal.offset)
     )
-    fresh: dict[str, timedelta | None] = {old_link.topic: None for old_link in old if old_link.role == "fresh"}
-    for link in journal.rows.links.list_where_in("topic", fresh, role="fresh"):
-        fresh.pop(link.topic, None)
-    for dataset, fields in ((definition or {}).get("datasets") or {}).items():
-        fresh[format_topic("data", project, dataset)] = parse_duration(fields["max_age"])
-    for dataset_topic, duration in fresh.items():
-        row = journal.rows.datasets.get_one(dataset_topic) or DatasetRow(dataset_topic, project)
-        journal.rows.datasets.put(
-            update_freshness(journal, row, row._replace(fresh_s=duration.total_seconds() if duration else None))
-        )
     journal.changed_keys.add((format_topic("runs", project, deployed.workflow), ANY_KEY))
 
 
@@ -162,15 +149,14 @@ def link_source(journal: EventJournal, project: str, source: str, rule: Mapping[
     _upsert_consumer(journal, EventConsumerRow(name, "source", project, actor, dump_json(rule), journal.offset))
 
 
-def _replace_links(journal: EventJournal, name: str, links: TopicLinks) -> Sequence[WorkflowTopicLinkRow]:
-    """Replace the topic links of a workflow or event source, and return the old links.
+def _replace_links(journal: EventJournal, name: str, links: TopicLinks) -> None:
+    """Replace the topic links of a workflow or event source.
 
     A newly linked topic is consumed from the journal's current offset on.
     """
     old = journal.rows.links.list_where_in("name", [name])
     journal.rows.links.delete(row[:3] for row in old if (row.role, row.topic) not in links)
     journal.rows.links.put(*(WorkflowTopicLinkRow(name, *link, journal.offset) for link in links), keep_existing=True)
-    return old
 
 
 def _upsert_consumer(journal: EventJournal, new: EventConsumerRow) -> None:
@@ -191,7 +177,7 @@ def _upsert_consumer(journal: EventJournal, new: EventConsumerRow) -> None:
 
 def _get_batching_fields(row: EventConsumerRow) -> list[Json]:
     """Return the fields of an event consumer's rule that determine which events are batched together, and when."""
-    return [*map(json.loads(row.rule).get, ("datasets", "when", "key", "wait", "consume", "batch", "debounce"))]
+    return [*map(json.loads(row.rule).get, ("datasets", "when", "key", "wait", "consume"))]
 
 
 def _replay_held_entries(rows: EventQueries, consumer: str) -> None:

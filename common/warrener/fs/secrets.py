@@ -1,8 +1,8 @@
 """Reads secrets. Each secret is one file below the directory that `WARRENER_SECRETS` names.
 
     NAME                            for the jobs of the project `default`
-    webhooks/NAME                   for its event sources, subscriptions and `notify`
-    projects/PROJECT/webhooks/NAME  for another project's event sources, subscriptions and `notify`
+    webhooks/NAME                   for its event sources and `notify`
+    projects/PROJECT/webhooks/NAME  for another project's event sources and `notify`
     external/NAME                   for the adapters of external systems
 
 A name contains no slash, and no directory is a fallback for another, so a reference reaches exactly one of them.

@@ -73,16 +73,10 @@ class AlertKind(StrEnum):
     # A schedule is dropping or delaying occurrences. Resolved when it catches up.
     SCHEDULE_LAGGING = "schedule-lagging"
     WAIT_STUCK = "wait-stuck"  # A wait has used half of its timeout. Resolved when the wait ends.
-    DATA_STALE = "data-stale"  # A data set has had no usable version for too long. Resolved when it has one.
-    DATA_CHECK = "data-check"  # A data set version failed a quality check. Resolved when a later version passes.
     # A trigger or an event source could not process an event. Resolved when the events are replayed.
     DEAD_LETTER = "dead-letter"
     # A target is down, and its tasks are waiting. Resolved when the target responds again.
     CIRCUIT_OPEN = "circuit-open"
-    # The events of a subscription cannot be delivered. Resolved when delivery works again.
-    SUBSCRIBER_DOWN = "subscriber-down"
-    # The events of a subscription expired before they were delivered. Resolved when delivery works again.
-    EVENTS_LOST = "events-lost"
     RUN_STUCK = "run-stuck"  # A run has made no progress for a long time. Resolved when it makes progress or finishes.
     # No known worker can run some ready tasks. Resolved when one can, or when the tasks are gone.
     NO_MATCH = "no-match"
@@ -112,6 +106,8 @@ class AlertKind(StrEnum):
     # The token of an administrator or a service account expires soon. Resolved when it is replaced or revoked.
     TOKEN_EXPIRING = "token-expiring"  # noqa: S105
     BACKUP_FAILED = "backup-failed"  # The daily backup has failed. Resolved by the next one that succeeds.
+    # A migration has stopped something that used a removed feature. Never resolved automatically.
+    UPGRADE = "upgrade"
     TEST = "test"  # Raised by `warrener admin alerts test`.
     RUN_ENDED = "run-ended"  # A run with `notify` has succeeded or was cancelled.
     RUN_FAILED = "run-failed"  # A run with `notify` has failed.
@@ -148,12 +144,8 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.DEADLINE_AT_RISK: AlertKindInfo(_W, "run will be late", "runs will be late", "ended"),
         AlertKind.SCHEDULE_LAGGING: AlertKindInfo(_E, "schedule lagging", "schedules lagging", "caught up"),
         AlertKind.WAIT_STUCK: AlertKindInfo(_W, "long wait", "long waits", "resolved"),
-        AlertKind.DATA_STALE: AlertKindInfo(_E, "stale dataset", "stale datasets", "fresh again"),
-        AlertKind.DATA_CHECK: AlertKindInfo(_E, "data check failed", "data checks failed", "passing again"),
         AlertKind.DEAD_LETTER: AlertKindInfo(_E, "event dead-lettered", "events dead-lettered", "replayed"),
         AlertKind.CIRCUIT_OPEN: AlertKindInfo(_E, "target down", "targets down", "up again"),
-        AlertKind.SUBSCRIBER_DOWN: AlertKindInfo(_W, "subscriber down", "subscribers down", "up again"),
-        AlertKind.EVENTS_LOST: AlertKindInfo(_E, "subscriber lost events", "subscribers lost events", "up again"),
         AlertKind.RUN_STUCK: AlertKindInfo(_W, "run stuck", "runs stuck", "progressing again"),
         AlertKind.NO_MATCH: AlertKindInfo(_W, "requirement not met", "requirements not met", "resolved"),
         AlertKind.RESERVE_BROKEN: AlertKindInfo(_W, "slot reserve violated", "slot reserves violated", "restored"),
@@ -182,6 +174,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
             _W, "owner without an email address", "owners without an email address", "resolved"
         ),
         AlertKind.TOKEN_EXPIRING: AlertKindInfo(_W, "token expires soon", "tokens expire soon", "replaced"),
+        AlertKind.UPGRADE: AlertKindInfo(_E, "stopped by an upgrade", "stopped by an upgrade", "resolved"),
         AlertKind.CLOCK_SKEW: AlertKindInfo(_W, "clock error", "clock errors", "corrected"),
         AlertKind.BACKUP_FAILED: AlertKindInfo(_E, "backup failed", "backups failed", "resolved"),
         AlertKind.TEST: AlertKindInfo(_I, "test", "tests", "resolved"),

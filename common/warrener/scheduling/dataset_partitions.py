@@ -1,4 +1,4 @@
-"""Data set paths and version states.
+"""Data set paths.
 
 A path is the name of a data set, followed by the segments that identify a partition, as in `sst/2026/03`.
 """
@@ -6,39 +6,14 @@ A path is the name of a data set, followed by the segments that identify a parti
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from enum import StrEnum
-from typing import Literal
 
 from warrener.core.validation_messages import describe_value
 
 MAX_PATH_LENGTH = 255
+DATA_EVENT_STATE = "announced"
+"""The `state` of a subscription's event for a new version."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 _SEGMENT = re.compile(r"[\w=+@-][\w.:=+@,-]*")
-
-CheckResult = Literal["passed", "warned", "failed"]
-RequiredQuality = Literal["announced", "checked"]
-
-
-class DatasetVersionState(StrEnum):
-    """The state of one version of a partition. Only the newest version of a partition is used."""
-
-    ANNOUNCED = "announced"
-    CHECKED = "checked"
-    BLOCKED = "blocked"
-    RETRACTED = "retracted"
-
-
-def rank_version_state(state: str) -> int:
-    """Return the quality of a data set version as a number: 2 if checked, 1 if only announced, and 0 if unusable."""
-    return {"announced": 1, "checked": 2}.get(state, 0)
-
-
-def derive_version_state(checks: Mapping[str, str]) -> DatasetVersionState:
-    """Return the state of a version with these quality check results."""
-    if "failed" in checks.values():
-        return DatasetVersionState.BLOCKED
-    return DatasetVersionState.CHECKED if checks else DatasetVersionState.ANNOUNCED
 
 
 def validate_topic_name(name: str) -> str:

@@ -5,14 +5,14 @@ This module is imported by every function job, so it uses only the standard libr
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, Never, TypedDict
 
 if TYPE_CHECKING:
     import os
     from collections.abc import Mapping, Sequence
     from datetime import timedelta
     from os import PathLike
-    from typing import TypeAlias
+    from typing import Never, TypeAlias
 
     Duration: TypeAlias = timedelta | float | str
     """A `timedelta`, a number of seconds, or text such as `"90s"` or `"2h"`."""
@@ -55,7 +55,6 @@ class Dataset:
         path: The name of the data set and the partition, which can contain placeholders for the task's arguments.
         timeout: How long to wait before the task fails. By default, there is no limit.
         max_age: The maximum age of the partition's version.
-        quality: Whether any announced version is enough, or it must have passed its checks.
     """
 
     def __init__(
@@ -64,10 +63,10 @@ class Dataset:
         *,
         timeout: Duration | None = None,
         max_age: Duration | None = None,
-        quality: Literal["announced", "checked"] | None = None,
+        **unknown: Never,
     ) -> None:
         self.path = path
-        self.settings = {"timeout": timeout, "max_age": max_age, "quality": quality}
+        self.settings = {"timeout": timeout, "max_age": max_age, **unknown}  # Validation explains unknown fields.
 
     def __repr__(self) -> str:
         return f"Dataset({self.path!r})"

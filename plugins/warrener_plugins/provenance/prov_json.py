@@ -32,7 +32,7 @@ def build_prov_json(facts: RunProvenance) -> dict[str, Json]:
     attempts = {item.id: _add_attempt(prov, facts, item, run) for item in facts.attempts}
     versions = {
         item.offset: prov.add(
-            "entity", f"version/{item.offset}", label=get_version_path(item), version=item.version, state=item.state,
+            "entity", f"version/{item.offset}", label=get_version_path(item), version=item.version,
             digest=item.digest, location=item.uri,
         )
         for item in (*facts.consumed, *facts.produced)

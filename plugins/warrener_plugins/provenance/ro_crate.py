@@ -175,7 +175,6 @@ class _RoCrateBuilder:
             identifier=row.digest,
             url=row.uri,
             dateCreated=_format_time(row.at),
-            creativeWorkStatus=row.state,
             isBasedOn=self._sources[row.offset],
         )
 

@@ -74,7 +74,7 @@ class EventSourceRateLimit:
 class EventSourceAndSubscriptionState:
     """The state of the event sources and subscriptions in one gateway.
 
-    `changed` is set when sources or subscriptions change. `listeners` counts the requests that are waiting for events.
+    `changed` is set when sources change. `listeners` counts the requests that are waiting for events.
     """
 
     source_limits: dict[str, EventSourceRateLimit] = field(default_factory=lambda: defaultdict(EventSourceRateLimit))

@@ -20,7 +20,6 @@ from warrener.broker.topology import get_control_queue, get_event_queue
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import UnavailableError
 from warrener.core.field_types import MAX_INT32
-from warrener.core.json_utils import parse_json_object
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.db.base import Transaction
 from warrener.events.topics import get_display_name
@@ -44,7 +43,7 @@ log = structlog.get_logger(__name__)
 _MAX_HEADER_BYTES = 64 * 1024
 _PREFETCH = 500
 _REFRESH_INTERVAL_S = 10.0
-"""How long it can take until a gateway finds the event sources and subscriptions that another one has created."""
+"""How long it can take until a gateway finds the event sources that another one has created."""
 _LOCAL_REFRESH_INTERVAL_S = 60.0
 """A local server has only one gateway, so this only repeats a read that has failed."""
 
@@ -167,7 +166,7 @@ async def _consume_run_events(gateway: GatewayContext) -> None:
 
 
 async def _supervise_event_streams(gateway: GatewayContext) -> None:
-    """Run a background task for each event source and each push subscription in the database, until cancelled."""
+    """Run a background task for each event source in the database, until cancelled."""
     running: dict[str, asyncio.Task[None]] = {}
     async with asyncio.TaskGroup() as tasks:
         await gateway.is_open.wait()
@@ -185,21 +184,10 @@ async def _supervise_event_streams(gateway: GatewayContext) -> None:
 
 def _list_stream_tasks(gateway: GatewayContext, tx: Transaction) -> dict[str, Callable[[], Awaitable[None]]]:
     sources = tx.events.consumers.find(MAX_INT32, type="source")
-    subscriptions = tx.events.subscriptions.find(MAX_INT32)
-    pushed = (row for row in subscriptions if parse_json_object(row.rule).keys() & {"webhook", "amqp"})
-    return {
-        **{row.name: partial(_consume_source, gateway, row.project, get_display_name(row.name)) for row in sources},
-        **{row.name: partial(_push_forever, gateway, row.name) for row in pushed},
-    }
+    return {row.name: partial(_consume_source, gateway, row.project, get_display_name(row.name)) for row in sources}
 
 
 async def _consume_source(gateway: GatewayContext, project: str, name: str) -> None:
     from warrener_services.gateway.events.ingestion import consume_source  # Most gateways have no sources.
 
     await consume_source(gateway, project, name)
-
-
-async def _push_forever(gateway: GatewayContext, name: str) -> None:
-    from warrener_services.gateway.events.subscriptions import push_forever
-
-    await push_forever(gateway, name)

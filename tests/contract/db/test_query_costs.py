@@ -189,9 +189,7 @@ async def test_lineage_takes_one_query_for_each_distance_and_bounded_work(
     monkeypatch.setattr(datasets, "MAX_LINEAGE_LINKS", 150)
 
     def make_version(offset: int) -> DatasetVersionRow:
-        return DatasetVersionRow(
-            offset, "data:default/d", "", offset, "ready", "{}", 1, "", "", "me", NOW, root=RunId(f"run{offset}")
-        )
+        return DatasetVersionRow(offset, "data:default/d", "", offset, "", "", "me", NOW, root=RunId(f"run{offset}"))
 
     def write(tx: Transaction) -> None:  # The versions 2 to 51 derive from version 1, and version 100 from them.
         tx.events.versions.put(*map(make_version, [*range(1, 52), 100]))

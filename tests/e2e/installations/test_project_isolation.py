@@ -138,8 +138,7 @@ def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: Sh
     tasks["reports"]["allow_failure"] = True  # Its result is rejected.
     params = {"db": {"type": "secret", "default": "secret://db"}}
     workflow = {"workflow": "leaks", "params": params, "notify": "secret://chat", "tasks": tasks}
-    server.web.pages["/events"] = FakeResponse()
-    server.ocean.apply({"subscriptions": {"all": {"webhook": server.web.url("/events"), "secret": "secret://key"}}})
+    server.ocean.apply({"subscriptions": {"all": {}}})
     (file := server.directory / "data/ocean/functions.py").write_text(FUNCTIONS)
     handles = [server.ocean.submit(workflow), server.admin.submit(file, project="ocean", owner="ocean-user")]
     foreign, runs = server.land.submit(workflow).id, [run.wait().id for run in handles]
@@ -147,15 +146,21 @@ def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: Sh
     def get_posts(suffix: str) -> str:
         return "".join(body.decode() for path, body in server.web.posts if path.endswith(suffix))
 
+    def get_events() -> str:
+        pages = [server.ocean.poll_events("all")]
+        while pages[-1].events:
+            pages.append(server.ocean.poll_events("all", after=pages[-1].offset))
+        return "".join(page.model_dump_json() for page in pages)
+
     def get_emails() -> str:
         parts = (part for mail in server.mail.mails for part in mail.walk())
         return "".join(f"{part.items()} {part.get_payload(decode=True)!r}" for part in parts)
 
-    wait_until_sync(lambda: get_posts("ocean") and get_posts("land") and runs[1] in get_posts("events"), timeout_s=90)
+    wait_until_sync(lambda: get_posts("ocean") and get_posts("land") and runs[1] in get_events(), timeout_s=90)
     wait_until_sync(lambda: all(run in get_emails() for run in runs), timeout_s=90)
     # The same reference means another webhook in each project.
     assert [[run in get_posts(project) for run in (runs[0], foreign)] for project in PROJECTS] == [[1, 0], [0, 1]]
-    assert foreign not in get_posts("events")
+    assert foreign not in get_events()
     server.terminal.check_output("runs", "report", runs[0], "-o", "report.html")
     with httpx.Client(headers=bearer(TOKEN), timeout=60) as http:
         visits = crawl(http, server.url, ["/", *(f"/runs/{run}" for run in runs)], runs=runs, exhaustive=runs)
@@ -164,6 +169,7 @@ def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: Sh
         **{str(path): path.read_text("latin-1") for path in state_files},
         "emails": get_emails(),
         "webhooks": get_posts(""),
+        "events": get_events(),
         "pages": "".join(visit.response.text for visit in visits),
         "report": (server.directory / "report.html").read_text(),
         "provenance": str(

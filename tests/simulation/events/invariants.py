@@ -7,7 +7,7 @@ import sqlite3
 from collections import Counter
 from typing import Any
 
-from tests.simulation.events.producers import DEBOUNCE_S, OUTCOMES, RAW, SUBSCRIPTION_TOPIC
+from tests.simulation.events.producers import OUTCOMES, RAW, SUBSCRIPTION_TOPIC
 from tests.simulation.loop import SimLoop
 from tests.simulation.store import START_TIME
 from warrener.core.task_states import FINAL_TASK_STATES
@@ -27,18 +27,10 @@ _FORBIDDEN_ROWS = {
     "a run goes on": "runs WHERE finished_at IS NULL",
     "an announcement is undecided": """versions v JOIN links l ON l.topic = v.topic AND role = 'consumes'
         WHERE (l.name NOT LIKE '%latest' OR v.partition = '0') AND (l.name, v.offset) NOT IN
-        (SELECT consumer, offset FROM deliveries WHERE run IN (SELECT id FROM runs) OR outcome = 'superseded'
-        OR (outcome = 'withdrawn' AND v.state = 'retracted'))""",
+        (SELECT consumer, offset FROM deliveries WHERE run IN (SELECT id FROM runs) OR outcome = 'superseded')""",
     "the newest announcement has no run": """deliveries WHERE run IS NULL
         AND offset = (SELECT max(offset) FROM versions WHERE topic LIKE '%made' AND partition = '0')""",
-    "a debounce has not waited for the silence": f"""deliveries u JOIN runs r ON r.id = u.run
-        WHERE r.workflow = 'calm' AND r.accepted_at < u.at + {DEBOUNCE_S}e6""",
-    "a debounce has dropped the last announcement": """deliveries WHERE outcome = 'superseded'
-        AND offset = (SELECT max(offset) FROM versions WHERE topic LIKE '%drafts')""",
-    "a run has taken a retracted version": """reads r JOIN versions v USING (offset)
-        JOIN entries e ON e.topic = v.topic AND e.key = v.partition
-        WHERE v.state = 'retracted' AND e.offset > v.offset AND e.offset <= r.since""",
-    "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'batch', 'latest', 'calm')
+    "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'both', 'latest', 'defers')
         AND id NOT IN (SELECT run FROM deliveries WHERE run NOT NULL)""",
 }
 _CACHE_LOOKUPS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
@@ -98,6 +90,7 @@ class EventInvariantChecker:
             "signals": (self._query_sorted("SELECT key FROM entries WHERE topic LIKE '%/bell'"), ["0", "1"]),
             "versions of raw": (self._query_sorted("SELECT partition FROM versions WHERE topic LIKE '%/raw'"), RAW),
             "runs of each": (len(self._query("SELECT id FROM runs WHERE workflow = 'each'")), len(RAW)),
+            "runs of both": (len(self._query("SELECT id FROM runs WHERE workflow = 'both'")), len(RAW)),
             "asked, returned, waited, executed": (
                 self._query("SELECT total(lookups), total(hits), total(waited), total(executed) FROM cache_stats")[0],
                 (counted.total(), counted["hits"], counted["waited"], counted["executed"]),
@@ -114,8 +107,7 @@ class EventInvariantChecker:
         # A reopened task may finish again within a single commit.
         found += [f"the subscription repeats {end}" for end in reported - self._ends if end[0] not in self._reopened]
         versions = sorted(event["offset"] for event in events if event["topic"] == "data")
-        retractions = "SELECT offset FROM versions WHERE state = 'retracted'"
-        if versions != self._query_sorted(f"SELECT offset FROM versions UNION ALL {retractions}"):
+        if versions != self._query_sorted("SELECT offset FROM versions"):
             found.append(f"the subscription has the versions {versions}, and the store others")
         return found
 

@@ -16,7 +16,6 @@ from tests.simulation.store import START_TIME
 from warrener.api.admin import PauseRequest
 from warrener.api.datasets_and_events import (
     DatasetAnnouncementBatchRequest,
-    DatasetRetractionRequest,
     InvalidateCacheRequest,
     SubscriptionRequest,
     TaskCallbackRequest,
@@ -39,17 +38,16 @@ from warrener_services.gateway.routes import cache, datasets
 
 SUBSCRIPTION_TOPIC = "subscription:default/all"
 _CALL = {"call": {"function": "app.f"}}
-DEBOUNCE_S = 20
 _DEFERS = {"call": {"function": "app.f", "args": {"token": "{{ defer_token }}"}}, "defer": {"timeout": "1d"}}
 _TRIGGERS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "each": ({"datasets": ["raw/*"]}, {**_CALL, "produces": ["made/0"]}),
-    "batch": ({"datasets": ["raw/*"], "consume": "batch", "batch": {"max": 2, "wait": "9s"}}, _CALL),
+    "both": ({"datasets": ["raw/*", "drafts/*"]}, _CALL),
     "latest": ({"datasets": ["made/0"], "consume": "latest"}, _CALL),
-    "calm": ({"datasets": ["drafts/*"], "debounce": {"wait": DEBOUNCE_S, "max_wait": "1h"}}, _DEFERS),
+    "defers": ({"datasets": ["drafts/*"]}, _DEFERS),
 }
 _SOURCES = {
     "feed": {"filter": "event.n >= 0", "key": "event.n", "map": {"announce": "raw/{{ event.n }}"}},
-    "bells": {"throttle": {"max": 1, "per": "7s"}, "map": {"signal": "bell", "key": "{{ event.n }}"}},
+    "bells": {"map": {"signal": "bell", "key": "{{ event.n }}"}},
 }
 EVENTS = {"feed": [0, 1, 1, -1, None], "bells": [0, 1]}
 """The field `n` of each event, by source. `None` stands for an event that is not valid JSON."""
@@ -73,7 +71,7 @@ def set_up(tx: Transaction, shards: int) -> None:
 
 
 async def send_events(gateway: GatewayContext, rng: Random) -> None:
-    """Send events, announce and retract data sets, pause and resume a trigger, and invalidate the cache."""
+    """Send events, announce data sets, pause and resume a trigger, and invalidate the cache."""
 
     async def in_turn(*requests: Callable[[], Awaitable[object]]) -> None:
         for request in requests:
@@ -84,7 +82,6 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
         announcements = DatasetAnnouncementBatchRequest(announcements=[{"dataset": path, "key": path}], by="tester")
         return partial(datasets.announce, announcements, "default", gateway)
 
-    retract = partial(datasets.retract, DatasetRetractionRequest(dataset="drafts/2", by="tester"), "default", gateway)
     trigger = KindRequest(gateway, rng.choice([*_TRIGGERS]), "trigger", "default")
     trigger_args = (trigger, PauseRequest(by="tester"))
     await asyncio.gather(
@@ -96,8 +93,7 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
             for source, numbers in EVENTS.items()
             for place, n in enumerate(numbers)
         ),
-        *(in_turn(announce(path)) for path in ("raw/2", "drafts/0", "drafts/1")),
-        in_turn(announce("drafts/2"), retract),
+        *(in_turn(announce(path)) for path in ("raw/2", "drafts/0", "drafts/1", "drafts/2")),
         in_turn(partial(events.pause_consumer, *trigger_args), partial(events.resume_consumer, *trigger_args)),
         in_turn(
             *[partial(cache.invalidate_cache, InvalidateCacheRequest(older_than_s=0), "default", gateway)]

@@ -5,6 +5,7 @@ If a page lets any of this text become markup, it gets an element that matches `
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from tests.support.sample_data.realistic import acknowledge_alert, poll_until, wait_for_tasks
@@ -91,11 +92,12 @@ async def create_hostile_data(client: AsyncClient, broker: Broker) -> dict[str, 
     await wait_for_tasks(client, running.id, "running")
 
     await client.pause("worker/hostile", reason=TEXT)
-    await client.announce("hostile/blocked", uri=TEXT, checks={"complete": "failed"})
-    await client.retract("hostile/part", reason=TEXT)
+    await client.announce("hostile/announced", uri=TEXT)
+    await client.apply({"sources": {"hostile-feed": {"map": {"announce": "hostile/{{ event }}"}}}})
+    await client.ingest("hostile-feed", [json.dumps(SHORT_TEXT)])
     count = len(await client.get("dead-letters"))
     message = Message(REPORTS_EXCHANGE, "0", SHORT_TEXT, LOG_TEXT.encode(), SHORT_TEXT, headers={SHORT_TEXT: TEXT})
     await broker.publish(message)
     await poll_until(lambda: client.get("dead-letters"), lambda letters: len(letters) > count)
-    await acknowledge_alert(client, "hostile/blocked", by=owner, note=TEXT)
+    await acknowledge_alert(client, "hostile-feed", by=owner, note=TEXT)
     return {"hostile": finished.id, "hostile-running": running.id}

@@ -170,10 +170,12 @@ class _Builder:
 async def _cause_incidents(client: AsyncClient, broker: Broker) -> None:
     """Create a drain, dead letters and alerts, one of which is acknowledged."""
     await client.pause("host/node-03", reason="Kernel update on Friday.")
-    await client.announce("prices/last-week", uri="s3://pricing/2026/week-52.parquet", checks={"complete": "failed"})
+    await client.announce("prices/last-week", uri="s3://pricing/2026/week-52.parquet")
+    await client.apply({"sources": {"price-feed": {"map": {"announce": "prices/{{ event.week }}"}}}})
+    await client.ingest("price-feed", ['{"week": '])
     bodies = [b'{"owner": "portal", "workflow": {"workflow": "blast", "tasks"', b'{"owner": "portal", "runs": []}']
     for number, body in enumerate(bodies):
         await broker.publish(Message(REPORTS_EXCHANGE, "submissions", "submit/1", body, f"portal-{number}"))
     await broker.publish(Message(REPORTS_EXCHANGE, "0", "reports/9", b'{"worker": "job-node-07"}', "job-node-07-1"))
     await poll_until(lambda: client.get("dead-letters"), lambda letters: len(letters) >= 3)
-    await acknowledge_alert(client, "prices/last-week", by="tomas", note="I have asked the provider to send it again.")
+    await acknowledge_alert(client, "price-feed", by="tomas", note="I have asked the provider to send it again.")

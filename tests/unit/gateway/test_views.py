@@ -17,6 +17,6 @@ def test_given_fields_override_row_and_missing_ones_have_defaults() -> None:
 
 
 def test_alert_view_has_project_of_alert() -> None:
-    alert = Alert(AlertKind.DATA_STALE, "ocean/sst", "The data set is stale.", project="ocean")
+    alert = Alert(AlertKind.SCHEDULE_LAGGING, "ocean/sst", "The schedule is late.", project="ocean")
     view = build_alert_view(AlertRow(1, alert, datetime(2026, 11, 21, tzinfo=UTC), "incident"))
     assert (view.project, view.subject, view.severity) == ("ocean", "ocean/sst", alert.effective_severity)

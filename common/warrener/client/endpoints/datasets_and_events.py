@@ -24,7 +24,7 @@ class DatasetAndEventApi(ClientApiBase):
         Args:
             dataset: The dataset and its partition, such as `sst/2026-03-01`.
             project: The dataset's project, if it is not the default project.
-            **extra: Further fields of `DatasetAnnouncementRequest`: `digest`, `uri`, `checks` and `key`.
+            **extra: Further fields of `DatasetAnnouncementRequest`: `digest`, `uri` and `key`.
         """
         (partition,) = await self.announce_many([{"dataset": dataset, **extra}], project=project)
         return partition
@@ -38,34 +38,6 @@ class DatasetAndEventApi(ClientApiBase):
         return await self._post(
             list[api.datasets_and_events.DatasetVersionView], "/announcements", body, project=project
         )
-
-    async def retract(
-        self, dataset: str, *, version: int | None = None, reason: str = "", project: str | None = None
-    ) -> api.datasets_and_events.DatasetVersionView:
-        """Retract a version of a dataset partition, by default the newest, so that it is no longer used.
-
-        Raises:
-            NotFoundError: If there is no such version.
-        """
-        body = {"by": self._owner, "dataset": dataset, "version": version, "reason": reason}
-        return await self._post(api.datasets_and_events.DatasetVersionView, "/retractions", body, project=project)
-
-    async def check_dataset(
-        self, dataset: str, checks: Mapping[str, str], *, version: int | None = None, project: str | None = None
-    ) -> api.datasets_and_events.DatasetVersionView:
-        """Record the results of checks on a version of a dataset partition.
-
-        Args:
-            dataset: The dataset and its partition.
-            checks: The result of each check by name: `passed`, `warned` or `failed`. A failure blocks the version.
-            version: The version that was checked. The default is the newest.
-            project: The dataset's project, if it is not the default project.
-
-        Raises:
-            NotFoundError: If there is no such version.
-        """
-        body = {"by": self._owner, "dataset": dataset, "version": version, "checks": dict(checks)}
-        return await self._post(api.datasets_and_events.DatasetVersionView, "/checks", body, project=project)
 
     async def list_datasets(
         self, *, project: str | None = None, after: str = ""

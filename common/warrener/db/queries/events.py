@@ -225,7 +225,7 @@ _FORCE_INDEX_SCANS = text(
     " AS name"
 )
 """Forces index scans, because these tables can grow a thousandfold before PostgreSQL next analyzes them."""
-_TIMED_TABLES = [metadata.tables[name] for name in ("waits", "consumers", "datasets", "results", "entries")]
+_TIMED_TABLES = [metadata.tables[name] for name in ("waits", "consumers", "results", "entries")]
 _SELECT_NEXT_DUE = select(
     select(func.min(inbox_items.c.id)).scalar_subquery(),
     *(select(func.min(table.c.due_at)).where(table.c.due_at.is_not(None)).scalar_subquery() for table in _TIMED_TABLES),

@@ -116,30 +116,24 @@ class EventJournalEntryRow(NamedTuple):
 
 
 class DatasetRow(NamedTuple):
-    """A dataset, identified by its topic. `due_at` is when it becomes stale, unless that was already reported."""
+    """A dataset, identified by its topic."""
 
     topic: str
     project: str
     versions: int = 0
     newest_at: datetime | None = None
-    fresh_s: float | None = None
-    due_at: datetime | None = None
 
 
 class DatasetVersionRow(NamedTuple):
     """A version of a dataset partition, identified by the journal offset of its announcement.
 
-    `run` and `task` produced the version, and `root` is their top-level run. `reached` is 1 once the version has been
-    usable, and 2 once it has been checked.
+    `run` and `task` produced the version, and `root` is their top-level run.
     """
 
     offset: int
     topic: str
     partition: str
     version: int
-    state: str
-    checks: str
-    reached: int
     digest: str
     uri: str
     by: str
@@ -149,7 +143,6 @@ class DatasetVersionRow(NamedTuple):
     root: RunId | None = None
     task: str | None = None
     attempt: int | None = None
-    reason: str = ""
 
 
 class DatasetReadRow(NamedTuple):
@@ -166,7 +159,7 @@ class DatasetReadRow(NamedTuple):
 class WorkflowTopicLinkRow(NamedTuple):
     """The relation of a deployed workflow or an event source to a topic.
 
-    `role` is `consumes`, `produces`, `awaits`, or `fresh` if the workflow or source keeps the topic up to date.
+    `role` is `consumes`, `produces` or `awaits`.
     """
 
     name: str
@@ -178,7 +171,7 @@ class WorkflowTopicLinkRow(NamedTuple):
 class EventConsumerRow(NamedTuple):
     """A trigger or an event source, with the journal offset up to which it has processed entries.
 
-    `rule`, `counts` and `recent` are JSON.
+    `rule` and `counts` are JSON.
     """
 
     name: str
@@ -192,7 +185,6 @@ class EventConsumerRow(NamedTuple):
     last_run: RunId | None = None
     blocked: str = ""
     counts: str = "{}"
-    recent: str = "{}"
     is_stalled: bool = False
     """Whether the consumer is blocked by something that may last. `blocked` describes it, but only for people."""
 
@@ -210,19 +202,16 @@ class EventDeliveryRow(NamedTuple):
 
 
 class PendingEventBatchRow(NamedTuple):
-    """Events that a trigger or an event source is collecting, in order to handle them as one batch.
+    """Events that a trigger or an event source has not acted on yet, and will handle together.
 
-    `offsets` is a JSON list of their journal offsets, and `size` is the total length of their bodies.
+    `offsets` is a JSON list of their journal offsets.
     """
 
     consumer: str
     key: str
     offsets: str
-    size: int
     at: datetime
     due_at: datetime | None
-    superseded: str = "[]"
-    """The earlier values of `offsets` as a JSON list, oldest first. They are used again if a version is retracted."""
     is_quorum: bool = False
     """Whether the entries are waiting for the other data sets of their trigger to be announced."""
 
@@ -324,20 +313,12 @@ class ResultCacheStatsRow(NamedTuple):
 
 
 class EventSubscriptionRow(NamedTuple):
-    """An event subscription.
-
-    The gateway `holder` has pushed its events up to `offset`. Events up to the offset `dropped` have been discarded.
-    """
+    """An event subscription. Its events up to the offset `dropped` have been discarded."""
 
     name: str
     project: str
     rule: str
-    offset: int
-    dropped: int = 0
-    holder: str = ""
-    due_at: datetime | None = None
-    faults: int = 0
-    message: str = ""
+    dropped: int
 
 
 class RunWithLogicalTime(NamedTuple):

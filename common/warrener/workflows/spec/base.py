@@ -20,10 +20,7 @@ _MISPLACED_FIELD_MESSAGES = {
     },
     "task": {
         **_IMAGE_MESSAGES,
-        **{
-            name: f"'{name}' belongs at the top level, next to tasks:"
-            for name in ("concurrency", "schedule", "datasets")
-        },
+        **{name: f"'{name}' belongs at the top level, next to tasks:" for name in ("concurrency", "schedule")},
         "job": "unknown field 'job'; write shell or argv, and the other fields of the job, directly on the task",
         "setup": "can be set only in the targets file; see `warrener admin get targets`",
         "notice": "cannot be set; use description",

@@ -34,7 +34,7 @@ from warrener.core.yaml_shorthands import (
 )
 from warrener.files.transfers.base import load_transfer_class
 from warrener.messages.base import NameText
-from warrener.scheduling.dataset_partitions import RequiredQuality, validate_partition_path, validate_topic_name
+from warrener.scheduling.dataset_partitions import validate_partition_path, validate_topic_name
 from warrener.scheduling.retries import Duration, PositiveDuration
 from warrener.scheduling.timetables.relative_windows import MAX_WINDOW_MEMBERS, parse_window
 from warrener.workflows.spec.base import SpecModel
@@ -143,8 +143,6 @@ class DatasetConditionSpec(_TimeWindowConditionSpec):
     """A window of times, with one partition for each. `dataset` can use `time`."""
     step: int = Field(default=1, ge=1, le=10_000, strict=True)
     """The distance between the members of the window, in its unit."""
-    quality: RequiredQuality = "announced"
-    """Whether any announced version is enough, or it must have passed its checks."""
     max_age: PositiveDuration | None = None
     """The maximum age of the partition's version."""
 
@@ -243,7 +241,8 @@ def get_condition_type(condition: Json) -> str | None:
     return found[0] if len(found) == 1 else None
 
 
-MAX_CONDITIONS, MAX_PRODUCED_DATASETS, MAX_CHECKS = 20, 100, 50
+MAX_CONDITIONS = 20
+MAX_PRODUCED_DATASETS = 100
 _Condition = WorkflowRunsConditionSpec | DatasetConditionSpec | EventConditionSpec | FileSensorSpec | HttpSensorSpec
 AwaitsField = Annotated[Any, JsonSchemaTypeHint(_Condition | list[_Condition] | None)]
 """The `awaits` field of a task or a workflow, which `parse_awaits` validates."""
@@ -262,10 +261,6 @@ class ProducedDatasetSpec(ShortFormModel):
     """Identifies the partition's content."""
     uri: ShortText | None = None
     """The location of the data."""
-    checks: dict[TopicName, ShortText] = Field(default={}, max_length=MAX_CHECKS // 2)
-    """Named expressions that must be true. A failed check blocks the partition."""
-    warn: dict[TopicName, ShortText] = Field(default={}, max_length=MAX_CHECKS // 2)
-    """Named expressions that should be true. A failed one only warns."""
 
 
 class ResultCacheSpec(SpecModel):
@@ -424,13 +419,7 @@ def iter_data_templates(data: Mapping[str, Json]) -> Iterator[DataFieldTemplate]
             yield DataFieldTemplate(("awaits", n, "match"), entry["match"], compile_expression, ("event",))
     for n, entry in enumerate(data.get("produces", ())):
         for field_name, value in entry.items():
-            if isinstance(value, str):
-                yield DataFieldTemplate(("produces", n, field_name), value, compile_template, ("output", *awaited))
-                continue
-            for name, text in value.items():
-                yield DataFieldTemplate(
-                    ("produces", n, field_name, name), text, compile_expression, ("output", *awaited)
-                )
+            yield DataFieldTemplate(("produces", n, field_name), value, compile_template, ("output", *awaited))
     if "cache" in data:
         yield DataFieldTemplate(("cache", "key"), data["cache"]["key"], compile_template, awaited)
 

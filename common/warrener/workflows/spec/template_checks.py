@@ -64,11 +64,7 @@ _WORKFLOW_FIELDS: FieldTree = {
     "defaults": _mark_rendered("limits", *SOFTWARE_FIELDS),
     "concurrency": _mark_rendered("key"),
     "schedule": _mark_rendered("params"),
-    "on": {
-        **_mark_rendered("params", "logical_time", "filter", "key"),
-        "batch": _mark_rendered("key"),
-        "debounce": _mark_rendered("key"),
-    },
+    "on": _mark_rendered("params", "logical_time", "filter", "key"),
 }
 
 

@@ -29,7 +29,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import OneOrMany, ensure_list
 from warrener.messages.base import NameText
-from warrener.scheduling.dataset_partitions import RequiredQuality, validate_partition_path
+from warrener.scheduling.dataset_partitions import validate_partition_path
 from warrener.scheduling.retries import PositiveDuration
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.workflows.spec.base import SpecModel
@@ -60,56 +60,11 @@ _ACTIONS = ("announce", "run", "signal", "external")
 _DatasetPattern = Annotated[str, AfterValidator(partial(validate_partition_path, allow_wildcards=True))]
 
 
-class RateLimitSpec(SpecModel):
-    """A rate limit."""
-
-    max: int = Field(ge=1, le=10_000, strict=True)
-    """The maximum number within any period."""
-    per: PositiveDuration
-    """The length of the period."""
-
-
-class EventBatchingSpec(SpecModel):
-    """Groups events into batches."""
-
-    max: int = Field(default=100, ge=1, le=1_000, strict=True)
-    """The maximum number of events in a batch."""
-    wait: PositiveDuration = timedelta(minutes=1)
-    """A smaller batch is released when its first event has waited this long."""
-    key: ShortText | None = None
-    """An expression. Events with different values go into different batches."""
-
-
-class DebounceSpec(SpecModel):
-    """Passes on only the last of a series of events."""
-
-    wait: PositiveDuration
-    """How long no new event must have arrived."""
-    max_wait: PositiveDuration
-    """The maximum delay after the first event."""
-    key: ShortText | None = None
-    """An expression. Events with different values are debounced separately."""
-
-
 class _EventConsumerSpec(SpecModel):
     filter: ShortText | None = None
     """An expression. Events for which it is false are ignored."""
     key: ShortText | None = None
     """An expression that identifies an event, so that duplicates are ignored."""
-    batch: EventBatchingSpec | None = None
-    """Groups events into batches."""
-    debounce: DebounceSpec | None = None
-    """Passes on only the last of a series of events."""
-    throttle: RateLimitSpec | None = None
-    """A rate above which events are delayed."""
-    drop_above: RateLimitSpec | None = None
-    """A rate above which events are dropped."""
-
-    @model_validator(mode="after")
-    def _reject_batch_with_debounce(self) -> Self:
-        if self.batch and self.debounce:
-            raise ValueError("batch and debounce cannot be combined; keep one of them")
-        return self
 
 
 class DatasetTriggerSpec(_EventConsumerSpec):
@@ -123,29 +78,18 @@ class DatasetTriggerSpec(_EventConsumerSpec):
     """How many of the data sets must have been announced: `all`, `any`, or for example `2 of 3`."""
     wait: PositiveDuration | None = None
     """How long to wait for all of the data sets after the first announcement for a key."""
-    quality: RequiredQuality = "announced"
-    """Whether any announced version counts, or only one that has passed its checks."""
-    consume: Literal["each", "batch", "latest"] = "each"
-    """Whether a run starts for each announcement, for a batch of them, or only for the latest."""
+    consume: Literal["each", "latest"] = "each"
+    """Whether a run starts for each announcement, or one at a time for the latest."""
     params: dict[str, Any] = Field(default={})
     """The parameters of the runs. Templates can use `announcement` and `partition`."""
     logical_time: ShortText | None = None
     """A template for the logical time of the runs."""
-
-    @model_validator(mode="before")
-    @classmethod
-    def _fill_batch_defaults(cls, value: Any) -> Any:
-        if isinstance(value, dict) and (value.get("consume") == "batch" or value.get("batch") is not None):
-            return {"consume": "batch", **value, "batch": value.get("batch") or {}}
-        return value
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
         found, size = _QUORUM_PATTERN.fullmatch(self.when), len(self.datasets)
         if self.when not in ("all", "any") and not (found and int(found[1]) <= int(found[2]) == size):
             raise ValueError(f'when: expected all, any, or "N of {size}", got {describe_value(self.when)}')
-        if (self.batch and self.consume != "batch") or (self.debounce and self.consume != "each"):
-            raise ValueError(f"consume: {self.consume} cannot be combined with {'batch' if self.batch else 'debounce'}")
         return self
 
 
@@ -183,13 +127,6 @@ class EventSourceSpec(_EventConsumerSpec):
     backlog: int = Field(default=10_000, ge=1, le=1_000_000, strict=True)
 
 
-class DatasetFreshnessSpec(SpecModel):
-    """The freshness requirement of a data set."""
-
-    max_age: PositiveDuration
-    """Administrators are alerted if the data set has had no usable version for longer than this."""
-
-
 class _EventSourcesFileSpec(SpecModel):
     sources: dict[NameText, Any] = Field(min_length=1, max_length=MAX_SOURCES)
 
@@ -201,7 +138,7 @@ def parse_trigger(definition: Mapping[str, Json], problems: list[ValidationProbl
         if definition.get("on") is None
         else validate_to_dict(DatasetTriggerSpec, definition["on"], ("on",), problems)
     )
-    problems.extend(_validate_rule_templates(rule, ("on",), ("announcement", "partition"), "announcements"))
+    problems.extend(_validate_rule_templates(rule, ("on",), ("announcement", "partition"), ("announcements", "key")))
     return rule
 
 
@@ -213,7 +150,7 @@ def parse_sources(file: Json) -> dict[str, dict[str, Json]]:
         name: validate_to_dict(EventSourceSpec, raw, ("sources", name), problems) for name, raw in raw_sources.items()
     }
     for name, rule in rules.items():
-        problems.extend(_validate_rule_templates(rule, ("sources", name), ("event", "headers"), "events"))
+        problems.extend(_validate_rule_templates(rule, ("sources", name), ("event", "headers"), ("key",)))
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
     return rules
@@ -225,7 +162,7 @@ def get_quorum(rule: Mapping[str, Json]) -> int:
 
 
 def _validate_rule_templates(
-    rule: Mapping[str, Json], path: JsonPath, names: tuple[str, ...], list_name: str
+    rule: Mapping[str, Json], path: JsonPath, names: tuple[str, ...], action_names: tuple[str, ...]
 ) -> Iterator[ValidationProblem]:
     if len(dump_json(rule)) > _MAX_RULE_LENGTH:
         yield ValidationProblem(
@@ -233,12 +170,10 @@ def _validate_rule_templates(
         )
         return
     for subpath, text in iter_strings(rule, ()):
-        if subpath[0] in ("filter", "key", "batch", "debounce"):
+        if subpath[0] in ("filter", "key"):
             yield from _validate_rule_template((*path, *subpath), text, compile_expression, names)
-        elif subpath[:3] in (("map", "announce", "checks"), ("map", "announce", "warn")):
-            yield from _validate_rule_template((*path, *subpath), text, compile_expression, (*names, list_name, "key"))
         elif TEMPLATE_OPEN in text:
-            yield from _validate_rule_template((*path, *subpath), text, compile_template, (*names, list_name, "key"))
+            yield from _validate_rule_template((*path, *subpath), text, compile_template, (*names, *action_names))
 
 
 def _validate_rule_template(

@@ -38,7 +38,7 @@ from warrener.workflows.spec.base import (
 )
 from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.control_flow import Dependency
-from warrener.workflows.spec.data_fields import AwaitsField, TopicName, parse_awaits
+from warrener.workflows.spec.data_fields import AwaitsField, parse_awaits
 from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.environment_tasks import add_environment_tasks
@@ -65,7 +65,7 @@ from warrener.workflows.spec.task_parser import (
     assign_sites,
     parse_defaults,
 )
-from warrener.workflows.spec.triggers import DatasetFreshnessSpec, DatasetTriggerSpec
+from warrener.workflows.spec.triggers import DatasetTriggerSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateError
@@ -218,8 +218,6 @@ class WorkflowFieldsSpec(SpecModel):
     """The data set announcements that start the workflow after it has been deployed."""
     awaits: AwaitsField = None
     """Wait conditions that are added to every task without `needs`."""
-    datasets: dict[TopicName, DatasetFreshnessSpec] = Field(default={}, max_length=100)
-    """Freshness requirements for data sets, by name."""
     calendars: Annotated[dict[str, Any], JsonSchemaTypeHint(Calendars)] = Field(default={})
     """Named sets of days, for use in the schedule's `except`."""
     defaults: Annotated[dict[str, Any], JsonSchemaTypeHint(WorkflowDefaultsSpec)] = Field(default={})

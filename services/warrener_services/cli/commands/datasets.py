@@ -1,4 +1,4 @@
-"""`warrener data`: list, announce, check and retract versions of data sets."""
+"""`warrener data`: list and announce versions of data sets."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.durations import format_duration
 from warrener.core.errors import InvalidRequestError
 from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
@@ -23,7 +22,6 @@ from warrener_services.cli.options import (
     CountOption,
     JsonOption,
     ProjectOption,
-    ReasonOption,
     fetch_all_pages,
     open_client,
 )
@@ -56,18 +54,10 @@ def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False)
         found = fetch_all_pages(
             lambda after: client.list_datasets(project=project, after=after), lambda item: item.dataset
         )
-    rows = [
-        (
-            item.dataset,
-            f"{item.versions:,}",
-            format_age(item.newest_at),
-            f"{format_duration(item.fresh_s)}{', stale' * item.is_stale}" if item.fresh_s else "",
-        )
-        for item in found
-    ]
+    rows = [(item.dataset, f"{item.versions:,}", format_age(item.newest_at)) for item in found]
     print_list(
         found,
-        ("DATA SET", "VERSIONS", "NEWEST", "FRESH FOR"),
+        ("DATA SET", "VERSIONS", "NEWEST"),
         rows,
         right=["VERSIONS"],
         empty="There are no data sets. Create one with `warrener data announce`, or with `produces:` in a task.",
@@ -98,9 +88,7 @@ def show(
     if as_json:
         print_json(view)
         return
-    print_line(
-        f"{view.dataset} has {view.versions:,} version{'s' * (view.versions != 1)}{', and is stale' * view.is_stale}."
-    )
+    print_line(f"{view.dataset} has {view.versions:,} version{'s' * (view.versions != 1)}.")
     for title, names in (
         ("It is produced by", view.produced_by),
         ("A new version starts", view.starts),
@@ -115,14 +103,13 @@ def show(
             (
                 item.dataset,
                 str(item.version),
-                _format_state(item),
                 format_age(item.at),
                 _format_producer(item),
                 format_one_line(" ".join(item.consumed_by), 51),
             )
             for item in view.newest
         ]
-        print_table(("PARTITION", "VERSION", "STATE", "ANNOUNCED", "BY", "CONSUMED BY"), rows, right=["VERSION"])
+        print_table(("PARTITION", "VERSION", "ANNOUNCED", "BY", "CONSUMED BY"), rows, right=["VERSION"])
     elif view.versions:
         print_line(f"{dataset} has no versions.")
 
@@ -147,58 +134,13 @@ def announce(
         _print_version(client.announce(dataset, project=project, digest=digest, uri=uri, key=key), as_json=as_json)
 
 
-@data.command()
-def check(
-    dataset: PartitionArgument,
-    *,
-    passed: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that passed.")] = None,
-    warned: Annotated[list[str] | None, typer.Option(metavar="CHECK", help="A check that only warns admins.")] = None,
-    failed: Annotated[
-        list[str] | None, typer.Option(metavar="CHECK", help="A failed check; blocks the version.")
-    ] = None,
-    version: VersionOption = None,
-    project: ProjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Record the results of quality checks for a version.
-
-    Example: warrener data check sst/2026-03-01 --passed range
-    """
-    results = {"passed": passed, "warned": warned, "failed": failed}
-    if not (checks := {name: result for result, names in results.items() for name in names or ()}):
-        raise InvalidRequestError("specify at least one check with --passed NAME, --warned NAME or --failed NAME")
-    with open_client() as client:
-        _print_version(client.check_dataset(dataset, checks, version=version, project=project), as_json=as_json)
-
-
-@data.command()
-def retract(
-    dataset: PartitionArgument,
-    *,
-    version: VersionOption = None,
-    reason: ReasonOption = "",
-    project: ProjectOption = None,
-    as_json: JsonOption = False,
-) -> None:
-    """Withdraw a version of a partition.
-
-    The version no longer starts any work, and cached results based on it are invalidated.
-
-    Example: warrener data retract sst/2026-03-01 --reason "bad calibration"
-    """
-    with open_client() as client:
-        _print_version(client.retract(dataset, version=version, reason=reason, project=project), as_json=as_json)
-    if not as_json:
-        typer.echo(f"Derived versions are not retracted. To list them: warrener data show {dataset} --downstream")
-
-
 def _format_lineage_tree(view: DatasetDetailView, *, upstream: bool) -> Iterator[str]:
     """Yield one line per version in a lineage tree. A version that appears twice is expanded only once."""
     stack, seen = [(0, view.lineage[0])], set[int]()
     while stack:
         depth, item = stack.pop()
         arrow = ("← " if upstream else "→ ") * bool(depth)
-        yield f"{'  ' * depth}{arrow}{item.dataset} v{item.version}  {_format_state(item)}, by {_format_producer(item)}"
+        yield f"{'  ' * depth}{arrow}{item.dataset} v{item.version}  by {_format_producer(item)}"
         if item.offset not in seen:
             seen.add(item.offset)
             stack += [
@@ -208,14 +150,9 @@ def _format_lineage_tree(view: DatasetDetailView, *, upstream: bool) -> Iterator
             ]
 
 
-def _format_state(view: DatasetVersionView) -> str:
-    notes = view.reason or ", ".join(f"{name} {result}" for name, result in view.checks.items() if result != "passed")
-    return format_one_line(f"{view.state} ({notes})") if notes else view.state
-
-
 def _format_producer(view: DatasetVersionView) -> str:
     return format_one_line(f"{view.by.removeprefix('workflow ')} {view.run}/{view.task}" if view.run else view.by)
 
 
 def _print_version(view: DatasetVersionView, *, as_json: bool) -> None:
-    print_result(view, f"Version {view.version} of {view.dataset} is {_format_state(view)}.", as_json=as_json)
+    print_result(view, f"Version {view.version} of {view.dataset} is announced.", as_json=as_json)

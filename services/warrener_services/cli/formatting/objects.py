@@ -189,13 +189,11 @@ def _print_subscriptions(found: Sequence[SubscriptionView]) -> None:
         (
             subscription.name,
             "; ".join(", ".join(values) for values in subscription.rule.values() if isinstance(values, list)) or "all",
-            format_one_line(subscription.rule.get("webhook", "AMQP" * ("amqp" in subscription.rule))),
-            format_one_line(subscription.error),
         )
         for subscription in found
     ]
     print_table(
-        ("SUBSCRIPTION", "EVENTS", "PUSHED TO", "ERROR"),
+        ("SUBSCRIPTION", "EVENTS"),
         rows,
         empty="There are no subscriptions. To create one: warrener admin set subscription/NAME",
     )

@@ -33,7 +33,7 @@ from warrener.runtime.messaging import consume_forever
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events.consumers import get_consumer
-from warrener_services.gateway.events.webhook_signatures import SIGNATURE_HEADERS, load_webhook_signer
+from warrener_services.gateway.events.webhook_signatures import SIGNATURE_HEADERS, load_webhook_verifier
 
 log = structlog.get_logger(__name__)
 
@@ -166,7 +166,7 @@ async def _verify_webhook(
     if row is None or (secret := json.loads(row.rule).get("secret")) is None:
         raise ForgedMessageError(_BAD_SIGNATURE_MESSAGE)
     try:
-        key = await load_webhook_signer(gateway, project, secret)
+        key = await load_webhook_verifier(gateway, project, secret)
     except InvalidRequestError as error:
         log.warning("cannot verify webhook signature", project=project, source=source, reason=str(error))
         raise UnavailableError("the gateway cannot verify signatures at the moment; see its log for details") from None

@@ -1,9 +1,4 @@
-"""Manage event subscriptions and deliver their events.
-
-Clients can pull events in pages or as server-sent events. Alternatively, the gateway pushes the events to a webhook or
-an AMQP queue, in order and at least once. A lease ensures that only one gateway pushes a subscription at a time, and
-the offset advances only after the receiver has accepted a page.
-"""
+"""Manage event subscriptions, whose events clients read in pages or as server-sent events."""
 
 from __future__ import annotations
 
@@ -11,35 +6,25 @@ import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
-from datetime import timedelta
-from functools import partial
 
 from sse_starlette import ServerSentEvent
 
 from warrener.api.datasets_and_events import SubscriptionEventPage, SubscriptionRequest, SubscriptionView
-from warrener.broker.base import Message
-from warrener.broker.topology import EVENTS_EXCHANGE, get_subscription_queue
 from warrener.core.errors import (
     ConflictError,
     InvalidRequestError,
     NotFoundError,
     OverloadedError,
-    TaskFailedError,
     UnavailableError,
 )
-from warrener.core.ids import new_token
 from warrener.core.json_utils import Json, dump_json
-from warrener.db.base import Transaction
 from warrener.db.queries.events import EventQueries
 from warrener.db.rows.events import EventSubscriptionRow
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
 from warrener.events.topics import get_display_name
-from warrener.files.transfers.http import RestrictedHttpClient
-from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.events.webhook_signatures import load_webhook_signer
 
-POLL_INTERVAL_S = 0.25
+_POLL_INTERVAL_S = 0.25
 _PAGE_ENTRIES = 50
 _MAX_PAGE_CHARS = 400_000
 _MAX_LISTENERS = 100
@@ -47,11 +32,8 @@ _KEEPALIVE_S = 15.0
 
 
 def build_subscription_view(row: EventSubscriptionRow) -> SubscriptionView:
-    """Build the API view of a subscription. The path of its webhook URL is hidden, because it may be a secret."""
-    rule = json.loads(row.rule)
-    if "webhook" in rule:
-        rule["webhook"] = "/".join([*rule["webhook"].partition("?")[0].split("/")[:3], "…"])
-    return SubscriptionView(name=get_display_name(row.name), rule=rule, offset=row.offset, error=row.message)
+    """Build the API view of a subscription."""
+    return SubscriptionView(name=get_display_name(row.name), rule=json.loads(row.rule))
 
 
 def get_subscription(rows: EventQueries, name: str) -> EventSubscriptionRow:
@@ -75,7 +57,7 @@ def subscribe(journal: EventJournal, project: str, name: str, request: Subscript
         raise ConflictError(
             f"a project can have at most {MAX_SUBSCRIPTIONS} subscriptions; several clients can share one"
         )
-    row = old._replace(rule=rule) if old else EventSubscriptionRow(name, project, rule, journal.offset, journal.offset)
+    row = old._replace(rule=rule) if old else EventSubscriptionRow(name, project, rule, journal.offset)
     rows.put(row)
     return row
 
@@ -129,7 +111,7 @@ async def poll_event_page(
             page = await gateway.read(lambda tx: read_event_page(tx.events, name, after))
             if page.events or clock() >= deadline_s or streams.closed:
                 return page
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
     finally:
         streams.listeners -= 1
 
@@ -147,129 +129,7 @@ async def stream_events(
             page = await poll_event_page(gateway, name, page.offset, _KEEPALIVE_S)
 
 
-EVENT_PAGE_KIND = "event-page/1"
-_PUSH_TIMEOUT_S, _LEASE = 20.0, timedelta(seconds=30)
-_ALERT_AFTER_FAULTS = 5
-_MAX_BACKOFF_S = 30
-
-
-async def push_forever(gateway: GatewayContext, name: str) -> None:
-    """Keep sending a subscription's events to its webhook or AMQP queue, until cancelled."""
-    http = RestrictedHttpClient(gateway.hosts, is_trusted=gateway.is_single_user)
-    while True:
-        try:
-            await asyncio.sleep(await push_page(gateway, http, name))
-        except (UnavailableError, NotFoundError, ConflictError):
-            await asyncio.sleep(1)
-
-
-async def push_page(gateway: GatewayContext, http: RestrictedHttpClient, name: str) -> float:
-    """Send a subscription's next page of events to its webhook or AMQP queue.
-
-    Nothing is sent if there are no new events, or if another gateway holds the lease on this subscription.
-
-    Returns:
-        The number of seconds to wait before the next call.
-    """
-
-    def has_events(tx: Transaction) -> bool:
-        return bool(tx.events.entries.count(1, after=get_subscription(tx.events, name).offset, topic=name))
-
-    row = (
-        await gateway.write_journal(partial(_acquire_lease, name, gateway.name))
-        if await gateway.read(has_events)
-        else None
-    )
-    if row is None:
-        return POLL_INTERVAL_S
-    page = await gateway.read(lambda tx: read_event_page(tx.events, name, row.offset))
-    try:
-        async with asyncio.timeout(_PUSH_TIMEOUT_S):
-            await _send_page(gateway, http, row, page.model_dump_json().encode())
-    except (TaskFailedError, InvalidRequestError, UnavailableError, TimeoutError) as error:
-        await gateway.write_journal(
-            partial(
-                _record_push_result, name, row.offset, to_single_line(str(error), 300) or "the receiver did not respond"
-            )
-        )
-        return float(min(1 << min(row.faults, 10), _MAX_BACKOFF_S))
-    await gateway.write_journal(partial(_record_push_result, name, page.offset, ""))
-    return 0
-
-
-async def _send_page(
-    gateway: GatewayContext, http: RestrictedHttpClient, row: EventSubscriptionRow, body: bytes
-) -> None:
-    rule = json.loads(row.rule)
-    if "webhook" not in rule:
-        queue = get_subscription_queue(row.project, get_display_name(row.name))
-        await gateway.broker.declare([queue])
-        await gateway.broker.publish(
-            Message(EVENTS_EXCHANGE, queue.name, EVENT_PAGE_KIND, body, new_token(gateway.rng))
-        )
-        return
-    key = await load_webhook_signer(gateway, row.project, rule["secret"])
-    headers = {"Content-Type": "application/json", **key.build_headers(body, gateway.clock.now())}
-    if not (response := await http.request("POST", rule["webhook"], body=body, headers=headers)).is_success:
-        raise InvalidRequestError(f"the webhook returned HTTP {response.status}")
-
-
-def _acquire_lease(name: str, holder: str, journal: EventJournal) -> EventSubscriptionRow | None:
-    row = get_subscription(journal.rows, name)
-    if row.holder != holder and row.due_at is not None and journal.now < row.due_at <= journal.now + 2 * _LEASE:
-        return None
-    if row.offset < row.dropped:
-        journal.add_alert(
-            _build_alert(
-                row,
-                f"lost its events up to offset {row.dropped}, because they were not delivered within one day",
-                AlertKind.EVENTS_LOST,
-            )
-        )
-    row = row._replace(holder=holder, due_at=journal.now + _LEASE, offset=max(row.offset, row.dropped))
-    journal.rows.subscriptions.put(row)
-    return row
-
-
-def _record_push_result(name: str, offset: int, error: str, journal: EventJournal) -> None:
-    row = get_subscription(journal.rows, name)
-    faults = row.faults + 1 if error else 0
-    journal.rows.subscriptions.put(
-        row._replace(offset=max(row.offset, offset), faults=faults, message=error, due_at=row.due_at if error else None)
-    )
-    if faults == _ALERT_AFTER_FAULTS:
-        journal.add_alert(_build_alert(row, f"cannot deliver its events, which are kept for one day: {error}"))
-    elif not faults:
-        _resolve_alerts(journal, row, "is delivering events again")
-
-
 def unsubscribe(name: str, journal: EventJournal) -> None:
-    """Delete a subscription and resolve its alerts. Raise `NotFoundError` if it does not exist."""
-    row = get_subscription(journal.rows, name)
+    """Delete a subscription. Raise `NotFoundError` if it does not exist."""
+    get_subscription(journal.rows, name)
     journal.rows.subscriptions.delete([name])
-    _resolve_alerts(journal, row, "was removed")
-
-
-def _resolve_alerts(journal: EventJournal, row: EventSubscriptionRow, message: str) -> None:
-    if row.faults >= _ALERT_AFTER_FAULTS:
-        journal.add_alert(_build_alert(row, message, resolved=True))
-    # Nothing has been pushed since events were dropped, so the data loss alert is still open.
-    if 0 < row.offset <= row.dropped:
-        journal.add_alert(_build_alert(row, message, AlertKind.EVENTS_LOST, resolved=True))
-
-
-def _build_alert(
-    row: EventSubscriptionRow, message: str, kind: AlertKind = AlertKind.SUBSCRIBER_DOWN, *, resolved: bool = False
-) -> Alert:
-    text, suggested_command = (
-        f"The subscription {get_display_name(row.name)} {message}.",
-        f"warrener admin get subscriptions --project {row.project}",
-    )
-    return Alert(
-        kind,
-        row.name,
-        text,
-        suggested_command=suggested_command,
-        resolved=resolved,
-        project=row.project,
-    )

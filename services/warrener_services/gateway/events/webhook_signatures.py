@@ -1,4 +1,4 @@
-"""Sign outgoing webhooks and verify incoming ones with HMAC-SHA256.
+"""Verify incoming webhooks with HMAC-SHA256.
 
 A secret of the form `whsec_BASE64` signs an ID, a timestamp and the body, as specified by Standard Webhooks
 (standardwebhooks.com). Any other secret signs only the body, as GitHub does. Because the secret determines the scheme,
@@ -8,13 +8,11 @@ a sender cannot downgrade to the weaker one.
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import hmac
 import os
 from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import datetime
 
 from standardwebhooks import Webhook, WebhookVerificationError
 
@@ -24,20 +22,18 @@ from warrener.messages.signing import is_same_token
 from warrener_services.gateway.context import GatewayContext
 
 _BODY_SIGNATURE_HEADERS = ("x-warrener-signature", "x-hub-signature-256")
-_ID_HEADER, _TIMESTAMP_HEADER, _SIGNATURE_HEADER = "webhook-id", "webhook-timestamp", "webhook-signature"
+_ID_HEADER = "webhook-id"
+_SIGNATURE_HEADER = "webhook-signature"
 SIGNATURE_HEADERS = (*_BODY_SIGNATURE_HEADERS, _SIGNATURE_HEADER)
 _PREFIX = "whsec_"
 _MIN_KEY_BYTES = 16
 
 
-class WebhookBodySigner:
-    """Signs only the body, for peers that do not support signed timestamps."""
+class WebhookBodyVerifier:
+    """Verifies a signature of only the body, for senders that do not support signed timestamps."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
-
-    def build_headers(self, body: bytes, _now: datetime) -> dict[str, str]:
-        return {_BODY_SIGNATURE_HEADERS[0]: self._sign(body)}
 
     def verify(self, body: bytes, headers: Mapping[str, str]) -> str | None:
         """Return the ID for deduplicating the webhook, or `None` if its signature is invalid."""
@@ -48,19 +44,11 @@ class WebhookBodySigner:
         return f"sha256={hmac.digest(self._key, body, 'sha256').hex()}"
 
 
-class StandardWebhookSigner:
-    """Signs an ID and a timestamp together with the body."""
+class StandardWebhookVerifier:
+    """Verifies a signature of an ID and a timestamp together with the body."""
 
     def __init__(self, key: bytes) -> None:
         self._webhook = Webhook(key)
-
-    def build_headers(self, body: bytes, now: datetime) -> dict[str, str]:
-        webhook_id = hashlib.sha256(body).hexdigest()[:32]
-        return {
-            _ID_HEADER: webhook_id,
-            _TIMESTAMP_HEADER: str(int(now.timestamp())),
-            _SIGNATURE_HEADER: self._webhook.sign(webhook_id, now, body),
-        }
 
     def verify(self, body: bytes, headers: Mapping[str, str]) -> str | None:
         """Return the ID for deduplicating the webhook, or `None` if its signature is invalid or has expired."""
@@ -72,17 +60,17 @@ class StandardWebhookSigner:
         return None if "." in headers[_ID_HEADER] else headers[_ID_HEADER]
 
 
-async def load_webhook_signer(
+async def load_webhook_verifier(
     gateway: GatewayContext, project: str, secret: str
-) -> WebhookBodySigner | StandardWebhookSigner:
-    """Return the signer for a project's secret. Raise `InvalidRequestError` if it is unreadable or invalid."""
+) -> WebhookBodyVerifier | StandardWebhookVerifier:
+    """Return the verifier for a project's secret. Raise `InvalidRequestError` if it is unreadable or invalid."""
     try:
         value = await asyncio.to_thread(read_secret, secret, gateway.secrets, get_webhook_scope(project), "gateway")
     except TaskFailedError as error:
         raise InvalidRequestError(str(error)) from error
     if not value.startswith(_PREFIX):
-        return WebhookBodySigner(os.fsencode(value))
+        return WebhookBodyVerifier(os.fsencode(value))
     with suppress(ValueError):
         if len(key := b64decode(f"{value.removeprefix(_PREFIX)}==")) >= _MIN_KEY_BYTES:
-            return StandardWebhookSigner(key)
+            return StandardWebhookVerifier(key)
     raise InvalidRequestError(f"{secret}: expected at least {_MIN_KEY_BYTES} base64-encoded bytes after {_PREFIX}")

@@ -21,11 +21,10 @@ from warrener.api.datasets_and_events import (
     SubscriptionView,
 )
 from warrener.broker.base import QueueDeclaration
-from warrener.broker.topology import get_ingest_queue, get_subscription_queue
+from warrener.broker.topology import get_ingest_queue
 from warrener.core.errors import (
     InvalidRequestError,
     InvalidWorkflowError,
-    TaskFailedError,
     UnavailableError,
 )
 from warrener.core.ids import is_valid_name
@@ -34,11 +33,10 @@ from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.db.base import Transaction
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal
 from warrener.events.topics import format_topic, get_display_name
-from warrener.files.transfers.http import RestrictedHttpClient
 from warrener.workflows.spec.triggers import MAX_SOURCES, parse_sources
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, subscriptions
-from warrener_services.gateway.events.webhook_signatures import load_webhook_signer
+from warrener_services.gateway.events.webhook_signatures import load_webhook_verifier
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     PreparedSection,
@@ -120,7 +118,7 @@ async def discard_deliveries(request: KindRequest, fields: EventConsumerActionRe
 async def prepare_sources(request: KindRequest, file: Mapping[str, Json]) -> PreparedSection:
     """Create or replace an event source. Unless the broker is unavailable, its queue exists afterwards."""
     rules = await asyncio.to_thread(parse_sources, {"sources": file["sources"]}) if file["sources"] else {}
-    await _check_webhooks(request, "sources", rules)
+    await _check_secrets(request, rules)
 
     def write(journal: EventJournal) -> list[ObjectChange]:
         old = consumers.apply_sources(journal, request.project, rules, request.by)
@@ -165,7 +163,7 @@ async def list_subscriptions(request: KindRequest) -> list[SubscriptionView]:
 
 @handles("get", "subscription")
 async def get_subscription(request: KindRequest) -> SubscriptionView:
-    """Return a subscription, without the path of its webhook."""
+    """Return a subscription."""
     row = await request.gateway.read(lambda tx: subscriptions.get_subscription(tx.events, _get_topic(request)))
     return subscriptions.build_subscription_view(row)
 
@@ -177,23 +175,15 @@ async def prepare_subscriptions(request: KindRequest, file: Mapping[str, Json]) 
     The response is delayed until the schedulers have seen the subscription, so every later event is recorded for it.
     """
     rules = parse_definitions(file, "subscriptions", SubscriptionRequest, _validate_subscription_name)
-    await _check_webhooks(request, "subscriptions", {name: dict(rule) for name, rule in rules.items()})
-    queues = {
-        f"subscription/{name}": get_subscription_queue(request.project, name) for name in rules if rules[name].amqp
-    }
 
     def write_one(journal: EventJournal, name: str) -> ObjectChange:
         topic = format_topic("subscription", request.project, name)
         old = journal.rows.subscriptions.get_one(topic)
         new = subscriptions.subscribe(journal, request.project, topic, rules[name])
-        # The views hide the path of a webhook, which may be a secret.
-        before, after = (row and subscriptions.build_subscription_view(row).rule for row in (old, new))
-        if before == after and old != new:
-            return ObjectChange(object=f"subscription/{name}", outcome="changed", differences=["~ webhook"])
-        return describe_change(f"subscription/{name}", before, after)
+        before = None if old is None else json.loads(old.rule)
+        return describe_change(f"subscription/{name}", before, json.loads(new.rule))
 
     async def finish(changes: list[ObjectChange]) -> None:
-        await _declare_queues(request.gateway, queues, changes)
         if changes:
             await wait_for_schedulers()
 
@@ -206,9 +196,8 @@ async def prepare_subscriptions(request: KindRequest, file: Mapping[str, Json]) 
 
 @handles("delete", "subscription")
 async def delete_subscription(request: KindRequest) -> ObjectChange:
-    """Delete a subscription, so that no more events are recorded for it. Its queue is not deleted from the broker."""
+    """Delete a subscription, so that no more events are recorded for it."""
     await request.gateway.write_journal(partial(subscriptions.unsubscribe, _get_topic(request)))
-    request.gateway.streams.changed.set()
     return request.describe_deletion()
 
 
@@ -228,19 +217,15 @@ def _validate_subscription_name(name: str, _rule: SubscriptionRequest) -> None:
         raise ValueError("this is not a valid name; use up to 64 lowercase letters, digits, - and _")
 
 
-async def _check_webhooks(request: KindRequest, section: str, rules: Mapping[str, Mapping[str, Json]]) -> None:
-    """Raise `InvalidWorkflowError` if a definition names a secret or a URL that its project cannot use."""
+async def _check_secrets(request: KindRequest, rules: Mapping[str, Mapping[str, Json]]) -> None:
+    """Raise `InvalidWorkflowError` if a source names a secret that its project cannot use."""
     problems = []
     for name, rule in rules.items():
         try:
             if rule.get("secret"):
-                await load_webhook_signer(request.gateway, request.project, rule["secret"])
-            if rule.get("webhook"):
-                http = RestrictedHttpClient(request.gateway.hosts, is_trusted=request.gateway.is_single_user)
-                await http.check_url(rule["webhook"])
-        except (InvalidRequestError, TaskFailedError) as error:
-            field = "webhook" if isinstance(error, TaskFailedError) else "secret"
-            problems.append(ValidationProblem((section, name, field), str(error)))
+                await load_webhook_verifier(request.gateway, request.project, rule["secret"])
+        except InvalidRequestError as error:
+            problems.append(ValidationProblem(("sources", name, "secret"), str(error)))
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
 

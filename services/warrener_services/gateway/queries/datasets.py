@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Sequence
-from datetime import datetime
 from itertools import islice
 from typing import Any
 
@@ -36,21 +35,20 @@ _MAX_LISTED_RUNS = 20
 
 def build_version_view(row: DatasetVersionRow, **extra: Json) -> DatasetVersionView:
     """Build the API view of a data set version."""
-    return DatasetVersionView.from_row(row, dataset=get_version_path(row), checks=json.loads(row.checks), **extra)
+    return DatasetVersionView.from_row(row, dataset=get_version_path(row), **extra)
 
 
-def build_dataset_view(row: DatasetRow, now: datetime) -> DatasetView:
+def build_dataset_view(row: DatasetRow) -> DatasetView:
     """Build the API view of a data set."""
-    is_stale = row.fresh_s is not None and (row.due_at is None or row.due_at <= now)
-    return DatasetView.from_row(row, dataset=get_display_name(row.topic), is_stale=is_stale)
+    return DatasetView.from_row(row, dataset=get_display_name(row.topic))
 
 
-def list_dataset_views(rows: EventQueries, project: str, after: str, limit: int, now: datetime) -> list[DatasetView]:
+def list_dataset_views(rows: EventQueries, project: str, after: str, limit: int) -> list[DatasetView]:
     """List a project's data sets whose names follow `after`, each with its newest version."""
     views = []
     for row in rows.datasets.find(limit, after=format_topic("data", project, after), project=project):
         latest = next(map(build_version_view, rows.versions.find(1, backwards=True, topic=row.topic)), None)
-        views.append(build_dataset_view(row, now).model_copy(update={"latest": latest}))
+        views.append(build_dataset_view(row).model_copy(update={"latest": latest}))
     return views
 
 
@@ -81,7 +79,7 @@ def get_version(rows: EventQueries, project: str, path: str, version: int | None
 
 
 def build_dataset_detail(
-    rows: EventQueries, project: str, path: str, versions: Sequence[DatasetVersionRow], now: datetime
+    rows: EventQueries, project: str, path: str, versions: Sequence[DatasetVersionRow]
 ) -> DatasetDetailView:
     """Build the detail view of a data set, with the given versions and the workflows that produce and use it.
 
@@ -103,7 +101,7 @@ def build_dataset_detail(
         if not partition or any(matches_partition(related, path) for related in json.loads(item.rule)["datasets"])
     )
     return DatasetDetailView(
-        **dict(build_dataset_view(row or DatasetRow(name, project), now)),
+        **dict(build_dataset_view(row or DatasetRow(name, project))),
         newest=[
             build_version_view(
                 item, consumed_by=[related.run for related in rows.reads.find(_MAX_LISTED_RUNS, offset=item.offset)]

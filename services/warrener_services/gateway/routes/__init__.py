@@ -39,7 +39,7 @@ ROUTE_MODULES = {
     "deployments": r"deployments",
     "uploads": r"uploads",
     "email_addresses": r"email-addresses",
-    "datasets": r"announcements|retractions|checks|dataset",
+    "datasets": r"announcements|dataset",
     "events": r"sources|signals|hooks|callbacks",
     "users": r"me$|me/|users|tokens|projects",
     "cleanups": r"cleanups|usage|runs/[^/]+/delete",

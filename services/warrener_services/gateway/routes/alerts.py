@@ -127,14 +127,12 @@ def build_alert_view(row: AlertRow) -> AlertView:
 
 
 def _find_reference(alert: Alert) -> ReferenceView | None:
-    """Return what an alert is about, if its subject names a run, a task, a worker, a workflow or a dataset."""
+    """Return what an alert is about, if its subject names a run, a task, a worker or a workflow."""
     first, _, rest = alert.subject.partition("/")
     if alert.kind in (AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE):
         return ReferenceView(type="worker", name=alert.subject)
     if alert.kind == AlertKind.SCHEDULE_LAGGING:
         return ReferenceView(type="workflow", name=rest, project=first)
-    if alert.kind in (AlertKind.DATA_STALE, AlertKind.DATA_CHECK):
-        return ReferenceView(type="dataset", name=rest, project=first)
     if alert.kind in _TASK_ALERT_KINDS and is_run_id(first) and rest:
         return ReferenceView(type="task", name=rest, run=first)
     # The subject of a test alert is a random token, which looks like a run ID.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Annotated
 
 from fastapi import Query
@@ -10,23 +9,18 @@ from fastapi import Query
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.datasets_and_events import (
     DatasetAnnouncementBatchRequest,
-    DatasetChecksRequest,
     DatasetDetailView,
-    DatasetRetractionRequest,
     DatasetVersionView,
     DatasetView,
     LineageDirection,
     PathText,
 )
-from warrener.core.errors import ConflictError
 from warrener.core.field_types import Count, SanitizeForStorage, SequenceNumber
 from warrener.db.base import Transaction
 from warrener.db.rows.events import DatasetVersionRow
 from warrener.events import datasets as versions
 from warrener.events.journal import EventJournal
 from warrener.events.topics import split_data_path
-from warrener.scheduling.dataset_partitions import DatasetVersionState
-from warrener.workflows.spec.data_fields import MAX_CHECKS
 from warrener_services.gateway.queries.datasets import (
     build_dataset_detail,
     build_version_view,
@@ -55,38 +49,6 @@ async def announce(
     return [build_version_view(row) for row in await gateway.write_journal(write)]
 
 
-@router.post("/retractions", summary="Retract a data set version")
-async def retract(request: DatasetRetractionRequest, project: ProjectDep, gateway: GatewayDep) -> DatasetVersionView:
-    """Retract a data set version, so that it no longer starts runs or satisfies waiting tasks.
-
-    Runs that have already consumed the version continue, but their results are removed from the cache.
-    """
-
-    def write(journal: EventJournal) -> DatasetVersionRow:
-        version = get_version(journal.rows, project, request.dataset, request.version)
-        return versions.retract_version(journal, project, version, request.by, request.reason)
-
-    return build_version_view(await gateway.write_journal(write))
-
-
-@router.post("/checks", summary="Record quality checks for a data set version")
-async def check_dataset(request: DatasetChecksRequest, project: ProjectDep, gateway: GatewayDep) -> DatasetVersionView:
-    """Record the results of quality checks for a data set version.
-
-    The version is blocked as long as any of its checks has failed. Otherwise, it is marked as checked.
-    """
-
-    def write(journal: EventJournal) -> DatasetVersionRow:
-        version = get_version(journal.rows, project, request.dataset, request.version)
-        if version.state == DatasetVersionState.RETRACTED:
-            raise ConflictError(f"version {version.version} of {request.dataset} was retracted; announce a new one")
-        if len({*json.loads(version.checks), *request.checks}) > MAX_CHECKS:
-            raise ConflictError(f"a data set version can have at most {MAX_CHECKS} checks")
-        return versions.record_checks(journal, project, version, request.checks, request.by)
-
-    return build_version_view(await gateway.write_journal(write))
-
-
 @router.get("/datasets", summary="List data sets")
 async def list_datasets(
     project: ProjectDep,
@@ -95,7 +57,7 @@ async def list_datasets(
     limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = MAX_PAGE_SIZE,
 ) -> list[DatasetView]:
     """List one page of a project's data sets, ordered by name and starting after the name `after`."""
-    return await gateway.read(lambda tx: list_dataset_views(tx.events, project, after, limit, gateway.clock.now()))
+    return await gateway.read(lambda tx: list_dataset_views(tx.events, project, after, limit))
 
 
 @router.get("/dataset", summary="Get a data set or partition")
@@ -121,7 +83,7 @@ async def get_dataset(
         )
         found = found if version is None else [get_version(rows, project, path, version)]
         related, truncated = get_lineage(rows, found[0], lineage) if lineage and found else ([], False)
-        view = build_dataset_detail(rows, project, path, found, gateway.clock.now())
+        view = build_dataset_detail(rows, project, path, found)
         return view.model_copy(
             update={"lineage": related, "truncated": truncated, "waiting": list_waiting_tasks(tx, name, partition)}
         )

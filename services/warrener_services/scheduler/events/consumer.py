@@ -7,7 +7,7 @@ are held in pending batches.
 from __future__ import annotations
 
 import json
-from collections import Counter, defaultdict, deque
+from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from heapq import heappop, heappush
@@ -20,7 +20,6 @@ from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME, SECOND
 from warrener.db.rows.events import EventConsumerRow, EventDeliveryRow, EventJournalEntryRow, PendingEventBatchRow
 from warrener.events.journal import EventJournal, build_dead_letter_alert
 from warrener.scheduling.alerts import to_single_line
-from warrener.scheduling.dataset_partitions import rank_version_state
 from warrener.workflows.spec.triggers import get_quorum
 from warrener_services.scheduler.events.consumer_actions import (
     EventConsumerActions,
@@ -59,19 +58,9 @@ class PendingEventBatches:
         return self._current[key]
 
     def hold(
-        self,
-        key: str,
-        offsets: Sequence[int],
-        at: datetime,
-        due_at: datetime | None,
-        size: int = 0,
-        *,
-        superseded: Sequence[Sequence[int]] = (),
-        is_quorum: bool = False,
+        self, key: str, offsets: Sequence[int], at: datetime, due_at: datetime | None, *, is_quorum: bool = False
     ) -> None:
-        self._current[key] = PendingEventBatchRow(
-            self._consumer, key, dump_json(offsets), size, at, due_at, dump_json(superseded), is_quorum
-        )
+        self._current[key] = PendingEventBatchRow(self._consumer, key, dump_json(offsets), at, due_at, is_quorum)
         if due_at is not None:
             heappush(self._due, (due_at, key))
 
@@ -101,14 +90,6 @@ class PendingEventBatches:
 
 ENTRY_BATCH_SIZE = 500
 _LATEST_KEY = "latest"
-_MAX_FALLBACKS = 100
-"""The maximum number of replaced data set announcements that are kept in case the newer ones are retracted."""
-_MAX_BATCH_BYTES = 256 * 1024
-_COST_PER_BYTE = 400
-"""The expression cost that counts as one byte of a batch's size.
-
-All events of a batch are parsed again in one transaction, so an event that is costly to evaluate counts as large.
-"""
 _MAX_DETAIL_LENGTH = 500
 _ENTRY_COST, _CHARACTER_COST = 50_000, 50
 _SHORT_RETRY_DELAY = timedelta(seconds=0.1)
@@ -121,15 +102,10 @@ class EventConsumer:
         self._journal, self._row, self._rule, self._offset = journal, row, json.loads(row.rule), row.offset
         self._actions = EventConsumerActions(journal, row, self._rule, run_factory)
         self._pending_batches = PendingEventBatches(journal, row.name)
-        self._rate_windows = defaultdict[str, deque[float]](
-            deque, {name: deque(timestamps) for name, timestamps in json.loads(row.recent).items()}
-        )
         self._parsed: dict[int, ParsedEventJournalEntry | None] = {}
         self._deliveries: dict[int, EventDeliveryRow] = {}
         self._originals: dict[str | None, EventDeliveryRow] = {}
         """The latest event for each key that was not a duplicate."""
-        self._revived = 0
-        """The number of entries that an earlier pass counted as superseded and that get a new outcome in this one."""
         self._blocked: EventConsumerBlockReason | None = None
         self._retry_at = journal.now
 
@@ -146,8 +122,6 @@ class EventConsumer:
             for delivery in self._deliveries.values()
             if delivery.outcome not in (EventDeliveryOutcome.HELD, EventDeliveryOutcome.DEAD)
         )
-        if self._revived:
-            counts[EventDeliveryOutcome.SUPERSEDED] -= self._revived
         journal.rows.consumers.put(
             self._row._replace(
                 offset=self._offset,
@@ -156,7 +130,6 @@ class EventConsumer:
                 is_stalled=self._blocked is not None and not self._blocked.is_brief,
                 last_run=next((run.id for run in reversed(self._actions.runs)), self._row.last_run),
                 counts=dump_json(counts),
-                recent=dump_json({name: [*timestamps] for name, timestamps in self._rate_windows.items()}),
             )
         )
         if dead := next(
@@ -237,21 +210,13 @@ class EventConsumer:
                 break
         if may_stop:
             journal.reset_budget(initial_cost)
-        announced = [parsed for parsed in found.values() if parsed is not None and parsed.version is not None]
-        versions = journal.rows.versions.get(parsed.version for parsed in announced)
-        for parsed in announced:
-            if not rank_version_state(state := versions[parsed.version].state):
-                found[parsed.entry.offset] = parsed._replace(
-                    outcome=EventDeliveryOutcome.WITHDRAWN, detail=f"its version is {state}"
-                )
         self._parsed |= found
         return len(found)
 
     def _load_valid_entries(self, offsets: Sequence[int]) -> list[ParsedEventJournalEntry]:
         """Return the parsed journal entries at these offsets, except those that the consumer should no longer act on.
 
-        An outcome is recorded for each entry that is left out, for example because its data set version was retracted
-        or the consumer's rule has changed.
+        An outcome is recorded for each entry that is left out, for example because the consumer's rule has changed.
         """
         entries = self._journal.rows.entries.get(item for item in offsets if item not in self._parsed)
         self._parse_entries(entries.values())
@@ -274,15 +239,12 @@ class EventConsumer:
             first = self._originals.get(parsed.key)
             if first is not None and entry.at - first.at < self._rule["expire"] * SECOND:
                 self._record_outcome([parsed], EventDeliveryOutcome.DUPLICATE, f"of the event {first.offset}")
-            elif not is_replayed and self._get_next_allowed_at("drop_above", entry.at) > entry.at:
-                self._record_outcome([parsed], EventDeliveryOutcome.DROPPED, "the drop_above rate limit was exceeded")
+                continue
+            self._record_outcome([parsed], EventDeliveryOutcome.HELD)
+            if len(self._rule.get("datasets", ())) > 1:
+                self._add_to_quorum(parsed)
             else:
-                if not is_replayed:
-                    self._record_rate("drop_above", entry.at)
-                self._record_outcome([parsed], EventDeliveryOutcome.HELD)
-                self._add_to_quorum(parsed) if len(self._rule.get("datasets", ())) > 1 else self._add_to_batch(
-                    [parsed], entry.at
-                )
+                self._add_to_batch([parsed], entry.at)
 
     def _add_to_quorum(self, parsed: ParsedEventJournalEntry) -> None:
         """Collect a data set announcement for a trigger that needs several data sets for the same key.
@@ -306,36 +268,14 @@ class EventConsumer:
             )
 
     def _add_to_batch(self, group: Sequence[ParsedEventJournalEntry], at: datetime) -> None:
-        """Add events to the consumer's pending batch, which is due now unless its rule batches or debounces events.
-
-        With `debounce` or `consume: latest`, the events replace the older ones in the batch.
-        """
-        batches, batch, debounce = self._pending_batches, self._rule.get("batch"), self._rule.get("debounce")
-        if not (batch or debounce or self._rule.get("consume") == _LATEST_KEY):
+        """Store events as a batch that is due now. With `consume: latest`, they replace the batch that is waiting."""
+        batches = self._pending_batches
+        if self._rule.get("consume") != _LATEST_KEY:
             batches.seal(_list_offsets(group), at)
             return
-        key = f"group:{group[-1].group}" if batch or debounce else _LATEST_KEY
-        row = batches.get(key)
-        first_at = at if row is None else row.at
-        if not batch:
-            previous = self._load_valid_entries(get_batch_offsets(row))
-            if not self._supersede_older(group, previous):
-                return
-            superseded = json.loads(row.superseded) if row is not None else []
-            if previous and "datasets" in self._rule:
-                superseded = [*superseded, _list_offsets(previous)][-_MAX_FALLBACKS:]
-            deadlines = (at + debounce["wait"] * SECOND, first_at + debounce["max_wait"] * SECOND) if debounce else ()
-            batches.hold(key, _list_offsets(group), first_at, min(deadlines, default=None), superseded=superseded)
-            return
-        offsets = get_batch_offsets(row) + _list_offsets(group)
-        size = (row.size if row else 0) + sum(
-            max(len(parsed.entry.body), parsed.cost // _COST_PER_BYTE) for parsed in group
-        )
-        if len(offsets) >= batch["max"] or size >= _MAX_BATCH_BYTES:
-            batches.remove(key)
-            batches.seal(offsets, at)
-        else:
-            batches.hold(key, offsets, first_at, first_at + batch["wait"] * SECOND, size)
+        previous = self._load_valid_entries(get_batch_offsets(batches.get(_LATEST_KEY)))
+        if self._supersede_older(group, previous):
+            batches.hold(_LATEST_KEY, _list_offsets(group), at, None)
 
     def _flush_batch(self, row: PendingEventBatchRow) -> bool:
         """Run the consumer's action, such as starting a run, on a batch of events that is due, and delete the batch.
@@ -344,7 +284,7 @@ class EventConsumer:
         or dropped if too few have arrived.
 
         Returns:
-            False if the batch must wait, because a throttle, a quota or an earlier run blocks the consumer.
+            False if the batch must wait, because a quota or an earlier run blocks the consumer.
         """
         if not row.is_quorum and self._is_blocked():
             return False
@@ -358,66 +298,22 @@ class EventConsumer:
             )
         elif row.is_quorum:
             self._add_to_batch(entries, row.due_at or row.at)
-        elif entries := self._filter_complete(entries) or self._fall_back(row):
+        elif "datasets" in self._rule and _count_datasets(entries) < get_quorum(self._rule):
+            # A changed rule has removed some of the announcements, so the others wait for those data sets again.
+            for parsed in entries:
+                self._add_to_quorum(parsed)
+        elif entries:
             try:
                 self._record_outcome(entries, EventDeliveryOutcome.TAKEN, run=self._actions.apply(entries))
-                self._record_rate("throttle", self._journal.now)
             except (TaskFailedError, InvalidWorkflowError) as error:
                 self._record_outcome(entries, EventDeliveryOutcome.DEAD, str(error))
         return True
 
-    def _fall_back(self, row: PendingEventBatchRow) -> list[ParsedEventJournalEntry]:
-        """Return the newest usable data set announcements among those that a batch's announcements had replaced.
-
-        They are used if the batch's own announcements were retracted or failed a quality check.
-        """
-        for offsets in reversed(json.loads(row.superseded)):
-            self._revived += sum(offset not in self._deliveries for offset in offsets)
-            usable = self._load_valid_entries(offsets)
-            self._record_outcome(usable, EventDeliveryOutcome.HELD)
-            if taken := self._filter_complete(usable):
-                return taken
-        return []
-
-    def _filter_complete(self, group: list[ParsedEventJournalEntry]) -> list[ParsedEventJournalEntry]:
-        """Return the announcements whose key still has enough data sets for the trigger to fire.
-
-        A retraction can leave a key with too few. Its announcements then go back to waiting for the missing data sets.
-        """
-        if len(self._rule.get("datasets", ())) <= 1:
-            return group
-        by_key = defaultdict(list)
-        for parsed in group:
-            by_key[parsed.key].append(parsed)
-        incomplete_keys = {key for key, members in by_key.items() if _count_datasets(members) < get_quorum(self._rule)}
-        for parsed in group:
-            if parsed.key in incomplete_keys:
-                self._add_to_quorum(parsed)
-        return [parsed for parsed in group if parsed.key not in incomplete_keys]
-
     def _is_blocked(self) -> bool:
-        now = self._journal.now
-        if (free_at := self._get_next_allowed_at("throttle", now)) > now:
-            self._blocked, self._retry_at = EventConsumerBlockReason("its throttle rate limit is reached"), free_at
-        elif block_reason := self._actions.get_block_reason():
+        if block_reason := self._actions.get_block_reason():
             self._blocked = block_reason
-            self._retry_at = now + (_SHORT_RETRY_DELAY if block_reason.is_brief else SECOND)
+            self._retry_at = self._journal.now + (_SHORT_RETRY_DELAY if block_reason.is_brief else SECOND)
         return self._blocked is not None
-
-    def _get_next_allowed_at(self, name: str, at: datetime) -> datetime:
-        """Return the earliest time, at or after `at`, at which the named rate limit allows another event."""
-        rate = self._rule.get(name)
-        if rate is None or len(recent := self._rate_windows[name]) < rate["max"]:
-            return at
-        left_s = recent[-rate["max"]] + rate["per"] - at.timestamp()
-        # A wait that is longer than the period means that the clock was set back.
-        return at + left_s * SECOND if 0 < left_s <= rate["per"] + 1 else at
-
-    def _record_rate(self, name: str, at: datetime) -> None:
-        if name in self._rule:
-            self._rate_windows[name].append(at.timestamp())
-            if len(self._rate_windows[name]) > self._rule[name]["max"]:
-                self._rate_windows[name].popleft()
 
     def _get_storage_key(self, key: str | None) -> str | None:
         """Prefix a deduplication key with the consumer's name, so that it is unique and one index can find it."""

@@ -24,17 +24,23 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.timezones import get_timezone, parse_datetime
 from warrener.core.users import OWNER_SEPARATOR
-from warrener.core.validation_messages import ValidationProblem, find_non_json, format_problems
+from warrener.core.validation_messages import (
+    REMOVED_FIELD_HINTS,
+    ValidationProblem,
+    find_non_json,
+    format_problems,
+    format_removed_field,
+)
 from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventJournalEntryRow
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.schedules import RunOrigin, build_schedule_name
+from warrener.db.rows.schedules import RunOrigin, WorkflowDeploymentRow, build_schedule_name
 from warrener.events.datasets import DatasetAnnouncement, announce
 from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, publish_event
 from warrener.events.topics import format_topic, get_display_name
 from warrener.external.base import DatasetVersionAnnounced, ExternalJobAdapter, ExternalJobEnded
 from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
 from warrener.messages.submissions import RunSubmission
-from warrener.scheduling.dataset_partitions import matches_partition, rank_version_state
+from warrener.scheduling.dataset_partitions import matches_partition
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import SubmissionPlanner, get_owner_rejection
 from warrener.workflows.quotas import RunQuotaTracker
@@ -54,10 +60,8 @@ class ParsedEventJournalEntry(NamedTuple):
         context: The variables for the consumer's expressions.
         patterns: The indexes of the trigger's data set patterns that the entry matches.
         key: The entry's key, for deduplication and for matching announcements of different data sets.
-        group: The entry's `batch` or `debounce` key.
         outcome: The final outcome if the entry is not processed further, and otherwise None.
         detail: An explanation of the outcome.
-        cost: The cost of evaluating the entry's expressions.
         root: The top-level run whose job has sent the event, if any. An announcement has it in its version instead.
     """
 
@@ -65,10 +69,8 @@ class ParsedEventJournalEntry(NamedTuple):
     context: Mapping[str, Json]
     patterns: frozenset[int] = frozenset()
     key: str | None = None
-    group: str = ""
     outcome: EventDeliveryOutcome | None = None
     detail: str = ""
-    cost: int = 0
     root: RunId | None = None
 
     @property
@@ -87,18 +89,13 @@ def parse_entry(
         value = body["value"]
         path = "/".join([value["dataset"], *value["segments"]])
         patterns = frozenset(n for n, pattern in enumerate(rule["datasets"]) if matches_partition(pattern, path))
-        if not patterns or not body["from"] < rank_version_state(rule["quality"]) <= body["to"]:
-            message = (
-                "a failed check blocks its version"
-                if body["state"] == "blocked"
-                else "its version has not been checked yet"
-            )
-            is_announcement = patterns and entry.offset == value["offset"]
-            return found._replace(outcome=EventDeliveryOutcome.FILTERED, detail=message) if is_announcement else None
+        if not patterns:
+            return None
         found = ParsedEventJournalEntry(
             entry, {"announcement": value, "partition": value["partition"]}, patterns, value["partition"]
         )
     try:
+        _reject_removed_fields(rule)
         context = found.context or {"event": _parse_event(body, rule["max_bytes"]), "headers": body["headers"]}
         with wrap_template_errors("filter"):
             if "filter" in rule and not evaluate_condition(rule["filter"], context, budget):
@@ -108,13 +105,16 @@ def parse_entry(
                 is_relevant = partial(get_adapter(system).filter, context["event"], context["headers"])
                 if not call_with_timeout(system, is_relevant, eval_budget.add_cost):
                     return found._replace(outcome=EventDeliveryOutcome.FILTERED)
-        groups = (
-            _evaluate_key(rule[name], context, budget, f"{name}.key") for name in ("batch", "debounce") if name in rule
-        )
-        key = _evaluate_key(rule, context, budget, "key") or found.key
-        return found._replace(context=context, key=key, group=next(groups, "") or "", cost=eval_budget.cost)
+        return found._replace(context=context, key=_evaluate_key(rule, context, budget) or found.key)
     except TaskFailedError as error:
         return found._replace(outcome=EventDeliveryOutcome.DEAD, detail=str(error))
+
+
+def _reject_removed_fields(rule: Mapping[str, Json]) -> None:
+    """Raise `TaskFailedError` if version 0.2 has stored a rule with a field that can no longer be applied."""
+    for name in REMOVED_FIELD_HINTS["DatasetTriggerSpec"]:
+        if rule.get(name) not in (None, "announced"):  # Every stored trigger has this default for `quality`.
+            raise TaskFailedError(FailureCause.REJECTED, format_removed_field("DatasetTriggerSpec", name))
 
 
 def _parse_event(body: Mapping[str, Json], max_bytes: int) -> Json:
@@ -130,13 +130,11 @@ def _parse_event(body: Mapping[str, Json], max_bytes: int) -> Json:
     return value
 
 
-def _evaluate_key(
-    fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget, location: str
-) -> str | None:
-    if "key" not in fields:
+def _evaluate_key(rule: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget) -> str | None:
+    if "key" not in rule:
         return None
-    with wrap_template_errors(location):
-        if not (key := render_line(compile_expression(fields["key"]), context, budget, "key")):
+    with wrap_template_errors("key"):
+        if not (key := render_line(compile_expression(rule["key"]), context, budget, "key")):
             raise ValueError("the key is empty, so unrelated events would share it")
     return key
 
@@ -178,7 +176,7 @@ class EventConsumerActions:
         run_factory: RunCreationContext,
     ) -> None:
         self._journal, self._consumer, self._run_factory, self._action = journal, consumer, run_factory, rule["map"]
-        self._is_batch, self._is_latest = "batch" in rule, rule.get("consume") == "latest"
+        self._is_latest = rule.get("consume") == "latest"
         self.runs: list[RunRow] = []
         self._reads: list[DatasetReadRow] = []
         self._announced: list[DatasetAnnouncement] = []
@@ -195,7 +193,7 @@ class EventConsumerActions:
             return EventConsumerBlockReason("its previous run has not started yet", is_brief=True)
         if self._is_latest and (active := self._unfinished_runs):
             return EventConsumerBlockReason(f"run {active[0]} is still active (consume: latest)")
-        owner, run_factory = self._deployed[0], self._run_factory
+        owner, run_factory = self._deployed.owner, self._run_factory
         rejection = run_factory.quota_tracker.try_admit(
             self._journal.tx, run_factory.active_policy, owner, {self._consumer.project: 1}, self._journal.now
         )
@@ -210,18 +208,14 @@ class EventConsumerActions:
         """
         journal = self._journal
         fields = self._action
-        entry_name = "event" if entries[-1].version is None else "announcement"
-        context = {
-            **entries[-1].context,
-            f"{entry_name}s": [entry.context[entry_name] for entry in entries],
-            "key": entries[-1].group or entries[-1].key,
-        }
+        context = {**entries[-1].context, "key": entries[-1].key}
+        if entries[-1].version is not None:
+            context["announcements"] = [entry.context["announcement"] for entry in entries]
         with journal.open_budget() as eval_budget:
             budget = TemplateOutputBudget(eval_budget=eval_budget)
             if "run" in fields:
                 return self._start_run(entries, self._build_run_request(context, budget, entries[-1].entry.offset))
-            # A batch with an event from outside starts a new chain of triggers.
-            root = entries[-1].root if all(entry.root for entry in entries) else None
+            root = entries[-1].root  # Only sources have the other actions, and they handle one event at a time.
             if "announce" in fields:
                 actor = f"source {get_display_name(self._consumer.name)}"
                 self._announce(
@@ -230,19 +224,13 @@ class EventConsumerActions:
                     )
                 )
             elif "external" in fields:
-                self._handle_notifications(fields["external"], context["events"], root)
+                self._handle_notifications(fields["external"], context["event"], root)
             else:
                 with wrap_template_errors("map.key"):
                     key = (
                         render_line(compile_template(fields["key"]), context, budget, "key") if "key" in fields else ""
                     )
-                publish_event(
-                    journal,
-                    self._consumer.project,
-                    fields["signal"],
-                    key,
-                    context["events" if self._is_batch else entry_name],
-                )
+                publish_event(journal, self._consumer.project, fields["signal"], key, context["event"])
         return None
 
     def save(self) -> None:
@@ -258,16 +246,12 @@ class EventConsumerActions:
         self._announced.append(announcement)
         self._journal.cost += _COPY_CHARACTER_COST * len(dump_json(announcement)) * self._subscription_count
 
-    def _handle_notifications(self, system: str, events: Sequence[Json], root: RunId | None) -> None:
-        """Record the finished jobs and new data that an external system's adapter finds in these events."""
+    def _handle_notifications(self, system: str, event: Json, root: RunId | None) -> None:
+        """Record the finished jobs and new data that an external system's adapter finds in an event."""
         journal, jobs_topic = self._journal, format_topic("jobs", self._consumer.project, system)
         with wrap_plugin_errors(f"the notifications of {system}"), journal.open_budget() as eval_budget:
             adapter = get_adapter(system)
-            found = call_with_timeout(
-                system,
-                lambda: [notification for event in events for notification in _collect_notifications(adapter, event)],
-                eval_budget.add_cost,
-            )
+            found = call_with_timeout(system, partial(_collect_notifications, adapter, event), eval_budget.add_cost)
         journal.cost += _NOTIFICATION_COST * len(found)
         for notification in found:
             if isinstance(notification, ExternalJobEnded):
@@ -309,7 +293,8 @@ class EventConsumerActions:
             )
         if rejection := self._owner_rejection:
             raise TaskFailedError(FailureCause.REJECTED, f"{rejection}, and replay the event")
-        owner, definition = self._deployed
+        owner = self._deployed.owner
+        definition = self._definition
         # A source is configured separately from the workflow, so the parameter types are not known until now.
         if problems := [*validate_secret_params(self._action["params"], definition.params, ("map", "params"))]:
             raise InvalidWorkflowError(format_problems(problems))
@@ -361,7 +346,7 @@ class EventConsumerActions:
     def _owner_rejection(self) -> str | None:
         """Why this consumer may not start runs for the deployment's owner, or None if it may."""
         assert self._deployed is not None
-        tx, owner, run_factory = self._journal.tx, self._deployed[0], self._run_factory
+        tx, owner, run_factory = self._journal.tx, self._deployed.owner, self._run_factory
         if rejection := get_owner_rejection(tx, owner, self._consumer.project):
             return rejection
         # Whoever has applied a source chooses the parameters, which can become a part of the owner's commands.
@@ -394,14 +379,21 @@ class EventConsumerActions:
         )
 
     @cached_property
-    def _deployed(self) -> tuple[str, WorkflowDefinition] | None:
-        """The owner and the latest deployed version of the workflow to run, or None if it is not deployed."""
-        tx, name = self._journal.tx, build_schedule_name(self._consumer.project, self._action["run"])
+    def _deployed(self) -> WorkflowDeploymentRow | None:
+        """The latest deployed version of the workflow to run, or None if it is not deployed."""
+        tx = self._journal.tx
+        name = build_schedule_name(self._consumer.project, self._action["run"])
         self._run_factory.active_policy = load_active_policy(tx, self._run_factory.active_policy)
         row = tx.schedules.load([name]).get(name)
-        if row is None or (digest := row.deployed.digest) is None or (text := tx.runs.get_definition(digest)) is None:
-            return None
-        return row.deployed.owner, WorkflowDefinition.load_stored(text, lambda: tx.runs.get_plan(digest))
+        return None if row is None or row.deployed.digest is None else row.deployed
+
+    @cached_property
+    def _definition(self) -> WorkflowDefinition:
+        """The deployed definition. This raises `InvalidWorkflowError` if an upgrade has made it invalid."""
+        assert self._deployed is not None
+        runs = self._journal.tx.runs
+        digest = self._deployed.digest or ""
+        return WorkflowDefinition.load_stored(runs.get_definition(digest) or "{}", lambda: runs.get_plan(digest))
 
 
 def _collect_notifications(

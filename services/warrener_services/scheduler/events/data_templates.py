@@ -9,7 +9,7 @@ from datetime import datetime
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.timezones import SUPPORTED_YEARS, get_timezone
-from warrener.core.validation_messages import describe_value
+from warrener.core.validation_messages import describe_value, format_removed_field
 from warrener.db.rows.runs import RunRow
 from warrener.events.wait_conditions import (
     CacheCondition,
@@ -25,7 +25,7 @@ from warrener.events.wait_conditions import (
 from warrener.scheduling.dataset_partitions import validate_partition_path
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
-from warrener.workflows.templates.compiler import Template, compile_expression, compile_template, evaluate_condition
+from warrener.workflows.templates.compiler import Template, compile_expression, compile_template
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
 from warrener.workflows.templates.time_filters import to_zoned_time
 
@@ -89,6 +89,8 @@ def _render_condition(
             "interval": [entry.isoformat() for entry in interval],
             "before_first": condition.get("before_first", "ignore" if workflow == run.workflow else "fail"),
         }
+    if condition.get("quality") == "checked":  # Version 0.2 has stored it.
+        raise ValueError(format_removed_field("DatasetConditionSpec", "quality"))
     if "dataset" in condition:
         template = compile_template(condition["dataset"])
         steps = _list_partition_contexts(condition, run)
@@ -151,12 +153,16 @@ def _list_partition_contexts(condition: Json, run: RunRow) -> list[TemplateConte
 def render_announcement(
     output_spec: Json, context: TemplateContext, budget: TemplateOutputBudget, location: str
 ) -> dict[str, Json]:
-    """Render the templates and quality checks that describe a produced data set version.
+    """Render the templates that describe a produced data set version.
 
     Raises:
-        TaskFailedError: If a template fails.
+        TaskFailedError: If a template fails, or if version 0.2 has stored the spec with checks.
     """
-    found: dict[str, Json] = {"checks": {}}
+    for field in ("checks", "warn"):
+        if output_spec.get(field):
+            message = format_removed_field("ProducedDatasetSpec", field)
+            raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {message}")
+    found: dict[str, Json] = {}
     for field in ("dataset", "digest", "uri"):
         with wrap_template_errors(f"{location}.{field}"):
             found[field] = (
@@ -164,10 +170,6 @@ def render_announcement(
                 if field in output_spec
                 else ""
             )
-    for field, failure_result in (("warn", "warned"), ("checks", "failed")):
-        for name, text in output_spec[field].items():
-            with wrap_template_errors(f"{location}.{field}.{name}"):
-                found["checks"][name] = "passed" if evaluate_condition(text, context, budget) else failure_result
     return found
 
 

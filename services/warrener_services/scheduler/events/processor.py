@@ -29,7 +29,7 @@ from warrener.db.rows.events import (
     TaskWaitTopicRow,
     TaskWakeReason,
 )
-from warrener.events.datasets import DatasetAnnouncement, alert_stale_datasets, announce
+from warrener.events.datasets import DatasetAnnouncement, announce
 from warrener.events.journal import (
     TIME_SLICE_S,
     EventJournal,
@@ -200,13 +200,12 @@ class EventInboxHandler:
 
 log = structlog.get_logger(__name__)
 
-_BATCH_SIZES = {"inbox_items": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
+_BATCH_SIZES = {"inbox_items": 500, "waits": 300, "consumers": 1, "results": 200, "entries": 100}
 _QUARANTINE_DURATION = _SENSOR_RESULT_TTL = timedelta(minutes=1)
 _BUSY_RUN_PENALTY, _MAX_EXCLUDED = timedelta(seconds=5), 200
 _RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
 _INBOX_BATCH_DELAY = timedelta(seconds=0.5)
 _MAINTENANCE_STEPS = {
-    "datasets": alert_stale_datasets,
     "results": delete_expired_results,
     "entries": delete_expired_entries,
 }

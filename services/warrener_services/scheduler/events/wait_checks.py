@@ -187,7 +187,7 @@ def _update_pending_wait(
 ) -> TaskWaitRow:
     """Return the updated row of a wait that is still pending.
 
-    A condition that has been met stays met, unless it is a data set condition, because data can be retracted.
+    A condition that has been met stays met, unless it is a data set condition, whose version can be replaced or expire.
     """
     unmet = [
         (condition, checked) for condition, checked in zip(conditions, results, strict=True) if checked.reason is None

@@ -59,11 +59,11 @@ def succeed_task(tick: Tick, row: TaskRow, transition: TaskTransition, **fields:
     if row.policy.uses_events:
         try:
             unresolved_spec = parse_unresolved_spec(row)
-            notes = _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
+            _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
             if "defer" in unresolved_spec.get("data", ()) and transition is TaskTransition.SUCCEED:
-                notes.append("the task has `defer`, but finished without deferring (see `warrener tasks defer`)")
-            if notes:
-                fields["message"] = f"note: {notes[0]}"
+                fields["message"] = (
+                    "note: the task has `defer`, but finished without deferring (see `warrener tasks defer`)"
+                )
                 tick.tasks.set_flag(row, TaskFlag.HAS_NOTE)
         except TaskFailedError as error:
             transition = TaskTransition.CONFIRM_CANCEL if row.state is TaskState.CANCELLING else TaskTransition.FAIL
@@ -89,13 +89,8 @@ def succeed_from_cache(tick: Tick, row: TaskRow, hit: CacheHit) -> None:
         row.cache_miss = None
 
 
-def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> list[str]:
-    """Send a task's data sets and cacheable result to the event processor.
-
-    Returns:
-        A message for each data quality check that did not pass.
-    """
-    produced = []
+def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> None:
+    """Send a task's data sets and cacheable result to the event processor."""
     if products := unresolved_spec.get("data", {}).get("produces"):
         context = {
             **build_context(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)),
@@ -130,11 +125,3 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             format_task_key(row.ref),
             dump_json({"output": output, "attempt": row.attempt, "files": row.files}),
         )
-    checks = sorted(
-        (result, product["dataset"], name) for product in produced for name, result in product["checks"].items()
-    )
-    return [
-        f"the check {name} {'blocks' if result == 'failed' else 'reported a warning for'} {path}"
-        for result, path, name in checks
-        if result != "passed"
-    ]

@@ -9,7 +9,6 @@ schedule:
   cron: "30 2 * * *"
   zone: Europe/Berlin
   params: {day: "{{ previous | date }}"}
-datasets: {sales: {max_age: 26h}}
 tasks:
   extract-orders: {call: {function: warehouse.extract, args: {table: orders, day: "{{ params.day }}"}}}
   extract-customers: {call: {function: warehouse.extract, args: {table: customers, day: "{{ params.day }}"}}}
@@ -24,4 +23,3 @@ tasks:
     produces:
       - dataset: "sales/{{ params.day }}"
         uri: "postgresql://warehouse.example.org/fact_sales?day={{ params.day }}"
-        checks: {has_rows: output.rows > 0}

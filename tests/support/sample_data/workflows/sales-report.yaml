@@ -1,7 +1,7 @@
 workflow: sales-report
 description: Renders the reports of each day that has been loaded.
 params: {day: {type: string}}
-on: {datasets: [sales/*], quality: checked, params: {day: "{{ partition }}"}}
+on: {datasets: [sales/*], params: {day: "{{ partition }}"}}
 tasks:
   render:
     for_each: [revenue, refunds, regions]

@@ -21,8 +21,6 @@ def version_histories(draw: st.DrawFn) -> list[DatasetVersionView]:
             dataset=f"d{offset}",
             version=1,
             offset=offset,
-            state="announced",
-            checks={},
             digest="",
             uri="",
             by="ada",

@@ -214,11 +214,14 @@ def list_consumed_announcements(events_harness: EventsHarness) -> list[str]:
 @pytest.mark.parametrize(
     ("old", "new", "runs"),
     [
-        ({"batch": {"max": 9}}, {}, ["a/1", "a/2"]),
         ({"datasets": ["a", "b"]}, {}, ["a/1", "a/2"]),
         ({"datasets": ["a", "b"]}, {"datasets": ["a", "b"], "when": "any"}, ["a/1", "a/2"]),
-        ({"batch": {"wait": "1d"}}, {"batch": {"wait": "1m"}}, ["a/1 a/2"]),
-        ({"batch": {"max": 9}}, {"datasets": ["a", "b"]}, []),
+        (
+            {"datasets": ["a", "b"], "when": "any", "wait": "1d"},
+            {"datasets": ["a", "b"], "when": "any"},
+            ["a/1", "a/2"],
+        ),
+        ({"datasets": ["a", "c"]}, {"datasets": ["a", "b"]}, []),
     ],
 )
 def test_pending_announcements_follow_new_trigger_rule(
@@ -229,10 +232,10 @@ def test_pending_announcements_follow_new_trigger_rule(
     assert list_consumed_announcements(events_harness) == runs
 
 
-@pytest.mark.parametrize("on", [{"throttle": {"max": 1, "per": 60}}, {"consume": "latest"}])
-def test_no_run_starts_with_partial_data_after_retraction(events_harness: EventsHarness, on: Any) -> None:
-    deploy_and_announce(events_harness, "a/1", "b/1", "a/2", "b/2", datasets=["a", "b"], **on)
-    events_harness.client.retract("b/2")
+def test_no_run_starts_with_partial_data_after_the_filter_changes(events_harness: EventsHarness) -> None:
+    on = {"datasets": ["a", "b"], "consume": "latest"}
+    deploy_and_announce(events_harness, "a/1", "b/1", "a/2", "b/2", **on)
+    deploy_and_announce(events_harness, filter="announcement.dataset == 'a' or announcement.version > 1", **on)
     events_harness.finish_attempts()
     assert list_consumed_announcements(events_harness) == ["a/1 b/1"]
     events_harness.client.announce("b/2")

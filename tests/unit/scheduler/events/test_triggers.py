@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections import Counter
 from typing import Any
 
 import pytest
@@ -11,7 +10,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidRequestError
-from warrener.core.task_states import TaskFlag
+from warrener.db.base import Transaction
 
 
 def deploy_with_trigger(events_harness: EventsHarness, tasks: Any = None, **on: Any) -> None:
@@ -54,9 +53,6 @@ def outcomes(events_harness: EventsHarness) -> list[str]:
             "a/2026-03-01 b/2026-04-01 b/2026-03-09",
             ["a/2026-03-01 b/2026-03-09"],
         ),
-        ({"datasets": "a", "batch": {"max": 2, "wait": 2.5}}, "a/1 a/2 a/3 b b a/4", ["a/1 a/2", "a/3", "a/4"]),
-        ({"datasets": "a", "debounce": {"wait": 1.5, "max_wait": 2.5}}, "a/1 a/2 a/3 a/4 b a/5", ["a/3", "a/4", "a/5"]),
-        ({"datasets": "a", "drop_above": {"max": 2, "per": 3}}, "a/1 a/2 a/3 a/4", ["a/1", "a/2", "a/4"]),
     ],
 )
 def test_trigger_creates_same_runs_regardless_of_processing_delay(
@@ -86,79 +82,19 @@ def test_consume_latest_takes_only_newest_version_after_run_finishes(events_harn
     )
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("rule", [{"consume": "latest"}, {"debounce": {"wait": 30, "max_wait": 60}}])
-@pytest.mark.parametrize(("retracted", "runs"), [("4", ["a/3"]), ("34", ["a/2"]), ("234", [])])
-def test_newest_usable_version_replaces_retracted_one(
-    events_harness: EventsHarness, rule: Any, retracted: str, runs: Any
-) -> None:
-    deploy_with_trigger(events_harness, datasets="a", **rule)
-    announce(events_harness, "a/1", interval_s=31)
-    announce(events_harness, "a/2", "a/3", "a/4")
-    for partition in retracted:
-        events_harness.client.retract(f"a/{partition}")
-    events_harness.finish_attempts()
-    events_harness.advance_and_settle(seconds=31)
-    assert list_consumed_announcements(events_harness) == ["a/1", *runs]
-    assert +Counter(events_harness.client.get("triggers")[0].counts) == Counter(outcomes(events_harness))
-
-
-def test_throttle_delays_runs_without_dropping_any(events_harness: EventsHarness) -> None:
-    deploy_with_trigger(events_harness, datasets="a", throttle={"max": 2, "per": 10})
-    announce(events_harness, *(f"a/{n}" for n in range(5)), interval_s=0)
-    for number in (2, 4, 5):
-        assert len(list_consumed_announcements(events_harness)) == number
-        events_harness.advance_and_settle(seconds=10)
-
-
 def test_all_pending_batches_are_processed_when_they_exceed_one_step(
     events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener_services.scheduler.events.consumer._DUE_BATCH_LIMIT", 2)
     monkeypatch.setattr("warrener_services.scheduler.events.consumer.ENTRY_BATCH_SIZE", 2)
-    deploy_with_trigger(events_harness, datasets="a", batch={"key": "partition", "wait": 5})
-    events_harness.client.announce_many({"dataset": f"a/{n % 7}"} for n in range(14))
+    deploy_with_trigger(events_harness, datasets=["a", "b"], when="any", wait=5)
+    events_harness.client.announce_many({"dataset": f"a/{n}"} for n in range(7))
     events_harness.advance_and_settle(seconds=6)
-    assert sorted(list_consumed_announcements(events_harness)) == [f"a/{n} a/{n}" for n in range(7)]
-
-
-def test_version_triggers_once_when_checks_pass_and_never_if_retracted(
-    events_harness: EventsHarness,
-) -> None:
-    deploy_with_trigger(events_harness, datasets=["a", "b"], quality="checked")
-    announce(events_harness, "a/1", "b/1", "a/2", "b/2")
-    for path, result in [("a/1", "warned"), ("b/1", "failed"), ("a/2", "passed")]:
-        events_harness.client.check_dataset(path, {"range": result})
-        events_harness.advance_and_settle()
-    events_harness.client.retract("a/2")
-    for path, result in [("b/2", "passed"), ("b/1", "passed"), ("a/1", "passed"), ("b/1", "warned")]:
-        events_harness.client.check_dataset(path, {"range": result})
-        events_harness.advance_and_settle()
-    assert (list_consumed_announcements(events_harness), outcomes(events_harness)) == (
-        ["a/1 b/1"],
-        [*["filtered"] * 4, "accepted", "withdrawn", "held", "accepted"],
-    )
-    assert ("Version 1 of b/1 has failed range, and is blocked.", False) in events_harness.list_alerts("data-check")
-
-
-@pytest.mark.parametrize(
-    ("is_replaced", "expected_outcomes"), [(False, ["accepted"]), (True, ["withdrawn", "accepted"])]
-)
-def test_version_blocked_when_batch_was_due_triggers_once_after_passing(
-    events_harness: EventsHarness, expected_outcomes: Any, *, is_replaced: bool
-) -> None:
-    deploy_with_trigger(events_harness, datasets="a", batch={"wait": "1m"})
-    announce(events_harness, "a/1")
-    for result in ("failed", "passed") * 2:
-        events_harness.client.check_dataset("a/1", {"range": result}, version=1)
-        events_harness.advance_and_settle(minutes=2)
-        if is_replaced:
-            events_harness.client.announce("a/1", key="once")
-    assert (list_consumed_announcements(events_harness), outcomes(events_harness)) == (["a/1"], expected_outcomes)
+    assert sorted(list_consumed_announcements(events_harness)) == [f"a/{n}" for n in range(7)]
 
 
 def test_lineage_records_producing_run_and_source_versions(events_harness: EventsHarness) -> None:
-    product = {"dataset": "b/{{ output.day }}", "checks": {"filled": "output.day > 0"}}
+    product = "b/{{ output.day }}"
     deploy_with_trigger(events_harness, {"a": call(produces=product, awaits={"dataset": "mask"})}, datasets="a/1")
     assert (events_harness.client.get_dataset("a").starts, events_harness.client.get_dataset("a/2").starts) == (
         ["w"],
@@ -167,8 +103,7 @@ def test_lineage_records_producing_run_and_source_versions(events_harness: Event
     announce(events_harness, "a/1", "mask")
     events_harness.finish_attempts(output={"day": 7})
     made, *sources = events_harness.client.get_dataset("b/7", lineage="upstream").lineage
-    assert (made.state, made.run, [source.dataset for source in sources]) == (
-        "checked",
+    assert (made.run, [source.dataset for source in sources]) == (
         *events_harness.list_runs(),
         ["a/1", "mask"],
     )
@@ -210,37 +145,6 @@ def test_trigger_cycle_is_rejected_with_its_path_until_link_is_removed(events_ha
     events_harness.deploy_workflow("two", {"a": call(produces="a")}, on={"datasets": "b"})
 
 
-def test_stale_dataset_raises_one_alert(events_harness: EventsHarness) -> None:
-    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "26h"}})
-    announce(events_harness, "a/1", "a/2", interval_s=25 * 3600)
-    assert events_harness.list_alerts("data-stale") == []
-    events_harness.client.announce("a/3", checks={"range": "failed"})
-    announce(events_harness, "b", "b", "a/4", interval_s=7200)
-    assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False, True]
-
-
-def test_stale_alert_is_resolved_only_by_a_max_age_that_the_dataset_meets(events_harness: EventsHarness) -> None:
-    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "1h"}})
-    announce(events_harness, "a/1", interval_s=3 * 3600)
-    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "2h"}})
-    events_harness.advance_and_settle()
-    assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False]
-    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "4h"}})
-    assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False, True]
-
-
-@pytest.mark.parametrize("valid_days", [0, 1])
-def test_retracted_versions_do_not_keep_dataset_fresh(events_harness: EventsHarness, valid_days: int) -> None:
-    events_harness.deploy_workflow("w", datasets={"a": {"max_age": "26h"}})
-    for day in range(2):
-        events_harness.client.announce(f"a/{day}")
-        if day >= valid_days:
-            events_harness.client.retract(f"a/{day}")
-        assert events_harness.list_alerts("data-stale") == []
-        events_harness.advance_and_settle(days=1)
-    assert [resolved for _, resolved in events_harness.list_alerts("data-stale")] == [False]
-
-
 def test_dead_letter_alert_resolves_when_trigger_is_removed(events_harness: EventsHarness) -> None:
     deploy_with_trigger(events_harness, datasets="a", filter="announcement.missing > 0")
     announce(events_harness, "a/1")
@@ -261,11 +165,9 @@ def test_entries_are_retained_while_consumer_is_paused_and_purged_afterwards(eve
     ) == (["a/1"], [], events_harness.list_runs())
 
 
-def test_misspelled_references_warn_and_blocked_dataset_is_noted_on_task(events_harness: EventsHarness) -> None:
-    run = events_harness.start_run({"a": call(produces={"dataset": "orders", "checks": {"filled": "false"}})})
+def test_misspelled_references_cause_warnings(events_harness: EventsHarness) -> None:
+    events_harness.start_run({"a": call(produces="orders")})
     events_harness.finish_attempts()
-    assert events_harness.get_task(run).message == "note: the check filled blocks orders"
-    assert events_harness.get_task(run).flags == TaskFlag.HAS_NOTE
     workflow = {"workflow": "w", "on": {"datasets": "order"}, "params": {"day": 1}, "tasks": {"a": call()}}
     assert "did you mean 'orders'" in events_harness.client.deploy(workflow).warnings[0]
     assert (
@@ -319,3 +221,53 @@ def test_cycle_through_a_source_stops_with_an_alert(
         monkeypatch.setenv("WARRENER_RUN", events_harness.list_runs_of("w")[0].id)
     assert len(events_harness.list_runs_of("w")) == 1
     assert "trigger each other in a loop" in str(events_harness.client.list_alerts())
+
+
+@pytest.mark.parametrize(
+    ("top", "task", "field"),
+    [
+        ({"on": {"datasets": "a", "batch": {"max": 2}}}, {}, "batch"),
+        ({"on": {"datasets": "a", "debounce": {"wait": 1, "max_wait": 2}}}, {}, "debounce"),
+        ({"on": {"datasets": "a", "quality": "checked"}}, {}, "quality"),
+        ({"datasets": {"a": {"max_age": "1d"}}}, {}, "datasets"),
+        ({}, {"awaits": {"dataset": "a", "quality": "checked"}}, "quality"),
+        ({}, {"produces": {"dataset": "a", "checks": {"filled": "true"}}}, "checks"),
+    ],
+)
+def test_removed_field_says_what_to_write(events_harness: EventsHarness, top: Any, task: Any, field: str) -> None:
+    with pytest.raises(InvalidRequestError, match=f"the field '{field}' has been removed; "):
+        events_harness.client.deploy({"workflow": "w", "tasks": {"a": call(**task)}, **top})
+
+
+@pytest.mark.parametrize(
+    ("section", "fields", "field"),
+    [
+        ("sources", {"map": {"signal": "a"}, "throttle": {"max": 1, "per": 1}}, "throttle"),
+        ("sources", {"map": {"signal": "a"}, "drop_above": {"max": 1, "per": 1}}, "drop_above"),
+        ("subscriptions", {"amqp": True}, "amqp"),
+    ],
+)
+def test_removed_option_says_what_to_write(
+    events_harness: EventsHarness, section: str, fields: Any, field: str
+) -> None:
+    with pytest.raises(InvalidRequestError, match=f"the field '{field}' has been removed; "):
+        events_harness.client.apply({section: {"s": fields}})
+
+
+def test_stored_rule_with_a_removed_field_makes_dead_letters_until_it_is_deployed_again(
+    events_harness: EventsHarness,
+) -> None:
+    def add_throttle(tx: Transaction) -> None:
+        (row,) = tx.events.consumers.find(1)
+        rule = {**json.loads(row.rule), "quality": "announced", "throttle": {"max": 1, "per": 60}}
+        tx.events.consumers.put(row._replace(rule=json.dumps(rule)))
+
+    deploy_with_trigger(events_harness, datasets="a")
+    events_harness.transact(add_throttle)
+    announce(events_harness, "a/1")
+    ((text, _),) = events_harness.list_alerts("dead-letter")
+    assert "the field 'throttle' has been removed; limit the active runs with concurrency" in text
+    deploy_with_trigger(events_harness, datasets="a/*")
+    events_harness.client.replay("trigger/w")
+    events_harness.advance_and_settle()
+    assert list_consumed_announcements(events_harness) == ["a/1"]

@@ -21,12 +21,14 @@ def test_partition_window_is_satisfied_by_enough_usable_partitions(events_harnes
         {"a": call(args=GOT)}, top={"awaits": {"dataset": "a/{{ day }}", "days": "TODAY-2..TODAY", "at_least": 2}}
     )
     events_harness.client.announce("a/2026-02-27")
-    events_harness.client.announce("a/2026-02-28", checks={"range": "failed"})
+    events_harness.client.announce("a/2026-02-27")
     events_harness.settle()
-    assert "a/2026-02-28 (blocked), a/2026-03-01 (not announced) (1 of 3 available)" in events_harness.explain(run)
+    assert "a/2026-02-28 (not announced), a/2026-03-01 (not announced) (1 of 3 available)" in events_harness.explain(
+        run
+    )
     events_harness.client.announce("a/2026-02-28")
     events_harness.settle()
-    assert [item["version"] for item in events_harness.last_dispatch().body["args"]["got"][0]] == [1, 2]
+    assert [item["version"] for item in events_harness.last_dispatch().body["args"]["got"][0]] == [2, 1]
 
 
 def test_alert_about_long_waits_lasts_until_the_last_one_of_the_run_ends(events_harness: EventsHarness) -> None:
@@ -40,10 +42,10 @@ def test_alert_about_long_waits_lasts_until_the_last_one_of_the_run_ends(events_
     assert [resolved for _, resolved in events_harness.list_alerts("wait-stuck")] == [False, False, True]
 
 
-def test_dataset_retracted_during_wait_is_awaited_again(events_harness: EventsHarness) -> None:
+def test_dataset_that_gets_too_old_during_wait_is_awaited_again(events_harness: EventsHarness) -> None:
     events_harness.client.announce("a")
-    run = events_harness.start_run({"a": call(awaits=[{"dataset": "a"}, {"event": "go"}])})
-    events_harness.client.retract("a")
+    run = events_harness.start_run({"a": call(awaits=[{"dataset": "a", "max_age": "1m"}, {"event": "go"}])})
+    events_harness.advance_and_settle(minutes=2)
     events_harness.client.signal("go")
     events_harness.advance_and_settle(hours=2)
     assert events_harness.get_task(run).state == "deferred"

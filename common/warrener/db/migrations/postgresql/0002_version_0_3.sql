@@ -5,7 +5,7 @@ ALTER TABLE workers ADD COLUMN gossip_load DOUBLE PRECISION;
 -- and an alert names the command that submits the rest.
 INSERT INTO alerts (incident, kind, subject, text, severity, site, owner, cause, suggested_command, excerpt, resolved, project, at)
 SELECT
-    'schedule-lagging:backfill ' || id, 'schedule-lagging', 'backfill ' || id,
+    'upgrade:backfill ' || id, 'upgrade', 'backfill ' || id,
     'The upgrade has stopped a backfill of ' || split_part(schedule, '/', 2) || '. Submit its remaining runs again.',
     'error', '', "by", '',
     'warrener workflows backfills create ' || split_part(schedule, '/', 2)
@@ -25,3 +25,73 @@ UPDATE runs SET is_backfill = TRUE, origin_type = NULL, origin_id = NULL, origin
 WHERE origin_type = 'backfill';
 DROP INDEX runs_queued;
 CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
+
+-- Triggers and sources no longer batch or limit their events, data sets have no checks and no maximum age,
+-- and subscriptions are not pushed. An alert reports each definition that used one of these features.
+UPDATE alerts SET resolved_at = CAST(extract(epoch FROM now()) * 1000000 AS BIGINT), resolution = 'This kind of alert has been removed.'
+WHERE resolved_at IS NULL AND kind IN ('data-stale', 'data-check', 'subscriber-down', 'events-lost');
+INSERT INTO alerts (incident, kind, subject, text, severity, site, owner, cause, suggested_command, excerpt, resolved, project, at)
+SELECT 'upgrade:' || subject, 'upgrade', subject, message, 'error', '', owner, '', command || ' --project ' || project, '', FALSE, project, CAST(extract(epoch FROM now()) * 1000000 AS BIGINT)
+FROM (
+    SELECT
+        name AS subject, owner, project, 'warrener events history ' || type || '/' || split_part(name, '/', 2) AS command,
+        'The ' || type || ' ' || split_part(name, '/', 2) || ' uses batch, debounce, throttle, drop_above or quality, which have been removed. '
+            || 'Its events become dead letters. Use concurrency in the workflow instead, and then replay them.' AS message
+    FROM consumers
+    WHERE rule LIKE '%"batch":{"max":%' OR rule LIKE '%"debounce":{"wait":%' OR rule LIKE '%"throttle":{"max":%'
+        OR rule LIKE '%"drop_above":{"max":%' OR rule LIKE '%"quality":"checked"%'
+    UNION ALL
+    SELECT
+        topic, '', project, 'warrener data show ' || split_part(topic, '/', 2),
+        'The max_age of the data set ' || split_part(topic, '/', 2) || ' is no longer monitored, and a workflow with the field datasets no longer starts. '
+            || 'Delete that field and deploy again. To notice late data, schedule a workflow that awaits it with a timeout.'
+    FROM datasets WHERE fresh_s IS NOT NULL
+    UNION ALL
+    SELECT
+        name, '', project, 'warrener events read ' || split_part(name, '/', 2),
+        'The subscription ' || split_part(name, '/', 2) || ' still collects events, but they are no longer pushed. '
+            || 'Poll them, or use notify or the exchange warrener.events instead.'
+    FROM subscriptions WHERE rule LIKE '%"webhook":"%' OR rule LIKE '%"amqp":true%'
+) AS affected;
+UPDATE subscriptions SET rule = CAST(CAST(rule AS JSONB) - 'webhook' - 'secret' - 'amqp' AS TEXT);
+
+-- A blocked or retracted version must stay unused, and must not expose the older versions of its partition.
+-- Such versions move to the partition withdrawn/PARTITION, which keeps their lineage.
+DELETE FROM entries
+WHERE topic LIKE 'data:%' AND "offset" NOT IN (SELECT "offset" FROM versions WHERE state IN ('announced', 'checked'));
+UPDATE versions SET partition = rtrim('withdrawn/' || partition, '/')
+WHERE state IN ('blocked', 'retracted') OR "offset" IN (
+    SELECT older."offset" FROM versions AS older
+    JOIN versions AS newest ON newest.topic = older.topic AND newest.partition = older.partition
+    WHERE newest.state IN ('blocked', 'retracted')
+        AND newest."offset" IN (SELECT max("offset") FROM versions GROUP BY topic, partition)
+);
+
+-- A task that is waiting for a checked version fails, because an unchecked one would now end its wait.
+INSERT INTO wakeups (shard, run, n, ticket, reason, message, value, followers)
+SELECT
+    runs.shard, waits.run, waits.n, waits.ticket, 'rejected',
+    'awaits: the field ''quality'' has been removed; delete it, and continue with `warrener rerun ' || waits.run || ' --with FILE`',
+    'null', waits.followers
+FROM waits JOIN runs ON runs.id = waits.run
+WHERE waits.is_open AND waits.conditions LIKE '%"quality":"checked"%';
+UPDATE waits SET is_open = FALSE, due_at = NULL WHERE is_open AND conditions LIKE '%"quality":"checked"%';
+DELETE FROM interests WHERE wait IN (SELECT name FROM waits WHERE conditions LIKE '%"quality":"checked"%');
+
+UPDATE inbox_items SET body = replace(body, '"checks":{},', '') WHERE type = 'produced';
+DELETE FROM links WHERE role = 'fresh';
+DROP INDEX datasets_due_at;
+ALTER TABLE datasets DROP COLUMN fresh_s;
+ALTER TABLE datasets DROP COLUMN due_at;
+ALTER TABLE versions DROP COLUMN state;
+ALTER TABLE versions DROP COLUMN checks;
+ALTER TABLE versions DROP COLUMN reached;
+ALTER TABLE versions DROP COLUMN reason;
+ALTER TABLE consumers DROP COLUMN recent;
+ALTER TABLE pending_batches DROP COLUMN size;
+ALTER TABLE pending_batches DROP COLUMN superseded;
+ALTER TABLE subscriptions DROP COLUMN "offset";
+ALTER TABLE subscriptions DROP COLUMN holder;
+ALTER TABLE subscriptions DROP COLUMN due_at;
+ALTER TABLE subscriptions DROP COLUMN faults;
+ALTER TABLE subscriptions DROP COLUMN message;

@@ -25,7 +25,6 @@ from warrener.events.wait_conditions import (
     EventCondition,
     dump_conditions,
 )
-from warrener.scheduling.dataset_partitions import rank_version_state
 from warrener.workflows.templates.compiler import evaluate_condition
 from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.conditions.base import (
@@ -188,6 +187,4 @@ def _evaluate_partitions(
 def _get_unusable_reason(version: DatasetVersionRow | None, condition: DatasetCondition, now: datetime) -> str | None:
     if version is None:
         return "not announced"
-    if rank_version_state(version.state) < rank_version_state(condition.quality):
-        return "not checked" if rank_version_state(version.state) else version.state
     return "too old" if condition.max_age and now - version.at > condition.max_age else None
