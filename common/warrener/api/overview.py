@@ -27,7 +27,7 @@ class FailureGroupView(ResponseModel):
 
 
 class HourlyRunsView(ResponseModel):
-    """The numbers of runs, including child runs, that ended within one hour."""
+    """The numbers of runs that ended within one hour."""
 
     hour: UtcDatetime = Field(description="The start of the hour.")
     succeeded: Int64
@@ -47,7 +47,7 @@ class OverviewView(ResponseModel):
     """What is running, what has failed recently, and what needs attention."""
 
     unfinished: ResponseDict[Int64] = Field(description="The number of unfinished runs in each state.")
-    failures: ResponseList[FailureGroupView] = Field(description="The recently failed top-level runs, latest first.")
+    failures: ResponseList[FailureGroupView] = Field(description="The recently failed runs, latest first.")
     has_more_failures: bool = Field(description="Whether there were too many failed runs to examine all of them.")
     hourly: ResponseList[HourlyRunsView] = Field(
         description="The last 24 hours, oldest first. Earlier hours are left out if there are too many runs to count."

@@ -151,7 +151,7 @@ class RunRequest(RequestModel):
     )
     max_parallel: Annotated[int, Field(ge=1, le=MAX_PARALLEL)] | None = Field(
         default=None,
-        description="The maximum number of tasks that are active at once, including those of sub-workflows. "
+        description="The maximum number of tasks that are active at once. "
         "The workflow's own `max_parallel` also applies.",
     )
     target: NameText | None = Field(default=None, description="The name of the target for jobs that do not name one.")
@@ -280,17 +280,15 @@ class RunResult(ResponseModel):
 class RunFailureView(ResponseModel):
     """The first failure that made a run fail."""
 
-    run: LongString = Field(description="The run of the failed task, which may be a child run.")
     task: LongString = Field(description="The task or map item. It is empty if the run could not be planned.")
-    label: LongString = Field(description="The task after those that started its child run, as in `outer/inner`.")
     cause: LongString
     error: LongString = Field(description="The error in one line, without control characters.")
 
 
 class RunProgressView(ResponseModel):
-    """How many of a run's tasks have succeeded. A map counts as its items, and a child run as its tasks.
+    """How many of a run's tasks have succeeded. A map counts as its items.
 
-    In a large run, every task other than a map counts as one, even if it has a child run or has been replaced.
+    In a large run, every task other than a map counts as one, even if it has been replaced.
     """
 
     succeeded: Int64 = Field(description="The number that ran successfully or got a cached result.")
@@ -322,7 +320,6 @@ class RunView(ResponseModel):
         default=None, description="The earliest start time, while the run is waiting for it."
     )
     site: LongString | None = None
-    parent: LongString | None = Field(default=None, description="The ID of the parent run, if this is a child run.")
     continues: LongString | None = Field(default=None, description="For a linked run, the ID of the run it continues.")
     accepted_at: UtcDatetime
     finished_at: UtcDatetime | None = None
@@ -422,7 +419,6 @@ class RunDetailView(RunView):
     params: ResponseDict[Json] = Field(default={})
     tags: ResponseList[LongString] = Field(default=[])
     note: LongString = ""
-    has_children: bool = Field(default=False, description="Whether it has child runs. List them with `parent`.")
     counts: ResponseDict[Int64] = Field(default={}, description="The number of tasks in each state.")
     cached: Int64 = Field(default=0, description="The number of tasks and map items that got a cached result.")
     tasks: ResponseTable[TaskView] = Field(default=[])
@@ -451,7 +447,7 @@ class RunDetailView(RunView):
 
 
 class ArchivedRunView(ResponseModel):
-    """What the database still knows about a top-level run that has been archived or purged."""
+    """What the database still knows about a run that has been archived or purged."""
 
     id: LongString
     workflow: LongString
@@ -488,7 +484,7 @@ class DryRunRequest(SubmitRequest):
 class DryRunTaskView(ResponseModel):
     """What a run would do with one task or map item."""
 
-    name: LongString = Field(description="The task, such as `plot`, `align[B]`, or `qc/trim` in a sub-workflow.")
+    name: LongString = Field(description="The task, such as `plot` or `align[B]`.")
     action: DryRunAction = Field(
         description="Whether the task would run, get a cached result, be skipped or fail. "
         "It is `unknown` if that depends on a value that only running a task can provide."

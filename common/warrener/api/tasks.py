@@ -99,7 +99,7 @@ class TaskView(ResponseModel):
     wait_type: LongString | None = Field(
         default=None,
         description="What a deferred task is waiting for: `awaits`, `approval`, `cache`, `files`, `callback`, "
-        "`calls` or `driver`. It is null if the task is waiting for its map items or its child run.",
+        "`calls` or `driver`. It is null if the task is waiting for its map items.",
     )
     message: LongString | None = None
     cache_hit: bool = Field(default=False, description="Whether the task succeeded with a cached result.")
@@ -113,7 +113,6 @@ class TaskView(ResponseModel):
         default=None, description="The directory with the files that the failed task wrote."
     )
     partial_output_host: LongString | None = Field(default=None, description="The host that has this directory.")
-    child_run: LongString | None = Field(default=None, description="The latest child run of a `workflow` task.")
     items: MapItemsView | None = Field(default=None, description="The task's items, if it has `for_each`.")
     progress: ProgressSnapshot | None = Field(
         default=None, description="The progress that the running attempt has reported, and its estimated end time."
@@ -134,7 +133,6 @@ class TaskView(ResponseModel):
             "Duration": format_elapsed(started_at, self.finished_at),
             "Worker": self.worker,
             "Job": f"{self.job_id} (pilot)" if self.in_pilot else self.job_id,
-            "Child run": self.child_run,
             "Message": self.message,
         }
 
@@ -327,7 +325,7 @@ class TaskDependenciesView(ResponseModel):
 class WaitReasonView(ResponseModel):
     """The main reason why a run is waiting: that of the run itself, or that of a task which holds it up."""
 
-    run: LongString = Field(description="The run that the explanation is about, which may be a child run.")
+    run: LongString = Field(description="The run that the explanation is about.")
     task: LongString = Field(default="", description="The task that it is about. It is empty for the run as a whole.")
     summary: LongString = Field(description=_SUMMARY_DESCRIPTION)
     resumes_at: UtcDatetime | None = Field(default=None, description=_RESUMES_AT_DESCRIPTION)
@@ -336,9 +334,7 @@ class WaitReasonView(ResponseModel):
         default=False, description="The task is ready, but no running worker could take it, even if it were idle."
     )
     references: ResponseList[ReferenceView] = Field(default=[], description="The causes, most important first.")
-    is_run_idle: bool = Field(
-        default=False, description="Nothing executes in the run that was asked about, or in its child runs."
-    )
+    is_run_idle: bool = Field(default=False, description="Nothing executes in the run.")
 
 
 class PilotView(ResponseModel):

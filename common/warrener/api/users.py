@@ -139,7 +139,7 @@ class ProjectQuotas(RequestModel):
     """What a project may use before it gets no new runs. Null means no limit."""
 
     active_runs: int | None = Field(
-        default=10_000, ge=0, le=10**9, strict=True, description="The number of unfinished runs, without child runs."
+        default=10_000, ge=0, le=10**9, strict=True, description="The number of unfinished runs."
     )
     storage: Annotated[int, Field(ge=0, le=10**18, strict=True), BeforeValidator(_parse_size)] | None = Field(
         default=10**12, description="The size of its stored files, in bytes or as in `500GB`."

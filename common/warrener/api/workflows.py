@@ -34,7 +34,6 @@ class WorkflowView(ResponseModel):
     active_run: RunView | None = Field(
         default=None, description="Its latest run with its `wait_reason`, if that was requested and it is unfinished."
     )
-    is_sub_workflow: bool = Field(description="Whether it is not deployed, and its latest runs are all child runs.")
 
 
 class WorkflowPage(ResponseModel):

@@ -22,6 +22,8 @@ from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
 
+_NO_CALLERS: list[Json] = []
+"""Version 0.2 put the enclosing tasks of a sub-workflow into a key. The empty list keeps its cached results valid."""
 _IGNORED_FIELDS = frozenset(
     {
         "resources",
@@ -98,22 +100,21 @@ def needs_input_digests(unresolved_spec: Mapping[str, Any], body: Mapping[str, J
     return uses_files and unresolved_spec["kind"] == TaskKind.JOB
 
 
-def compute_task_id(unresolved_spec: Mapping[str, Any], root: RunRow, callers: Sequence[Json]) -> str:
+def compute_task_id(unresolved_spec: Mapping[str, Any], run: RunRow) -> str:
     """Return a digest that is the same for a task, or a map item, in every run of its workflow.
 
     The arguments are those of `compute_cache_key`.
     """
-    task = [callers, unresolved_spec["task"], unresolved_spec.get("item", {})]
-    return _compute_digest([root.project, root.owner, root.workflow, task])[:32]
+    task = [_NO_CALLERS, unresolved_spec["task"], unresolved_spec.get("item", {})]
+    return _compute_digest([run.project, run.owner, run.workflow, task])[:32]
 
 
 def compute_cache_key(
     unresolved_spec: Mapping[str, Any],
     body: Mapping[str, Json],
     results: TaskResults,
-    root: RunRow,
+    run: RunRow,
     *,
-    callers: Sequence[Json],
     input_digest: str,
     input_parts: Mapping[str, str],
     upstream: Mapping[str, Sequence[str]],
@@ -125,8 +126,7 @@ def compute_cache_key(
         unresolved_spec: The task's unresolved spec.
         body: The task's spec from `render_cached_spec`.
         results: The upstream results that its templates refer to.
-        root: The top-level run.
-        callers: The name, sub-workflow and map item of each task that encloses this one, innermost first.
+        run: The task's run.
         input_digest: The `digest` of a job's `InputDigests`.
         input_parts: Their `parts`, which only explain a miss.
         upstream: For each task in `cache.after`, the tickets of the cache entries that hold its results.
@@ -144,7 +144,7 @@ def compute_cache_key(
             application = unresolved_spec.get("target_settings", {}).get("command") or None
             body = {**body, "argv": application, **commands}
         values = _group_fields(body)
-        values |= {"awaited values": context.get("awaited"), "logical time": _get_logical_time(root, cache)}
+        values |= {"awaited values": context.get("awaited"), "logical time": _get_logical_time(run, cache)}
         values |= {_UPSTREAM_PREFIX + name: tickets for name, tickets in upstream.items()}
     else:
         key = _render_key(cache["key"], context, unresolved_spec.get("item", {}), eval_budget)
@@ -156,15 +156,15 @@ def compute_cache_key(
     values["cache version"] = cache["version"]
     parts = {name: _compute_digest(value)[:32] for name, value in values.items() if value is not None}
     has_inputs = cache["key"] == "auto" or is_function_job
-    task_id, directory = compute_task_id(unresolved_spec, root, callers), None if has_inputs else body.get("directory")
+    task_id, directory = compute_task_id(unresolved_spec, run), None if has_inputs else body.get("directory")
     scopes: dict[str, Json] = {
         "project": [],
-        "owner": [root.owner],
-        "workflow": [root.owner, root.workflow, directory],
+        "owner": [run.owner],
+        "workflow": [run.owner, run.workflow, directory],
         # The paths of its outputs identify a job, whatever its name and position are.
-        "task": [root.owner, root.workflow, callers] if has_inputs and body.get("outputs") else [task_id, directory],
+        "task": [run.owner, run.workflow, _NO_CALLERS] if has_inputs and body.get("outputs") else [task_id, directory],
     }
-    digest = _compute_digest([root.project, cache["scope"], scopes[cache["scope"]], parts, has_inputs and input_digest])
+    digest = _compute_digest([run.project, cache["scope"], scopes[cache["scope"]], parts, has_inputs and input_digest])
     files = {_FILE_PREFIX + name: value for name, value in input_parts.items() if has_inputs}
     return CacheKey(digest, task_id, parts | files)
 
@@ -193,10 +193,10 @@ def _get_relevant_value(field: str, value: Json) -> Json:
     return value.partition(":")[2] if field == "python" else value
 
 
-def _get_logical_time(root: RunRow, cache: Mapping[str, Json]) -> Json:
-    time = root.logical_time and root.logical_time.timestamp()
+def _get_logical_time(run: RunRow, cache: Mapping[str, Json]) -> Json:
+    time = run.logical_time and run.logical_time.timestamp()
     # Corrected data triggers another run for the same logical time, and a job need not declare that it reads the data.
-    return [time, root.key] if cache.get("is_default") and root.trigger_chain else time
+    return [time, run.key] if cache.get("is_default") and run.trigger_chain else time
 
 
 def _render_key(

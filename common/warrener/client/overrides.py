@@ -24,14 +24,11 @@ def add_overrides(workflow: LoadedWorkflow, configuration: Configuration) -> Loa
     if overrides == workflow.definition.definition.get(OVERRIDES_FIELD, {}):
         return workflow
     fields = {**workflow.definition.definition, OVERRIDES_FIELD: overrides}
-    if inner := fields.get("workflows") or {}:
-        fields["workflows"] = {name: {**body, OVERRIDES_FIELD: overrides} for name, body in inner.items()}
     source = value.location if (value := configuration.values.get(OVERRIDES_FIELD)) else "WARRENER_OVERRIDES"
     definition = WorkflowDefinition.parse(fields, locate=lambda path: f"{source}: {format_path(path)}")
     # The calls of a Python workflow are known only at its end, and a selection of files leaves out some tasks.
     if workflow.function is None and "selection" not in fields:
-        bodies = (fields, *inner.values())
-        warn_of_unused(overrides, [name for body in bodies for name, task in body["tasks"].items() if is_job(task)])
+        warn_of_unused(overrides, [name for name, task in fields["tasks"].items() if is_job(task)])
     return replace(workflow, definition=definition)
 
 

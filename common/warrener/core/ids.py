@@ -34,7 +34,7 @@ ITEM_NAME_PATTERN = r"(?:[^/\[]+\[[^\]]*\])+"
 """The pattern of a map item's name, `map[key]`. The key may contain any character except a closing bracket."""
 
 LAST_RUN_NAME = "last"
-"""The name of the most recently submitted top-level run. It cannot be an ID prefix, because IDs contain no `l`."""
+"""The name of the most recently submitted run. It cannot be an ID prefix, because IDs contain no `l`."""
 
 RANDOM_PREFIX_LENGTH = 5
 """The number of random characters at the start of a run ID."""

@@ -96,7 +96,7 @@ def choose_final_transition(*, failed: int, cancelled: int, outcome: str | None 
     Args:
         failed: The number of failed tasks.
         cancelled: The number of cancelled tasks.
-        outcome: The final state, if a task has set the run's result explicitly. It overrides both counts.
+        outcome: The final state, if it has been set explicitly. It overrides both counts.
     """
     if outcome is not None:
         return RunTransition.SUCCEED if outcome == RunState.SUCCEEDED else RunTransition.FAIL
@@ -111,12 +111,11 @@ class RunResultBeforeFinally(NamedTuple):
     state: str
     failed: int
     cancelled: int
-    aborted: bool
 
 
 def compute_interim_result(*, failed: int, cancelled: int, outcome: str | None) -> RunResultBeforeFinally:
-    """Return the result that a run would have if it ended now. `outcome` is the state set by `abort_on`, if any."""
+    """Return the result that a run would have if it ended now. `outcome` is that of `choose_final_transition`."""
     state = apply_run_transition(
         RunState.RUNNING, choose_final_transition(failed=failed, cancelled=cancelled, outcome=outcome)
     )
-    return RunResultBeforeFinally(state.value, failed, cancelled, aborted=outcome is not None)
+    return RunResultBeforeFinally(state.value, failed, cancelled)

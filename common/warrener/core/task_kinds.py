@@ -15,13 +15,12 @@ class TaskKind(StrEnum):
     JOB = "job"
     CALL = "call"
     SWITCH = "switch"
-    WORKFLOW = "workflow"
     APPROVE = "approve"  # The task only waits for a person's decision.
     WAIT = "wait"  # The task only waits for its `delay`, its `awaits` or its approval.
     DRIVER = "driver"  # The task stands for an outside program that supplies the other tasks of its run.
 
 
-WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.WORKFLOW, TaskKind.APPROVE, TaskKind.WAIT, TaskKind.DRIVER})
+WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.APPROVE, TaskKind.WAIT, TaskKind.DRIVER})
 """The kinds of tasks that run without a worker."""
 
 MAP_GROUP_SUFFIX = "[]"

@@ -64,12 +64,11 @@ class TaskFlag(IntFlag):
     """Facts about a task that the scheduler records in addition to its state. The values are stored."""
 
     NONE = 0
-    ABORTED_RUN = 2  # The task has aborted its run through `abort_on`, and the abort is still in effect.
     SURVIVES_WORKER = 4  # The attempt keeps running without its worker and without a lease, as a batch job does.
     APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
     CACHE_HIT = 16  # The task succeeded with a cached result.
     HAS_NOTE = 32  # The task succeeded, but its message is a warning.
-    FORCED = 128  # A user has rerun the task, so it does not take a cached result. Nor do its items or its child run.
+    FORCED = 128  # A user has rerun the task, so it does not take a cached result. Nor do its items.
     TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted.
     IRREPRODUCIBLE = 1024  # Its missing outputs were created again with other contents, so it must be rerun.
     HELPER = 2048  # The task only works on the files or the environment of its parent, or of a batch of tasks.
@@ -77,7 +76,7 @@ class TaskFlag(IntFlag):
 
 
 class DeferredWaitType(StrEnum):
-    """What a deferred task is waiting for, unless that is its map items or its child run."""
+    """What a deferred task is waiting for, unless that is its map items."""
 
     AWAITS = "awaits"  # Its `awaits` conditions.
     APPROVAL = "approval"

@@ -292,6 +292,7 @@ REMOVED_FIELD_HINTS: dict[str, dict[str, str]] = {
     "WorkflowFieldsSpec": {
         "datasets": "to notice late data, schedule a workflow that awaits the data set with max_age and a timeout",
         "workflows": "share tasks with include: [FILE], or call one Python workflow from another",
+        "inherited": "this was the definition of a child run; run its parent's workflow instead",
         "groups": "write limits: [NAME] in the tasks, or max_parallel at the top level or in for_each",
     },
     "DatasetTriggerSpec": {**_REMOVED_EVENT_RULE_HINTS, "quality": _REMOVED_QUALITY_HINT},

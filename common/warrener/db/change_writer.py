@@ -202,7 +202,6 @@ _RUN_RULE_COLUMNS = (
 )
 _SUBMISSION_COLUMNS = (
     "task_class",
-    "retry_class",
     "when_full",
     "is_backfill",
     "notify_ended",
@@ -210,7 +209,7 @@ _SUBMISSION_COLUMNS = (
     "notify_late",
     "notify_to",
 )
-_CONCURRENCY_COLUMNS = ("concurrency", "max_runs", "origin_type", "origin_id", "origin_max", "origin_workflow")
+_CONCURRENCY_COLUMNS = ("concurrency", "max_runs", "origin_type", "origin_id", "origin_max")
 _TIMER_COLUMNS = ("deadline_base_at", "not_before", "expires_at")
 _ADMISSION_COLUMNS = ("waits_for", "queue_priority", "previous_state", "previous_finished_at", "rerun_pending")
 _RUN_CHANGES = (
@@ -254,7 +253,6 @@ _RUN_EDITS = (
             ("groups", "max_parallel"),
             ("force", "check_inputs", "trigger_chain", "target", "submitted_by", "continues", "repeated_tasks"),
             ("env_id", "waits_for_env"),
-            ("parent", "parent_n"),
             _SUBMISSION_COLUMNS,
             _TIMER_COLUMNS,
             _CONCURRENCY_COLUMNS,
@@ -308,7 +306,6 @@ _TASK_CHANGES = (
     "flags",
     "wait_type",
     "wait_state",
-    "child_run",
     "files",
     "cache_miss",
     "partial_output_dir",
@@ -324,7 +321,7 @@ _RESULT_COLUMNS = ("started_at", "finished_at", "output")
 _FAILURE_COLUMNS = ("cause", "message", "exit_code")
 _BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
 _FLAG_COLUMNS = ("flags",)
-_WAIT_COLUMNS = ("wait_type", "wait_state", "child_run", "files", "cache_miss")
+_WAIT_COLUMNS = ("wait_type", "wait_state", "files", "cache_miss")
 _SPEC_COLUMNS = (
     "spec", "templated", "kind", "policy", "groups", "priority", "slots", "deadline_at", "fanout", "minus_path_s",
 )  # fmt: skip

@@ -181,7 +181,6 @@ IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 # A finished run that is paused is being reopened in several transactions, and holds its slots during that time.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 HOLDS_ORIGIN_SLOT = text("origin_type IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
-INHERITS_ORIGIN = text("origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 IS_QUEUED = text(
     "blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin_type IS NOT NULL OR is_backfill)"
 )
@@ -349,14 +348,12 @@ runs = _build_table(
     "runs",
     RunRow,
     ["id"],
-    _build_partial_index("runs_inheriting", INHERITS_ORIGIN, "id"),
     _build_partial_index("runs_queued", IS_QUEUED, text(format_creation_key("id"))),
     _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _build_partial_index("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
     Index("runs_times", "workflow", "logical_time", "accepted_at"),
     _build_partial_index("runs_origin_slots", HOLDS_ORIGIN_SLOT, "project", "workflow"),
     _build_partial_index("runs_concurrent", IS_CONCURRENT, "concurrency", "blocked", "accepted_at", "id"),
-    _build_partial_index("runs_children", text("parent IS NOT NULL"), "parent", "parent_n"),
     _build_partial_index("runs_paused", text("paused_at IS NOT NULL"), "shard"),
     UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
     Index("runs_created", text(format_creation_key("id"))),
@@ -428,8 +425,7 @@ tasks = Table(
     Column("flags", SmallInteger, nullable=False, server_default=text("0")),  # A combination of `TaskFlag` values.
     Column("wait_type", Text),  # The `DeferredWaitType` of a deferred task.
     Column("wait_state", Text),  # A `TaskWaitState` as JSON, for a task with `awaits`, `cache` or `defer`.
-    Column("child_run", Text),  # The child run for which a deferred task is waiting.
-    Column("files", Text),  # The `TaskFiles` of a succeeded task, or of the finished iterations of a loop, as JSON.
+    Column("files", Text),  # The `TaskFiles` of a succeeded task as JSON.
     Column("cache_miss", Text),  # Why the task got no cached result.
     Column("partial_output_dir", Text),  # The directory with the files that the failed attempt wrote.
     Column("partial_output_host", Text),
@@ -712,7 +708,7 @@ compacted_occurrences = Table(
     PrimaryKeyConstraint("schedule", "day"),
 )
 
-run_outcomes = Table(  # The final states of deleted top-level runs, for the tasks that await them.
+run_outcomes = Table(  # The final states of deleted runs, for the tasks that await them.
     "run_outcomes",
     metadata,
     Column("run", Text, primary_key=True),

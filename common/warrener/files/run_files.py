@@ -33,13 +33,11 @@ from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
 from warrener.files.manifest import (
     FUNCTIONS_DIR,
-    NO_TASK,
     UPLOAD_STORE,
     Entry,
     FileView,
     Manifest,
     is_selected,
-    overlay,
 )
 from warrener.files.relay import open_relayed_store
 from warrener.files.uploads import UploadStore, list_scripts, place_files
@@ -47,7 +45,7 @@ from warrener.files.workspace import open_store
 from warrener.fs.safe_io import open_regular_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.messages.dispatches import Dispatch, RunSite, UploadDownloadLink
+from warrener.messages.dispatches import RunSite, UploadDownloadLink
 from warrener.messages.files import FilesRequest, Layer
 
 _MAX_CACHED_ENTRIES = 500_000
@@ -276,11 +274,6 @@ class RunFiles:
         if self._home is not None:
             await self._home.put({digest: self.local.get_path(digest)}, lambda _: None)
         return digest
-
-    async def add_iteration(self, outputs: Manifest, dispatch: Dispatch) -> Manifest:
-        """Return an attempt's outputs together with those of the earlier iterations of its task, if it has `repeat`."""
-        earlier = [layer._replace(task=NO_TASK) for layer in dispatch.layers if layer.task == dispatch.n]
-        return overlay([(await self.load(earlier)).combine(), outputs]) if earlier else outputs
 
     async def handle(self, request: FilesRequest) -> Json:
         """Merge manifests or delete temporary outputs, and return the output of the task that does so."""

@@ -141,7 +141,7 @@ def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | 
 
     Nobody else may choose a directory that this client reads or writes.
     """
-    if run.parent or (client.has_api_token and (client.get_identity().user != run.owner or run.submitted_by)):
+    if client.has_api_token and (client.get_identity().user != run.owner or run.submitted_by):
         return None
     view = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
     # A workflow that still has its directory has uploaded only the files of its parameters.

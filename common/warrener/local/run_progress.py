@@ -27,7 +27,7 @@ from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, get_function_name, get_map_name, is_environment_task
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, get_function_name, get_map_name, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, DeferredWaitType, TaskState
 
 T = TypeVar("T")
@@ -161,7 +161,7 @@ def get_display_state(task: TaskView) -> str:
     if task.state is TaskState.DEFERRED:
         if task.items:
             return get_active_state(task.items.counts) or TaskState.WAITING
-        return TaskState.RUNNING if task.child_run or task.wait_type in ("callback", "driver") else TaskState.WAITING
+        return TaskState.RUNNING if task.wait_type in ("callback", "driver") else TaskState.WAITING
     return TaskState.QUEUED if task.state in (TaskState.READY, TaskState.DISPATCHED) else task.state
 
 
@@ -278,7 +278,6 @@ class _AttemptOutput:
 
     run: str
     task: str
-    label: str
     attempt: int
     offsets: tuple[int, int] = (0, 0)
     partial_lines: dict[str, str] = field(default_factory=lambda: dict.fromkeys(STREAMS, ""))
@@ -318,16 +317,16 @@ def read_log_tail(client: Client, run: str, task: TaskView, count: int) -> list[
 
 
 class _OutputReader:
-    """Collects what the tasks of a run and of its child runs print, up to the limits of this module."""
+    """Collects what the tasks of a run print, up to the limits of this module."""
 
     def __init__(self, client: Client, since: datetime | None) -> None:
         self._client, self._since = client, since
-        self._attempts: dict[tuple[str, str, int], _AttemptOutput] = {}
-        self._finished: set[tuple[str, str]] = set()
-        """The maps and child runs that have nothing more to read, as pairs of a run ID and a map's name or ""."""
+        self._attempts: dict[tuple[str, int], _AttemptOutput] = {}
+        self._finished: set[str] = set()
+        """The maps that have nothing more to read."""
         self._shown_calls = defaultdict[str, set[str]](set)
-        self._hidden_notices: dict[tuple[str, str], str] = {}
-        """What to say once a large map or a much-called function has printed something, by run ID and name."""
+        self._hidden_notices: dict[str, str] = {}
+        """What to say once a large map or a much-called function has printed something, by its name."""
         self._line_count = 0
         self._lines: list[OutputLine] = []
         self._notices: list[str] = []
@@ -340,7 +339,7 @@ class _OutputReader:
 
     def read(self, run: RunDetailView) -> None:
         if self._line_count <= MAX_RUN_LINES:
-            self._find_attempts(run, "")
+            self._find_attempts(run)
         for attempt in self._attempts.values():
             while attempt.is_open and self._line_count <= MAX_RUN_LINES:
                 before = attempt.offsets
@@ -348,60 +347,53 @@ class _OutputReader:
                 if not run.is_finished or attempt.offsets == before:
                     break
             for name in (attempt.task.partition("[")[0], get_function_name(attempt.task)) if attempt.line_count else ():
-                if notice := self._hidden_notices.get((attempt.run, name)):
+                if notice := self._hidden_notices.get(name):
                     self._report(notice)
 
-    def _find_attempts(self, run: RunDetailView, prefix: str) -> None:
+    def _find_attempts(self, run: RunDetailView) -> None:
         with_logs = {*run.tasks_with_logs}
         for driver in (task for task in run.tasks if task.is_driver and task.n in with_logs):
-            self._add_task(run.id, driver, prefix)
+            self._add_task(run.id, driver)
         for task in list_own_tasks(run):
-            if task.n not in with_logs and task.kind != TaskKind.WORKFLOW:
+            if task.n not in with_logs:
                 continue
             if task.is_call:
-                self._add_call(run.id, task, prefix)
+                self._add_call(run.id, task)
             elif task.items is None:
-                self._add_task(run.id, task, prefix)
-            elif (run.id, task.name) not in self._finished and self._can_show_more(run.id):
+                self._add_task(run.id, task)
+            elif task.name not in self._finished and self._can_show_more(run.id):
                 items = self._client.list_tasks(run.id, group=task.name, limit=MAX_OUTPUT_ITEMS).tasks
                 for item in items:
-                    self._add_task(run.id, item, prefix)
+                    self._add_task(run.id, item)
                 is_complete = len(items) >= min(task.items.size, MAX_OUTPUT_ITEMS)
                 if is_complete and all(item.state in FINAL_TASK_STATES for item in items):
-                    self._finished.add((run.id, task.name))
+                    self._finished.add(task.name)
             if task.items is not None and task.items.size > MAX_OUTPUT_ITEMS:
-                self._hidden_notices[run.id, task.name] = (
-                    f"Only the output of the first {MAX_OUTPUT_ITEMS} items of {prefix}{task.name} is shown. "
+                self._hidden_notices[task.name] = (
+                    f"Only the output of the first {MAX_OUTPUT_ITEMS} items of {task.name} is shown. "
                     f"For another item: {format_logs_command(run.id, f'{task.name}[ITEM]')}"
                 )
 
-    def _add_call(self, run: str, task: TaskView, prefix: str) -> None:
-        function = prefix + get_function_name(task.name)
+    def _add_call(self, run: str, task: TaskView) -> None:
+        function = get_function_name(task.name)
         if task.name in (shown := self._shown_calls[function]) or len(shown) < MAX_OUTPUT_ITEMS:
             shown.add(task.name)
-            self._add_task(run, task, prefix)
+            self._add_task(run, task)
         else:
-            self._hidden_notices[run, get_function_name(task.name)] = (
+            self._hidden_notices[function] = (
                 f"Only the output of {MAX_OUTPUT_ITEMS} calls of {function} is shown. "
                 f"For another call: warrener logs {run} TASK"
             )
 
-    def _add_task(self, run: str, task: TaskView, prefix: str) -> None:
+    def _add_task(self, run: str, task: TaskView) -> None:
         is_old = self._since is not None and task.finished_at is not None and task.finished_at < self._since
         if is_old or task.cache_hit or not task.attempt:
             return
-        if task.child_run is not None:
-            if (task.child_run, "") not in self._finished and self._can_show_more(run):
-                child = self._client.get_status(task.child_run, max_tasks=MAX_FOLLOWED_TASKS)
-                self._find_attempts(child, f"{prefix}{task.name}/")
-                if child.is_finished:
-                    self._finished.add((child.id, ""))
-            return
         # A task that waits for a retry has printed something, too.
         has_run = task.started_at is not None or task.tries > 0 or task.is_driver
-        key = (run, task.name, task.attempt)
+        key = (task.name, task.attempt)
         if has_run and key not in self._attempts and self._can_show_more(run):
-            self._attempts[key] = _AttemptOutput(run, task.name, prefix + task.name, task.attempt)
+            self._attempts[key] = _AttemptOutput(run, task.name, task.attempt)
 
     def _can_show_more(self, run: str) -> bool:
         can_show_more = len(self._attempts) < MAX_OUTPUT_TASKS
@@ -427,10 +419,10 @@ class _OutputReader:
                 return
             if attempt.line_count > MAX_TASK_LINES:
                 command = format_logs_command(attempt.run, attempt.task)
-                self._report(f"The rest of the output of {attempt.label} is not shown. To see it: {command}")
+                self._report(f"The rest of the output of {attempt.task} is not shown. To see it: {command}")
                 attempt.is_open = False
                 return
-            self._lines.append(OutputLine(attempt.label, clean_output_line(line)))
+            self._lines.append(OutputLine(attempt.task, clean_output_line(line)))
 
     def _report_limit(self, run: str) -> None:
         if "" not in self._reported:
@@ -483,16 +475,16 @@ def _identify_wait(task: TaskView | None) -> object:
 class _WaitExplainer:
     """Asks the server why the tasks that have made no progress for a few seconds are waiting.
 
-    Every task passes through blocked states on its way. So a map item or a task of a child run is explained only if the
-    previous look at its parent found it in the same wait.
+    Every task passes through blocked states on its way. So a map item is explained only if the previous look at its
+    map found it in the same wait.
     """
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._due_s: dict[str, float] = {}
         self._waits: dict[str, object] = {}
-        self._blocked_parts: dict[str, object] = {}
-        """The wait of the innermost item or task that was last found to hold up each map or child run."""
+        self._blocked_items: dict[str, object] = {}
+        """The wait of the item that was last found to hold up each map."""
         self._has_needs = False
         self.reasons: dict[str, str] = {}
         self.stuck: set[str] = set()
@@ -517,7 +509,7 @@ class _WaitExplainer:
             name: self._due_s[name] if name in same else now_s + _EXPLAIN_AFTER_S * (name not in questions)
             for name in blocked
         }
-        self._blocked_parts = {name: wait for name, wait in self._blocked_parts.items() if name in same}
+        self._blocked_items = {name: wait for name, wait in self._blocked_items.items() if name in same}
         reasons = {name: reason for name, reason in self.reasons.items() if name in same}
         stuck = self.stuck & same
         # A map that follows another map is blocked too, but has nothing to explain, so it must not take the turn.
@@ -534,29 +526,23 @@ class _WaitExplainer:
         if task is None:
             return self._client.explain_run(run).explanation, False
         prefix, part = "", task
-        while (found := self._list_parts(run, part)) is not None:
-            run, parts = found
-            if (first := next(filter(_is_blocked, parts), None)) is None:
-                self._blocked_parts.pop(task.name, None)
+        if task.items is not None and task.state is TaskState.DEFERRED:
+            states = [*_UNSTARTED_STATES, TaskState.DEFERRED, TaskState.WAITING]
+            items = self._client.list_tasks(run, group=task.name, state=states, limit=MAX_OUTPUT_ITEMS).tasks
+            first = next(filter(_is_blocked, items), None)
+            if first is None:
+                self._blocked_items.pop(task.name, None)
                 return "", False
-            prefix, part = f"{prefix}{first.name}: ", first
-        if prefix and self._blocked_parts.get(task.name) != (wait := (run, _identify_wait(part))):
-            self._blocked_parts[task.name] = wait
-            return "", False
+            wait = _identify_wait(first)
+            if self._blocked_items.get(task.name) != wait:
+                self._blocked_items[task.name] = wait
+                return "", False
+            prefix = f"{first.name}: "
+            part = first
         view = self._client.explain_task(run, part.name)
         if view.state is not part.state:  # It has moved on just now.
             return "", False
         return prefix + view.explanation, view.is_stuck
-
-    def _list_parts(self, run: str, task: TaskView) -> tuple[str, Sequence[TaskView]] | None:
-        """Return the run and the tasks or items that a task is waiting for, or `None` if it has no parts."""
-        if task.child_run is not None and task.state is TaskState.DEFERRED:
-            child = self._client.get_status(task.child_run, max_tasks=MAX_FOLLOWED_TASKS)
-            return child.id, child.tasks
-        if task.items is not None and task.state is TaskState.DEFERRED:
-            states = [*_UNSTARTED_STATES, TaskState.DEFERRED, TaskState.WAITING]
-            return run, self._client.list_tasks(run, group=task.name, state=states, limit=MAX_OUTPUT_ITEMS).tasks
-        return None
 
 
 # Plain lines
@@ -600,7 +586,7 @@ class ProgressPrinter:
         tasks = list_top_level_tasks(run) if run is not None and self._show_tasks else []
         output: dict[str, list[str]] = defaultdict(list)
         for line in progress.output:
-            output[get_map_name(line.task.partition("/")[0])].append(f"{line.task} | {line.text}")
+            output[get_map_name(line.task)].append(f"{line.task} | {line.text}")
         drivers = [task.name for task in run.tasks if task.is_driver] if run is not None else []
         # Several tasks may have run since the previous update, so each task's output goes between its own lines.
         for task in sorted(tasks, key=lambda task: (task.finished_at is None, task.finished_at or task.n, task.n)):

@@ -54,9 +54,8 @@ class TaskFailure:
     """The first task of a run that failed.
 
     Attributes:
-        run: The ID of the task's run, which may be a child run.
+        run: The ID of the task's run.
         task: The task or map item.
-        label: The task's name, after the names of the tasks that started its child run, as in `outer/inner`.
         reason: The first line of its error message.
         log_tail: The last lines of its log, or the rest of its error message if it printed nothing.
         has_log: Whether the task printed anything.
@@ -68,7 +67,6 @@ class TaskFailure:
 
     run: str
     task: TaskView
-    label: str
     reason: str
     log_tail: Sequence[str]
     has_log: bool
@@ -106,8 +104,8 @@ class RunSummary:
     Attributes:
         run: The run with all of its tasks. Of a map's items, only the failed ones are included.
         counts: The number of tasks and map items that `ran`, were `cached`, `failed`, were `cancelled` or `skipped`,
-            or were `not started`. The tasks of child runs are included, and those that Warrener added are not. The
-            key `handled` exists only if some calls have failed without failing their workflow function.
+            or were `not started`. The tasks that Warrener added are not included. The key `handled` exists only if
+            some calls have failed without failing their workflow function.
         published: The absolute paths or URLs of the files that the run published.
         failure: The first failure, if the run failed because of a task.
         warnings: The warnings of tasks that succeeded, each after the name of its task. Of a map, the first thousand
@@ -199,13 +197,9 @@ def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> C
         if is_environment_task(task.name):
             continue
         if task.items is None:
-            counts += _count_task(client, task, noted)
+            counts += _count_task(task, noted)
             continue
         counts["not started"] += task.items.size - sum(task.items.counts.values())
-        if task.kind == "workflow":
-            for item in list_all_tasks(client, run.id, task.name):
-                counts += _count_task(client, item, noted)
-            continue
         if task.items.counts.get(TaskState.SUCCEEDED, 0) > task.items.cached:
             page = client.list_tasks(run.id, group=task.name, state=[TaskState.SUCCEEDED], limit=1_000)
             noted += (item for item in page.tasks if item.has_note)
@@ -216,11 +210,9 @@ def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> C
     return counts
 
 
-def _count_task(client: Client, task: TaskView, noted: list[TaskView]) -> Counter[str]:
+def _count_task(task: TaskView, noted: list[TaskView]) -> Counter[str]:
     if task.has_note and task.state is TaskState.SUCCEEDED:
         noted.append(task)
-    if task.child_run is not None and not task.cache_hit:
-        return _count_tasks(client, client.get_status(task.child_run), noted)
     if task.is_call and task.excused:  # An approval that was not given is an answer, and not a failure.
         return Counter([] if task.kind == TaskKind.WAIT else ["handled"])
     if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit or task.cache_miss):
@@ -243,17 +235,16 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
     failure = run.failure
     if failure is None or not failure.task:
         return None
-    task = client.get_task(failure.run, failure.task)
+    task = client.get_task(run.id, failure.task)
     message = task.message or task.cause or task.state
     first, *others = message.strip().split("\n")
     reason, details = shorten_reason(first), [*map(clean_output_line, others)]
-    tail = read_log_tail(client, failure.run, task, _MAX_TRACEBACK_LINES)
+    tail = read_log_tail(client, run.id, task, _MAX_TRACEBACK_LINES)
     driver_error = next((one.message for one in run.tasks if one.is_driver and task.is_call), None)
     caller = re.match(r"(\S+:\d+): ", driver_error or "")
     return TaskFailure(
-        failure.run,
+        run.id,
         task,
-        failure.label,
         reason,
         shorten_log(tail or details),
         has_log=bool(tail),

@@ -211,15 +211,14 @@ def _create_starter(
 
 def _reject_other_targets(workflow: LoadedWorkflow, run_target: str | None) -> None:
     """Raise `InvalidWorkflowError` if a task would wait forever, because no worker can join an embedded server."""
-    for definition in (workflow.definition, *workflow.definition.children.values()):
-        for task in definition.task_templates:
-            kind, _, name = task.scheduling_key.task_queue.partition(".")
-            if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, run_target):
-                message = (
-                    f"tasks.{task.name}.target: there is no target '{name}'. Remove this field to use the target of "
-                    f'--target, or set `target` and `target_name = "{name}"` in warrener.toml'
-                )
-                raise InvalidWorkflowError([message])
+    for task in workflow.definition.task_templates:
+        kind, _, name = task.scheduling_key.task_queue.partition(".")
+        if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, run_target):
+            message = (
+                f"tasks.{task.name}.target: there is no target '{name}'. Remove this field to use the target of "
+                f'--target, or set `target` and `target_name = "{name}"` in warrener.toml'
+            )
+            raise InvalidWorkflowError([message])
 
 
 def _create_follower(

@@ -92,10 +92,7 @@ class Dispatch(AttemptScopedModel):
     first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
     layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
-    """The manifests of the upstream tasks of a job or stage task. A later one takes precedence over an earlier one.
-
-    The last one is the task's own if it has `repeat`, and holds the outputs of its earlier iterations.
-    """
+    """The manifests of the upstream tasks of a job or stage task. A later one takes precedence over an earlier one."""
     history: HistoryPage | None = None
     """For a turn of a driver, the part of its run's history that its worker may not have yet."""
     is_fast: bool = True

@@ -39,10 +39,6 @@ class StateChangeEvent(MessageModel):
     """
     exit_code: ExitCode | None = None
     """The exit code of a failed attempt."""
-    parent: RunIdText | None = None
-    """The ID of the parent run, if the event belongs to a child run."""
-    parent_n: Count | None = None
-    """The number of the task in the parent run that started this child run."""
     paused: bool = False
     """Whether the run is paused, in events of a run. Pausing and resuming each produce an event."""
     usage: ResourceUsage | None = None

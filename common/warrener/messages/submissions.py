@@ -42,7 +42,7 @@ class RunSubmission(MessageModel):
     check_inputs: bool = False
     """Whether the run's jobs are traced, and fail if they use undeclared files. This implies `force`."""
     max_parallel: int | None = Field(default=None, ge=1, le=MAX_PARALLEL)
-    """The maximum number of the run's tasks that are active at once, including those of its child runs."""
+    """The maximum number of the run's tasks that are active at once."""
     not_before: UtcDatetime | None = None
     expires: UtcDatetime | None = None
     """The time at which the run is cancelled if none of its tasks has started."""

@@ -220,14 +220,9 @@ def find_changed_source(needed: Iterable[Entry], uploaded: Manifest, directory: 
 
 
 def update_fields(definition: Mapping[str, Json], shared: Mapping[str, Json]) -> dict[str, Json]:
-    """Return a definition with other values for the fields that its sub-workflows inherit. None removes a field."""
-
-    def strip(body: Mapping[str, Json]) -> dict[str, Json]:
-        return {name: value for name, value in body.items() if name not in shared}
-
-    inner = {name: strip(body) for name, body in definition.get("workflows", {}).items()}
-    values = {name: value for name, value in shared.items() if value is not None}
-    return strip(definition) | values | ({"workflows": inner} if inner else {})
+    """Return a definition with other values for some of its top-level fields. None removes a field."""
+    kept = {name: value for name, value in definition.items() if name not in shared}
+    return kept | {name: value for name, value in shared.items() if value is not None}
 
 
 def _explain(directory: str) -> str:

@@ -9,7 +9,7 @@ This module also parses and formats the durations used in workflow files.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from datetime import timedelta
 from functools import partial
 from itertools import pairwise
@@ -28,7 +28,6 @@ from pydantic import (
 
 from warrener.core.durations import MAX_DURATION, parse_duration
 from warrener.core.errors import FailureCause
-from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortForm, ShortFormModel
@@ -250,7 +249,6 @@ _EXIT = re.compile(r"exit:([1-9]\d{0,2})")
 _MAX_EXIT_CODE = 255
 _CAUSES_WITH_EXIT_CODE = frozenset({"exit", "before", "after"})
 _MAX_CAUSES = 300
-_MAX_OVERRIDE_BYTES = 16 * 1024
 
 
 def _parse_cause(value: Any) -> str:
@@ -269,15 +267,6 @@ def _parse_cause(value: Any) -> str:
 
 _CAUSE_SCHEMA = {"anyOf": [{"enum": list(COUNTED_CAUSES)}, {"type": "string", "pattern": f"^{_EXIT.pattern}$"}]}
 CauseName = Annotated[str, BeforeValidator(_parse_cause), WithJsonSchema(_CAUSE_SCHEMA)]
-
-
-def _validate_override_size(change: Mapping[str, Mapping[str, Json]]) -> Mapping[str, Mapping[str, Json]]:
-    if len(dump_json(change)) > _MAX_OVERRIDE_BYTES:
-        raise ValueError(f"is larger than {_MAX_OVERRIDE_BYTES // 1024} KiB; pass large data in files")
-    return change
-
-
-ParamOverrides = Annotated[Mapping[CauseName, Mapping[str, Json]], AfterValidator(_validate_override_size)]
 
 
 FailureNames = frozenset[str]
@@ -311,15 +300,11 @@ class RetryPolicy(ShortFormModel):
     """The failure causes never to retry, even if `on` includes them."""
     grow: RetryResourceGrowth | None = None
     """Increases the timeout or the memory for the next attempt."""
-    change: ParamOverrides = Field(default={}, max_length=_MAX_CAUSES)
-    """Parameter values for later attempts, by failure cause, as in `{timeout: {solver: fast}}`."""
-    child: Literal["resume", "fresh"] = "resume"
-    """Whether a retry resumes the task's failed child run or starts a new one."""
 
     def should_retry(self, cause: str, exit_code: int | None = None) -> bool:
         """Return whether a failure with this cause and exit code is retryable, regardless of the retries left."""
         names = get_failure_names(cause, exit_code)
-        defaults = (DEFAULT_RETRY_CAUSES if self.grow is None else DEFAULT_RETRY_CAUSES | {"oom"}) | self.change.keys()
+        defaults = DEFAULT_RETRY_CAUSES if self.grow is None else DEFAULT_RETRY_CAUSES | {"oom"}
         retried: Collection[str] = defaults if self.on is None else self.on
         return not names.isdisjoint(retried) and names.isdisjoint(self.not_on)
 
@@ -337,14 +322,6 @@ class RetryPolicy(ShortFormModel):
         """Return the timeout or memory for the try after these failures, or None if it cannot grow any further."""
         times = sum(any(RESOURCE_BY_CAUSE.get(name) == resource for name in names) for names in failed)
         return initial if self.grow is None else self.grow.compute_amount(resource, initial, times)
-
-    def get_param_overrides(self, failed: Iterable[FailureNames]) -> dict[str, Json]:
-        """Return the parameter overrides for the try after these failures. Later failures take precedence."""
-        found: dict[str, Json] = {}
-        for names in failed:
-            for name in sorted(names):  # Apply `exit` before `exit:3`, so that the more specific entry wins.
-                found |= self.change.get(name, {})
-        return found
 
 
 def get_failure_names(cause: str, exit_code: int | None = None) -> FailureNames:

@@ -5,8 +5,7 @@ The groups form an acyclic graph.
 
 1. Tasks with the same `group` field are merged. If that would create a cycle, they are merged only within each level.
    A task's *level* is the length of the longest path that leads to it.
-2. If the run is then small enough, every other task is a group of its own. In this case, groups with a concurrency
-   limit are not merged in step 1, because they say nothing about the structure of the workflow.
+2. If the run is then small enough, every other task is a group of its own.
 3. Otherwise, the tasks of each level are merged by their names without numbers, or else by the first word of their
    names. If a level still has too many groups, its smallest ones are merged.
 4. If there are too many levels, consecutive levels are merged.
@@ -24,7 +23,6 @@ from typing import NamedTuple
 
 from pydantic import ConfigDict, TypeAdapter
 
-from warrener.core.task_kinds import MAP_GROUP_SUFFIX
 from warrener.scheduling.critical_paths import build_successor_lists
 from warrener.scheduling.joins import ON_FAILED, ON_SKIPPED, ON_SUCCEEDED, EdgeCondition
 from warrener.scheduling.task_policy import TaskPolicy
@@ -136,12 +134,9 @@ def group_tasks(tasks: Sequence[GroupableTask]) -> TaskGrouping:
 
 def _iter_candidates(tasks: Sequence[GroupableTask], needs: Sequence[Sequence[int]]) -> Iterator[list[_Part]]:
     """Yield ever coarser divisions of the tasks, each in topological order. The last one is always small enough."""
-    unlimited, declared = [task.policy.group for task in tasks], [_get_declared_group(task.policy) for task in tasks]
-    levels = _merge_declared(tasks, needs, unlimited)
+    levels = _merge_declared(tasks, needs)
     if sum(map(len, levels)) <= MAX_GROUPS and _is_narrow(tasks, needs, levels):
         yield [part for level in levels for part in level]
-    if declared != unlimited:
-        levels = _merge_declared(tasks, needs, declared)
     if len(levels) <= MAX_GROUPS:
         for width in _LEVEL_WIDTHS:
             yield [part for level in levels for part in _merge_similar(tasks, level, width)]
@@ -149,13 +144,6 @@ def _iter_candidates(tasks: Sequence[GroupableTask], needs: Sequence[Sequence[in
     yield [
         _join(part for level in levels[start : start + step] for part in level) for start in range(0, len(levels), step)
     ]
-
-
-def _get_declared_group(policy: TaskPolicy) -> str | None:
-    """Return the `group` field of a task, whether or not that group has a limit."""
-    if not policy.groups:
-        return policy.group
-    return next((name for name in policy.groups if name and not name.endswith(MAP_GROUP_SUFFIX)), policy.group)
 
 
 def _is_narrow(
@@ -168,10 +156,9 @@ def _is_narrow(
     return max(widths) <= _MAX_UNMERGED_WIDTH
 
 
-def _merge_declared(
-    tasks: Sequence[GroupableTask], needs: Sequence[Sequence[int]], labels: Sequence[str | None]
-) -> list[list[_Part]]:
-    """Merge the tasks that have the same label, without creating cycles. Return the resulting parts by level."""
+def _merge_declared(tasks: Sequence[GroupableTask], needs: Sequence[Sequence[int]]) -> list[list[_Part]]:
+    """Merge the tasks that have the same `group`, without creating cycles. Return the resulting parts by level."""
+    labels = [task.policy.group for task in tasks]
     task_levels = _compute_levels(needs)
     parts, levels = [_Part([position]) for position in range(len(tasks))], task_levels
     split: set[str | None] = set()
@@ -298,7 +285,7 @@ def _name_groups(tasks: Sequence[GroupableTask], parts: Sequence[_Part]) -> Iter
     A group has the name of a `group` field or of a task only if it has exactly those tasks, so that a name never
     selects different tasks in different places.
     """
-    declared = Counter(filter(None, (_get_declared_group(task.policy) for task in tasks)))
+    declared = Counter(filter(None, (task.policy.group for task in tasks)))
     used = {*declared, *(task.name for task in tasks)}
     for part in parts:
         members = [tasks[position] for position in part.positions]

@@ -67,17 +67,6 @@ class PlacementAffinity(BaseModel):
     """Whether the same location is required, not just preferred."""
 
 
-class AbortOnSpec(BaseModel):
-    """An exit code that immediately ends the whole run, and the outcome that the run then has."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid", serialize_by_alias=True, defer_build=True)
-
-    exit: int = Field(ge=0, le=255, strict=True)
-    """The exit code."""
-    outcome: Literal["succeeded", "failed"] = Field(default="failed", alias="as")
-    """The outcome of the run."""
-
-
 class ApprovalPolicy(BaseModel):
     """Makes a task wait for manual approval."""
 
@@ -138,31 +127,20 @@ class TaskPolicy(BaseModel):
     has_temporary_outputs: bool = False
     reads_temporary_files: bool = False
     """Whether the task may read a temporary output of another task."""
-    repeats: bool = False
-    """Whether the task has `repeat`, and so starts again after each success until it is done."""
     continue_exit: int | None = None
     """The exit code with which a job requests another attempt. It does not count as a failure."""
-    generates_tasks: bool = False
-    """Whether the task's output contains additional tasks for its run."""
     is_driver: bool = False
     """Whether the job executes a workflow function, whose calls become the other tasks of its run."""
     is_call: bool = False
     """Whether a driver has added the task."""
-    sets_result: bool = False
-    """Whether the task's outcome determines the outcome of the run."""
-    outer_workflows: tuple[str, ...] = ()
-    """The workflows that enclose the task's run. Pausing any of them also pauses this task."""
     group: str | None = None
-    """The task's group, if that group has no limit. It is used for counting and listing tasks."""
+    """The group in which the task is shown and counted."""
     groups: tuple[str, ...] = ()
-    """The task's groups that have a concurrency limit. The group "" contains every task of the run."""
+    """The `max_parallel` limits that apply to the task: "" for that of its run, and `m[]` for that of its map `m`."""
     delay_s: Seconds | None = None
     """How long the task waits after it could otherwise start."""
-    abort_on: AbortOnSpec | None = None
     approve: ApprovalPolicy | None = None
     task_class: str = ""
-    retry_class: str | None = None
-    """For a sub-workflow task, the `retry_class` of its child run."""
     queue_order: QueueOrder = "path"
     """How the task's class orders tasks that have the same priority and deadline."""
     requires: tuple[str, ...] = ()

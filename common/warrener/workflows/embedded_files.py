@@ -31,14 +31,13 @@ class RecordingFileReader(ConfinedFileReader):
         return text
 
     def read_definition(self, name: str) -> str:
-        """Return the text of a sub-workflow or an included file. Like the workflow's own file, it is not recorded."""
+        """Return the text of an included file. Like the workflow's own file, it is not recorded."""
         return super().read(name)
 
 
 def check_embedded_files(definition: Mapping[str, Json], run: str, *, missing_ok: bool = False) -> None:
     """Raise `ConflictError` if a local file differs from what is embedded in a run's definition. This blocks."""
-    bodies = (definition, *definition.get("workflows", {}).values())
-    for path, digest in (file for body in bodies for file in body.get(EMBEDDED_FILES_FIELD, {}).items()):
+    for path, digest in definition.get(EMBEDDED_FILES_FIELD, {}).items():
         try:
             if _hash(ConfinedFileReader(Path(os.sep)).read(path)) == digest:
                 continue

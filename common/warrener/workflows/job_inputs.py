@@ -272,7 +272,7 @@ class InputResolver:
         Args:
             is_private: Whether the job has a private directory. Otherwise it reads the source files in place.
             direct: The tasks whose temporary outputs the job gets even if it does not declare or name them.
-            earlier: Upstream outputs that it gets in any case, such as those of its earlier iterations.
+            earlier: Upstream outputs that it gets in any case, because it got them when it last ran.
             is_fast: Whether the size and time of a large file that is read in place stand for its content.
             missing_ok: Whether to ignore declared inputs that do not exist.
 

@@ -11,7 +11,6 @@ so that `1.10` does not become `1.1`.
 A workflow can reference files in its directory. Their contents are embedded in the definition:
 
     include: [mapping.yaml]               the file's tasks and parameters become the workflow's own
-    workflows: {clean: clean.yaml}        the file is a sub-workflow
     conda: environment.yml                the file lists a job's packages, as it can for `pip`
 
 The client that submits the workflow reads these files, and only from within the workflow's directory, because the
@@ -61,30 +60,6 @@ def inline_software_files(
     """Return the definition with the content of the files that `pip` and `conda` name."""
     inliner = SoftwareFileInliner(directory, lambda name: parse_yaml(directory.read(name), name)[0], problems)
     return inliner.inline(definition)
-
-
-def _load_sub_workflow(
-    name: str, directory: RecordingFileReader, path: JsonPath, problems: list[ValidationProblem]
-) -> Json:
-    """Return the content of a sub-workflow's file, which must be inside `directory`."""
-    try:
-        found = parse_yaml(directory.read_definition(name), name)[0]
-    except UnreadableFileError as error:
-        problems.append(ValidationProblem(path, str(error)))
-        return {}
-    if not isinstance(found, dict):
-        problems.append(ValidationProblem(path, f"{name}: a workflow must be a mapping with tasks:"))
-        return {}
-    for inner in _get_workflow_files(found).values():
-        message = "a sub-workflow file cannot reference another workflow file"
-        problems.append(ValidationProblem(path, f"{message}; list {inner} in the top-level workflows:"))
-    return found
-
-
-def _get_workflow_files(definition: Mapping[str, Json]) -> dict[str, str]:
-    """Return the file of each sub-workflow that has one, by the sub-workflow's name."""
-    workflows = definition["workflows"] if isinstance(definition.get("workflows"), dict) else {}
-    return {name: body for name, body in workflows.items() if isinstance(body, str)}
 
 
 _UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
@@ -204,8 +179,6 @@ def load_workflow(
         if "include" in value:
             includer = _Includer(directory, Path(name).parent, value, locate)
             value, locate = includer.resolve(path_or_text), includer.locate
-        for inner, file in _get_workflow_files(value).items():
-            value["workflows"][inner] = _load_sub_workflow(file, directory, ("workflows", inner), problems)
         value = inline_software_files(value, directory, problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
@@ -538,16 +511,9 @@ class _YamlTreeBuilder:
         container.key = None
 
 
-def _within_workflow(path: JsonPath) -> JsonPath:
-    """Remove the leading `workflows.NAME` parts from a field path, so that sub-workflows follow the same rules."""
-    while path[:1] == ("workflows",):
-        path = path[2:]
-    return path
-
-
 def _is_command_argument(path: JsonPath) -> bool:
     """Return whether a path leads to an argument or an environment variable of a job."""
-    match _within_workflow(path):
+    match path:
         case ("tasks", _, "argv" | "args" | "env", _) | ("tasks", _, "before" | "after", "argv", _):
             return True
     return False
@@ -562,10 +528,10 @@ def _is_parameter_or_item(path: JsonPath) -> bool:
 
     A number such as `1.10` in these places may be meant as a string, and no declared type settles that.
     """
-    match _within_workflow(path):
+    match path:
         case ("params", _) | ("params", _, "default" | "choices", *_):
             return True
-        case ("params" | "values", *_) | ("tasks", _, "for_each" | "params", *_) | ("schedule", "params", *_):
+        case ("params" | "values", *_) | ("tasks", _, "for_each", *_) | ("schedule", "params", *_):
             return _is_list_item(path)
     return False
 

@@ -20,7 +20,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, Wit
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import NAME_REGEX, is_valid_name
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
+from warrener.core.task_kinds import WORKERLESS_KINDS
 from warrener.core.users import OWNER_SEPARATOR, Role
 from warrener.core.validation_messages import (
     JsonPath,
@@ -129,8 +129,8 @@ class TaskClassSpec(SpecModel):
     def _reject_task_specific(self) -> Self:
         if any(TEMPLATE_OPEN in use.name for use in self.limits):
             raise ValueError("the limits of a class cannot contain templates")
-        if self.retries is not None and (self.retries.grow or self.retries.change):
-            raise ValueError("`grow` and `change` can be set only in the retry of a task, not in a class")
+        if self.retries is not None and self.retries.grow:
+            raise ValueError("`grow` can be set only in the retry of a task, not in a class")
         return self
 
 
@@ -410,8 +410,8 @@ def _get_class_error(name: str, run: RunAttributes, scheduling_policy: Schedulin
             f"task_class: there is no class '{name}'; "
             f"available classes: {', '.join(scheduling_policy.classes)}{suggest_name(name, scheduling_policy.classes)}"
         )
-    allow, is_inherited = scheduling_policy.classes[name].allow, run.is_child and run.task_class
-    if allow is None or is_inherited or run.owner in allow.owners or run.project in allow.projects:
+    allow = scheduling_policy.classes[name].allow
+    if allow is None or run.owner in allow.owners or run.project in allow.projects:
         return None
     return f"task_class: {run.owner} may not use the class {name}; an admin can add the owner or project to its `allow`"
 
@@ -421,8 +421,6 @@ def _get_class_overrides(
 ) -> dict[str, Any]:
     """Return the scheduling key, priority and policy that a task has after its task class is applied."""
     chosen = run.task_class or task.policy.task_class
-    if task.kind is TaskKind.WORKFLOW and not chosen and rule is _EMPTY_RULE:
-        return {}  # The tasks of the child run get their own classes.
     name = chosen or rule.task_class or (DEFAULT_CLASS if DEFAULT_CLASS in scheduling_policy.classes else "")
     fields, priority, max_priority = (
         scheduling_policy.classes.get(name, _EMPTY_CLASS),
@@ -437,13 +435,7 @@ def _get_class_overrides(
         raise InvalidWorkflowError(
             [f"{where}: {priority} exceeds the maximum priority of the class {name}: {max_priority}"]
         )
-    policy = task.policy.model_copy(
-        update={
-            "task_class": name,
-            **_get_class_defaults(task, fields),
-            **_get_class_retry(task, run, rule, name, scheduling_policy),
-        }
-    )
+    policy = task.policy.model_copy(update={"task_class": name, **_get_class_defaults(task, fields)})
     quota = (
         [] if scheduling_policy.get_quota(run.owner).max_running is None else [LimitUse(QUOTA_PREFIX + run.owner, 1)]
     )
@@ -454,9 +446,9 @@ def _get_class_overrides(
 
 
 def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]:
-    """Return the queue order of a task class, and its start timeout and deadline if the task does not set them.
+    """Return the queue order of a task class, and those of its defaults that the task does not set itself.
 
-    A task that runs without a worker gets no defaults, because retries would multiply.
+    A task that runs without a worker gets no defaults.
     """
     if task.kind in WORKERLESS_KINDS:
         return {}
@@ -466,31 +458,6 @@ def _get_class_defaults(task: TaskPlan, fields: TaskClassSpec) -> dict[str, Any]
             found[name] = default.total_seconds()
     if task.policy.deadline_at is not None:
         found.pop("deadline_s", None)
+    if fields.retries is not None and "retries" not in task.explicit_fields:
+        found["retries"] = fields.retries
     return found
-
-
-def _get_class_retry(
-    task: TaskPlan, run: RunAttributes, rule: TaskClassRuleSpec, name: str, scheduling_policy: SchedulingPolicy
-) -> dict[str, Any]:
-    """Return the retry settings that a task gets from its task class, as updates to the task's policy.
-
-    A `retries` that is written in the workflow always takes precedence.
-
-    Args:
-        task: The task as its workflow defines it.
-        run: The attributes of the task's run.
-        rule: The policy rule that matches the run.
-        name: The class that is assigned to the task.
-        scheduling_policy: The scheduling policy.
-    """
-    retry_class = None if run.retry_class is None else run.retry_class or task.policy.task_class
-    if task.kind is TaskKind.WORKFLOW:  # The child run inherits the class.
-        return {"retry_class": "" if "retries" in task.explicit_fields else retry_class}
-    retry = scheduling_policy.classes.get(
-        name if retry_class is None else retry_class or rule.task_class or DEFAULT_CLASS, _EMPTY_CLASS
-    ).retries
-    return (
-        {}
-        if retry is None or "retries" in task.explicit_fields or task.kind in WORKERLESS_KINDS
-        else {"retries": retry}
-    )

@@ -34,17 +34,16 @@ class SoftwareFileInliner:
     load_yaml: Callable[[str], Json]
     problems: list[ValidationProblem]
 
-    def inline(self, definition: dict[str, Json], path: JsonPath = ()) -> dict[str, Json]:
-        """Return a definition, which need not be valid, with the files of its tasks and sub-workflows embedded."""
+    def inline(self, definition: dict[str, Json]) -> dict[str, Json]:
+        """Return a definition, which need not be valid, with the files of its tasks embedded."""
         result = dict(definition)
         if "defaults" in result:
-            result["defaults"] = self._inline_fields(result["defaults"], (*path, "defaults"))
-        for part, inline in (("tasks", self._inline_task), ("workflows", self.inline)):
-            if isinstance(entries := result.get(part), dict):
-                result[part] = {
-                    name: inline(entry, (*path, part, name)) if isinstance(entry, dict) else entry
-                    for name, entry in entries.items()
-                }
+            result["defaults"] = self._inline_fields(result["defaults"], ("defaults",))
+        if isinstance(tasks := result.get("tasks"), dict):
+            result["tasks"] = {
+                name: self._inline_task(task, ("tasks", name)) if isinstance(task, dict) else task
+                for name, task in tasks.items()
+            }
         return result
 
     def _inline_task(self, task: dict[str, Json], path: JsonPath = ()) -> Json:

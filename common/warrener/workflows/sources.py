@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -58,16 +57,14 @@ _RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
 _OWN_FILES = LocalAccess(trusts_workflows=True)
 _MAX_ALWAYS_PLANNED_TASKS = 1_000
 _PATH_FIELDS = ("inputs", "shell", "argv", "args")
-_MAX_SUB_WORKFLOW_CALLS = 100
-"""The number of different calls of sub-workflows that are examined, because each one has to be planned."""
 
 
 def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> list[Entry]:
     """Return the local files and directories that a run may read, as far as they are known before the run.
 
     These are the declared inputs that no task produces, the files that commands name, the matches of globs in
-    `for_each`, and the files that stage tasks copy from `file:` URLs, also in sub-workflows. If a part of a path
-    is not known yet, such as the output of a task, all files that the rest of the path matches are included.
+    `for_each`, and the files that stage tasks copy from `file:` URLs. If a part of a path is not known yet, such as
+    the output of a task, all files that the rest of the path matches are included.
 
     Args:
         definition: The workflow.
@@ -80,26 +77,26 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
         OSError: If a file cannot be examined.
     """
     found, reader = dict[str, Entry](), SourceReader(_OWN_FILES, None)
-    for run in _iter_runs(definition, params, is_exhaustive=True):
-        directory = Path(definition.directory or "/")
-        patterns = {*run.iter_copied_and_listed_paths()}
-        for job in (task for task in run.templates if task.kind is TaskKind.JOB):
-            is_open = False
-            for item in run.list_items(job.n):
-                try:
-                    rendered = run.render(job, item)
-                    is_open = is_open or TEMPLATE_OPEN in repr([rendered.get(name) for name in _PATH_FIELDS])
-                    spec = JobSpec.model_validate(rendered, context=UNRENDERED_CONTEXT)
-                    inputs = InputResolver(spec, FileView(), reader).resolve(missing_ok=True)
-                    found.update((entry.path, entry) for entry in inputs.entries)
-                except (ValidationError, TaskFailedError):
-                    patterns.update(word.text for word in iter_mentioned_paths(job.spec) if not word.is_fragment)
-            patterns.update(run.iter_open_paths(job) if is_open else ())
-        for pattern in (one for one in patterns if not one.startswith("/") or one.startswith(f"{directory}/")):
-            matches = match_source_paths(directory, pattern)
-            files = (match for match in matches if (directory / match).is_file())
-            for name in (*matches, *(name for file in files for name in reader.list_companions(file, directory))):
-                found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name))
+    run = KnownRun(definition, params)
+    directory = Path(definition.directory or "/")
+    patterns = {*run.iter_copied_and_listed_paths()}
+    for job in (task for task in run.templates if task.kind is TaskKind.JOB):
+        is_open = False
+        for item in run.list_items(job.n):
+            try:
+                rendered = run.render(job, item)
+                is_open = is_open or TEMPLATE_OPEN in repr([rendered.get(name) for name in _PATH_FIELDS])
+                spec = JobSpec.model_validate(rendered, context=UNRENDERED_CONTEXT)
+                inputs = InputResolver(spec, FileView(), reader).resolve(missing_ok=True)
+                found.update((entry.path, entry) for entry in inputs.entries)
+            except (ValidationError, TaskFailedError):
+                patterns.update(word.text for word in iter_mentioned_paths(job.spec) if not word.is_fragment)
+        patterns.update(run.iter_open_paths(job) if is_open else ())
+    for pattern in (one for one in patterns if not one.startswith("/") or one.startswith(f"{directory}/")):
+        matches = match_source_paths(directory, pattern)
+        files = (match for match in matches if (directory / match).is_file())
+        for name in (*matches, *(name for file in files for name in reader.list_companions(file, directory))):
+            found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name))
     return [*found.values()]
 
 
@@ -110,7 +107,7 @@ def find_publish_url(definition: WorkflowDefinition, params: Mapping[str, Json])
         [publish, dict(params), definition.definition.get("params")], default=str
     ):
         return None
-    return next(next(_iter_runs(definition, params)).iter_publish_urls(), None)
+    return next(KnownRun(definition, params).iter_publish_urls(), None)
 
 
 def find_missing_inputs(
@@ -136,17 +133,17 @@ def find_missing_inputs(
         return misplaced
     if definition.directory is not None and not Path(definition.directory).is_dir():
         return []  # The workflow names a directory on the workers.
-    tasks = (task for workflow in (definition, *definition.children.values()) for task in workflow.task_templates)
+    tasks = definition.task_templates
     has_maps = '"for_each"' in dump_json(definition.definition)
-    is_large = definition.total_task_count > _MAX_ALWAYS_PLANNED_TASKS
+    is_large = len(tasks) > _MAX_ALWAYS_PLANNED_TASKS
     if is_large and not has_maps and not any(task.spec.get("inputs") for task in tasks):
         return []  # Planning a large workflow takes seconds.
     problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
-    for run in _iter_runs(definition, params):
-        for problem in run.find_missing_inputs(uploaded, is_remote=is_remote or has_gateway):
-            problems.setdefault((problem.path, problem.message), problem)
-            if len(problems) > MAX_PROBLEMS:
-                return list(problems.values())
+    run = KnownRun(definition, params)
+    for problem in run.find_missing_inputs(uploaded, is_remote=is_remote or has_gateway):
+        problems.setdefault((problem.path, problem.message), problem)
+        if len(problems) > MAX_PROBLEMS:
+            break
     return list(problems.values())
 
 
@@ -156,20 +153,15 @@ def _find_jobs_in_project(definition: WorkflowDefinition) -> Iterator[Validation
         "the target has its own file system, so the task cannot have `workdir: project`; declare its files and set "
         "`workdir: private`, or give it `target: local`"
     )
-    workflows = [((), definition), *((("workflows", name), child) for name, child in definition.children.items())]
-    for prefix, workflow in workflows:
-        for task in workflow.task_templates:
-            if task.kind is TaskKind.JOB and task.spec.get("workdir") == "project" and not task.spec.get("target"):
-                yield ValidationProblem((*prefix, "tasks", task.name), message)
+    for task in definition.task_templates:
+        if task.kind is TaskKind.JOB and task.spec.get("workdir") == "project" and not task.spec.get("target"):
+            yield ValidationProblem(("tasks", task.name), message)
 
 
 def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[str]:
     """Return the `source_paths` of a raw definition: the paths that its jobs mention and a directory has."""
-    inner = definition.get("workflows")
-    bodies = [
-        body for body in (definition, *(inner.values() if isinstance(inner, dict) else ())) if isinstance(body, dict)
-    ]
-    tasks = [task for body in bodies if isinstance(body.get("tasks"), dict) for task in body["tasks"].values()]
+    written = definition.get("tasks")
+    tasks = [*written.values()] if isinstance(written, dict) else []
     jobs = {repr(task | {"needs": None}): task for task in tasks if isinstance(task, dict) and is_job(task)}.values()
     words = {word for job in jobs for word in iter_mentioned_paths(job)}
     globs = map(get_glob_path, (text for task in tasks for text in _list_written_sources(task)))
@@ -209,12 +201,10 @@ class DirectoryUse(NamedTuple):
 
 
 def list_directory_uses(definition: WorkflowDefinition) -> list[DirectoryUse]:
-    """Return the tasks of a workflow and its sub-workflows that need its directory. No file is accessed."""
-    workflows = {(): definition} | {("workflows", name): child for name, child in definition.children.items()}
+    """Return the tasks of a workflow that need its directory. No file is accessed."""
     return [
-        DirectoryUse((*prefix, *(("publish",) if "publish" in task.spec else ("tasks", task.name))), task, subject)
-        for prefix, workflow in workflows.items()
-        for task in workflow.task_templates
+        DirectoryUse(("publish",) if "publish" in task.spec else ("tasks", task.name), task, subject)
+        for task in definition.task_templates
         if (subject := _describe_directory_use(task))
     ]
 
@@ -244,25 +234,6 @@ def _describe_directory_use(task: TaskPlan) -> str:
     return ""
 
 
-def _iter_runs(
-    definition: WorkflowDefinition, params: Mapping[str, Json] | None, *, is_exhaustive: bool = False
-) -> Iterator[KnownRun]:
-    """Yield a run, and the runs of sub-workflows that it is known to start, or with `is_exhaustive`, may start."""
-    limit = sys.maxsize if is_exhaustive else _MAX_SUB_WORKFLOW_CALLS
-    pending, seen = [KnownRun(definition, params, (), is_preceded=False)], set[str]()
-    while pending:
-        yield (run := pending.pop())
-        for task in (task for task in run.templates if task.kind is TaskKind.WORKFLOW):
-            for item in run.list_items(task.n)[:limit] if is_exhaustive or task.n not in run.optional else ():
-                name, values = task.spec["name"], run.render(task, item)["params"]
-                known = None if TEMPLATE_OPEN in dump_json(values) else values
-                is_preceded = task.n in run.preceded
-                if (key := dump_json([name, known, is_preceded])) not in seen and len(seen) < limit:
-                    seen.add(key)
-                    child = definition.children[name]
-                    pending.append(KnownRun(child, known, ("workflows", name), is_preceded=is_preceded))
-
-
 class KnownRun:
     """What is known about the tasks of a run at submission.
 
@@ -277,10 +248,8 @@ class KnownRun:
         items: The items of the maps, and of the tasks that gather. A value that is not known yet is `UNKNOWN`.
     """
 
-    def __init__(
-        self, definition: WorkflowDefinition, params: Mapping[str, Json] | None, prefix: JsonPath, *, is_preceded: bool
-    ) -> None:
-        self._definition, self._prefix = definition, prefix
+    def __init__(self, definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> None:
+        self._definition = definition
         self.templates = definition.task_templates
         self.planned: Sequence[TaskPlan] = self.templates
         self.known: dict[str, Json] | None = None
@@ -300,19 +269,19 @@ class KnownRun:
         self.listings: list[Json] = []
         self._item_problems: list[ValidationProblem] = []
         self.preceded, self.optional = set[int](), set[int]()
-        self._follow_dependencies(is_preceded=is_preceded)
+        self._follow_dependencies()
 
     @staticmethod
     def _reads_files(task: TaskPlan) -> bool:
-        return task.kind in (TaskKind.JOB, TaskKind.WORKFLOW) or bool(task.spec.get("items"))
+        return task.kind is TaskKind.JOB or bool(task.spec.get("items"))
 
-    def _follow_dependencies(self, *, is_preceded: bool) -> None:
+    def _follow_dependencies(self) -> None:
         raw = self._definition.definition
         creators: set[int] = set()
         for n in TopologicalSorter({task.n: task.needs for task in self.planned}).static_order():
             task, written = self.planned[n], raw["tasks"].get(self.planned[n].name, {})
             is_waiting = "awaits" in written or raw.get("awaits") or task.policy.approve or task.policy.delay_s
-            if is_preceded or is_waiting or task.policy.is_finally or not creators.isdisjoint(task.needs):
+            if is_waiting or task.policy.is_finally or not creators.isdisjoint(task.needs):
                 self.preceded.add(n)
             if n in self.preceded or may_create_any_file(self.templates[n]):
                 creators.add(n)
@@ -345,7 +314,7 @@ class KnownRun:
             is_certain = not (task.n in self.preceded or task.n in self.optional or self._item_problems)
             if is_certain and not _RUN_FIELD_PATTERN.search(task.spec_json):
                 field = "for_each" if "for_each" in self._definition.definition["tasks"][task.name] else "inputs"
-                self._item_problems.append(ValidationProblem((*self._prefix, "tasks", task.name, field), str(error)))
+                self._item_problems.append(ValidationProblem(("tasks", task.name, field), str(error)))
 
     def _list_source(self, task: TaskPlan) -> tuple[Iterable[Json] | None, bool]:
         """Return what is known of the `listed` for `build_items`, and whether that is all."""
@@ -427,11 +396,9 @@ class KnownRun:
 
     def find_missing_inputs(self, uploaded: Collection[str], *, is_remote: bool) -> Iterator[ValidationProblem]:
         """Yield a problem for each declared input of a job, and each glob of a map, that matches nothing."""
-        # The client knows neither the logical time nor the owner, and a sub-workflow may never start.
-        if self._planning_problems and not self._prefix:
-            yield from (
-                () if _RUN_FIELD_PATTERN.search(dump_json(self._definition.definition)) else self._planning_problems
-            )
+        # The client knows neither the logical time nor the owner.
+        if self._planning_problems and not _RUN_FIELD_PATTERN.search(dump_json(self._definition.definition)):
+            yield from self._planning_problems
         yield from self._item_problems
         yield from islice(self._find_conflicts(), 1)
         directory = self._definition.directory
@@ -452,7 +419,7 @@ class KnownRun:
                 checked.add((task.n, name))
                 if origin and (writer := self.find_unordered_writer(task.n, name)):
                     message = f"{origin}: {name} is an output of '{writer}'; to wait for it, add needs: [{writer}]"
-                    yield ValidationProblem((*self._prefix, *location), message)
+                    yield ValidationProblem(location, message)
                     break
                 if (directory or name.startswith("/")) and match_source_paths(Path(directory or "/"), name):
                     matched.add(location)
@@ -465,7 +432,7 @@ class KnownRun:
         for location, name, origin in missing:
             # An entry that names an existing file for another item is not misspelled, but a cell may be.
             message = _describe_missing(name, directory, suggest=bool(origin) or location not in matched)
-            yield ValidationProblem((*self._prefix, *location), f"{origin}: {message}" if origin else message)
+            yield ValidationProblem(location, f"{origin}: {message}" if origin else message)
 
     def _find_conflicts(self) -> Iterator[ValidationProblem]:
         """Yield a problem for each output of a row that another task may write at the same time."""
@@ -476,7 +443,7 @@ class KnownRun:
                 message = (
                     f"'{self.planned[m].name}' may write {min(shared)} for the same item; rename one of the outputs"
                 )
-                yield ValidationProblem((*self._prefix, *self.planned[n].spec_path, "outputs"), message)
+                yield ValidationProblem((*self.planned[n].spec_path, "outputs"), message)
         for task in (self.planned[n] for n in self.items if n not in self.optional):
             for item in (item for item in self.items[task.n] if item.origin and not item.is_skipped):
                 for path in (path for path in item.outputs if "*" not in path):
@@ -484,7 +451,7 @@ class KnownRun:
                         message = (
                             f"{item.origin}: '{writer}' may write {path} at the same time; rename one of the outputs"
                         )
-                        yield ValidationProblem((*self._prefix, *task.spec_path, "outputs"), message)
+                        yield ValidationProblem((*task.spec_path, "outputs"), message)
 
     def find_unordered_writer(self, n: int, name: str) -> str | None:
         """Return a task that writes a path at any time relative to this one. A cell alone creates no dependency."""
@@ -554,11 +521,11 @@ def _has_open_condition(task: TaskPlan) -> bool:
 def may_create_any_file(task: TaskPlan) -> bool:
     """Return whether a task may create files, in the run directory or in the workflow's, that it does not declare."""
     if task.kind is TaskKind.JOB:
-        return not task.spec.get("outputs") or task.policy.generates_tasks or task.policy.is_driver
+        return not task.spec.get("outputs") or task.policy.is_driver
     if task.kind is TaskKind.STAGE:
         items = task.spec.get("items", ())
         return any(not isinstance(item, dict) or str(item["to"]).startswith(("file:", TEMPLATE_OPEN)) for item in items)
-    return task.kind in (TaskKind.CALL, TaskKind.WORKFLOW)
+    return task.kind is TaskKind.CALL
 
 
 def list_outputs(task: TaskPlan) -> Sequence[str]:

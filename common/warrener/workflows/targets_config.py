@@ -423,30 +423,10 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
 
 def validate_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig) -> Iterator[ValidationProblem]:
     """Check a workflow's jobs against the targets file, and yield the problems that do not depend on parameters."""
-    yield from _validate_own_jobs(definition, targets_config)
-    yield from validate_sub_workflow_jobs(definition, targets_config)
-
-
-def validate_sub_workflow_jobs(
-    definition: WorkflowDefinition, targets_config: TargetsConfig, run_target: str | None = None
-) -> Iterator[ValidationProblem]:
-    """Check the jobs of a workflow's sub-workflows against the targets file, and yield the problems.
-
-    They need this separate check, because a sub-workflow is not planned until it starts.
-    """
-    # `children` already includes the nested sub-workflows, so do not recurse.
-    for name, child in definition.children.items():
-        for problem in _validate_own_jobs(child, targets_config, run_target):
-            yield replace(problem, path=("workflows", name, *problem.path))
-
-
-def _validate_own_jobs(
-    definition: WorkflowDefinition, targets_config: TargetsConfig, run_target: str | None = None
-) -> Iterator[ValidationProblem]:
     for task in definition.task_templates:
         if task.kind is TaskKind.JOB:
             problems: list[ValidationProblem] = []
-            _resolve_target_settings(task, targets_config, run_target, problems)
+            _resolve_target_settings(task, targets_config, None, problems)
             yield from problems
     yield from _validate_env_targets(definition.task_templates, targets_config)
 

@@ -104,15 +104,10 @@ def build_dedication_selectors(task_class: str, owner: str, project: str) -> fro
     return frozenset((f"class={task_class}", f"owner={owner}", f"project={project}"))
 
 
-def list_enclosing_workflows(row: TaskRow) -> tuple[str, ...]:
-    """Return the name of a task's workflow, followed by the names of the enclosing workflows."""
-    return row.workflow, *row.policy.outer_workflows
-
-
 def list_pause_selectors(row: TaskRow) -> list[tuple[str, str]]:
     """Return the (type, name) pairs, such as `("owner", "ada")`, by which an administrator can pause this task."""
     return [
-        *(("workflow", name) for name in list_enclosing_workflows(row)),
+        ("workflow", row.workflow),
         ("class", row.policy.task_class), ("kind", row.kind),
         ("owner", row.owner), ("project", row.project), *(("limit", use.name) for use in row.limits),
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Collect the provenance of a run and its child runs, up to fixed limits. It has no contents of files or logs.
+"""Collect the provenance of a run, up to fixed limits. It has no contents of files or logs.
 
 Provenance is meant to be published, so tokens and values that look like secrets are redacted from all text.
 """
@@ -15,7 +15,6 @@ from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from warrener.core.errors import ConflictError
-from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.redaction import REDACTED, is_secret_reference, redact_for_sharing
 from warrener.core.run_states import FINAL_RUN_STATES
@@ -91,7 +90,6 @@ def _map_leaves(value: Json, name: str, transform: Callable[[Json, str], Json], 
 
 T = TypeVar("T")
 RECORD_LIMITS = {
-    "runs": 200,
     "tasks": 5_000,
     "attempts": 10_000,
     "versions": 5_000,
@@ -152,15 +150,13 @@ class RunProvenance:
         self.definition = hide_webhook_paths(self._load_definition())
         self.attempts: list[ProvenanceActivity] = []
         self.step_specs: dict[str, str] = {}
-        """The task spec of each step. All items of a map share one step, and a child run's tasks are `outer/inner`."""
+        """The task spec of each step. All items of a map share one step."""
         self.environments: dict[str, str] = {}
         """The task specs that defined environments, keyed by the environment's digest."""
         self.files: dict[str, list[ProvenanceFile]] = defaultdict(list)
         """The files in the manifests of the attempts, by the digest of the manifest. `read_files` fills this."""
-        self._manifests: dict[RunId, list[str]] = defaultdict(list)
-        self._runs = [*self._apply_limit("runs", [(run, "")])]
-        for item, prefix in self._runs:
-            self._read_run(item, prefix)
+        self._manifests: list[str] = []
+        self._read_tasks()
         if not self.attempts:
             raise ConflictError(
                 f"run {run.id} has no provenance yet, because none of its tasks has started; "
@@ -173,32 +169,27 @@ class RunProvenance:
         self._read_versions()
 
     async def read_files(self, client: SiteFileClient) -> None:
-        """Read the lists of the files that the attempts have read and written, from the stores of their runs."""
-        known = set[str]()
-        for run, _ in self._runs:
-            digests = [digest for digest in dict.fromkeys(self._manifests[run.id]) if digest and digest not in known]
-            known.update(digests)
-            for first in range(0, len(digests), _MANIFESTS_PER_REQUEST):
-                page = digests[first : first + _MANIFESTS_PER_REQUEST]
-                start: int | None = 0
-                layers = [Layer(n, digest) for n, digest in enumerate(page)]
-                while start is not None:
-                    try:
-                        response = await client.request(run, action="list", layers=layers, start=start)
-                    except NoWorkerError:
-                        self.omitted.add("the files, because no job worker at their site is responding")
-                        return
-                    if response.error or response.tasks:
-                        self.omitted.add("the files whose lists are no longer stored")
-                    listed = [
-                        f for f in response.files if not f.path.startswith(f"{VALUES_DIR}/") and f.task < len(page)
-                    ]
-                    for file in (kept := self._apply_limit("files", listed)):
-                        path = self._redactor.redact_text(file.path)
-                        self.files[page[file.task]].append(ProvenanceFile(path, file.size_bytes, file.digest))
-                    if len(kept) < len(listed):
-                        return
-                    start = response.next
+        """Read the lists of the files that the attempts have read and written, from the store of the run."""
+        digests = [digest for digest in dict.fromkeys(self._manifests) if digest]
+        for first in range(0, len(digests), _MANIFESTS_PER_REQUEST):
+            page = digests[first : first + _MANIFESTS_PER_REQUEST]
+            start: int | None = 0
+            layers = [Layer(n, digest) for n, digest in enumerate(page)]
+            while start is not None:
+                try:
+                    response = await client.request(self.run, action="list", layers=layers, start=start)
+                except NoWorkerError:
+                    self.omitted.add("the files, because no job worker at their site is responding")
+                    return
+                if response.error or response.tasks:
+                    self.omitted.add("the files whose lists are no longer stored")
+                listed = [f for f in response.files if not f.path.startswith(f"{VALUES_DIR}/") and f.task < len(page)]
+                for file in (kept := self._apply_limit("files", listed)):
+                    path = self._redactor.redact_text(file.path)
+                    self.files[page[file.task]].append(ProvenanceFile(path, file.size_bytes, file.digest))
+                if len(kept) < len(listed):
+                    return
+                start = response.next
 
     @property
     def omission_note(self) -> str:
@@ -220,15 +211,16 @@ class RunProvenance:
             definition = {name: definition[name] for name in ("workflow", "version", "code") if name in definition}
         return dict(self._redactor.redact_value(definition))
 
-    def _read_run(self, run: RunRow, prefix: str) -> None:
-        self._redactor.redact_value(json.loads(run.params))
-        tasks, first = self._tx.tasks, len(self.attempts)
-        listed = self._apply_limit("tasks", tasks.list_page(run.id, TaskFilter(limit=self._remaining["tasks"] + 1))[0])
+    def _read_tasks(self) -> None:
+        tasks = self._tx.tasks
+        listed = self._apply_limit(
+            "tasks", tasks.list_page(self.run.id, TaskFilter(limit=self._remaining["tasks"] + 1))[0]
+        )
         names: dict[int | None, str] = {row.n: row.name for row in listed}
         built: dict[str, str] = {}
         for start in range(0, len(listed), _BATCH_SIZE):  # Load in batches, because specs and outputs can be large.
             for _, row in sorted(tasks.load([item.ref for item in listed[start : start + _BATCH_SIZE]]).items()):
-                step, spec = prefix + names.get(row.parent, row.name), json.loads(row.spec)
+                step, spec = names.get(row.parent, row.name), json.loads(row.spec)
                 spec = spec.get("template", {}) if row.templated else spec  # The other fields contain tokens.
                 spec_text = self._format_spec(row, spec)
                 if row.kind == TaskKind.ENV and isinstance(output := json.loads(row.output or "null"), dict):
@@ -236,18 +228,16 @@ class RunProvenance:
                     modules = [f"module {name}" for name in output.get("modules", ())]
                     packages = self._redactor.redact_value([*output.get("packages", ()), *modules] or [spec_text])
                     self.environments[built[row.name]] = "\n".join(map(str, packages))
-                if row.kind == TaskKind.WORKFLOW and (child := self._tx.runs.get_child(row.ref)):
-                    self._runs += self._apply_limit("runs", [(child, f"{step}/")])
                 for item in self._apply_limit("attempts", [*self._list_attempts(row)]):
                     self.step_specs.setdefault(step, spec_text)
-                    self._manifests[run.id] += (item.files.inputs, item.files.outputs)
+                    self._manifests += (item.files.inputs, item.files.outputs)
                     description = item.description or (spec_text if spec_text != self.step_specs[step] else "")
                     self.attempts.append(
                         item._replace(step=step, description=description, environment=_get_environment_digest(spec))
                     )
-        self.attempts[first:] = [
+        self.attempts = [
             item._replace(environment=built.get(item.environment, item.environment)) if item.environment else item
-            for item in self.attempts[first:]
+            for item in self.attempts
         ]
 
     def _format_spec(self, row: TaskRow, spec: Json) -> str:
@@ -290,16 +280,11 @@ class RunProvenance:
         return _truncate(self._redactor.redact_text(": ".join(str(part) for part in parts if part)))
 
     def _read_versions(self) -> None:
-        """Load the data set versions that the run produced and consumed.
-
-        The consumed versions are those of the top-level run, because they are not recorded per child run.
-        """
-        rows, root, runs = self._tx.events, self.run, {item.id for item, _ in self._runs}
-        while root.parent and (parent := self._tx.runs.load([root.parent]).get(root.parent)):
-            root = parent
-        produced = self._apply_limit("versions", rows.versions.find(RECORD_LIMITS["versions"] + 1, root=root.id))
-        reads = self._apply_limit("versions", rows.reads.find(RECORD_LIMITS["versions"] + 1, run=root.id))
-        self.produced = [self._redact_version(item) for item in produced if root is self.run or item.run in runs]
+        """Load the data set versions that the run produced and consumed."""
+        rows = self._tx.events
+        produced = self._apply_limit("versions", rows.versions.find(RECORD_LIMITS["versions"] + 1, root=self.run.id))
+        reads = self._apply_limit("versions", rows.reads.find(RECORD_LIMITS["versions"] + 1, run=self.run.id))
+        self.produced = [self._redact_version(item) for item in produced]
         self.consumed = [
             *map(self._redact_version, sorted(rows.versions.list_where_in("offset", (item.offset for item in reads))))
         ]

@@ -7,7 +7,7 @@ that would need somebody else, such as a user's worker or an external system, be
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -26,45 +26,30 @@ _TEMPLATE_PATTERN = re.compile(r"\{\{[^{}]*\}\}")
 Fields = dict[str, Any]
 
 
-def iter_workflows(definition: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
-    """Yield a workflow and its sub-workflows, each after the prefix that its tasks have in the names of stubs."""
-    yield "", definition
-    for name, body in definition.get("workflows", {}).items():
-        yield f"{body.get('workflow', name)}/", body
-
-
 def adapt_definition(definition: Mapping[str, Any], stubbed: Collection[str], published: Path) -> Fields:
     """Return the definition that a test submits.
 
     Args:
         definition: A valid definition.
-        stubbed: The tasks that are stubbed as a whole, with the prefixes of `iter_workflows`.
+        stubbed: The tasks that are stubbed as a whole.
         published: The directory to publish to.
     """
-    outer, *inner = (
-        _adapt_workflow(body, {name for name in body["tasks"] if prefix + name in stubbed}, published)
-        for prefix, body in iter_workflows(definition)
-    )
-    return outer | ({"workflows": dict(zip(definition["workflows"], inner, strict=True))} if inner else {})
-
-
-def _adapt_workflow(body: Mapping[str, Any], stubbed: Collection[str], published: Path) -> Fields:
-    fields = _without(body, _DEPLOYMENT_FIELDS)
+    fields = _without(definition, _DEPLOYMENT_FIELDS)
     # A workflow function needs no environment of its own, because the test has been able to import it.
     tasks = {
         name: adapt_task(task, is_stubbed=name in stubbed or "is_driver" in task)
-        for name, task in body["tasks"].items()
+        for name, task in definition["tasks"].items()
     }
     if stubbed and (awaits := fields.pop("awaits", None)):
         for name, task in tasks.items():
-            if not (name in stubbed or name in body.get("finally", ()) or task.get("needs")):
+            if not (name in stubbed or name in definition.get("finally", ()) or task.get("needs")):
                 task["awaits"] = [*ensure_list(task.get("awaits") or []), *ensure_list(awaits)]
-    defaults = _without(body.get("defaults", {}), _INSTALLATION_FIELDS)
+    defaults = _without(definition.get("defaults", {}), _INSTALLATION_FIELDS)
     fields |= {
         "tasks": tasks,
         "defaults": {**defaults, "retries": _adapt_retry(defaults.get("retries")), "cache": False},
     }
-    if (publish := body.get("publish")) is not None:
+    if (publish := definition.get("publish")) is not None:
         fields["publish"] = {**(publish if isinstance(publish, dict) else {"files": publish}), "to": str(published)}
     return fields
 
@@ -74,8 +59,6 @@ def adapt_task(original: Fields, *, is_stubbed: bool) -> Fields:
     task = _without(original, {*_INSTALLATION_FIELDS, "delay", "target", "target_options"})
     if "retries" in task:
         task["retries"] = _adapt_retry(task["retries"])
-    if isinstance(task.get("repeat"), dict):
-        task["repeat"] = _without(task["repeat"], {"delay"})
     if "external" in task:
         task = convert_to_call(_without(task, {"external", "defer"}), task["external"].get("args"))
     elif "call" in task:
@@ -87,9 +70,6 @@ def _adapt_stubbed_task(original: Fields) -> Fields:
     task = _without(original, {"awaits", "approve", "cache"})
     if "awaits" in original:
         task = map_leaves(task, _remove_awaited)
-    if "workflow" in task:
-        retry = {"retries": _without(task["retries"], {"child"})} if "retries" in task else {}
-        return convert_to_call(_without(task, {"workflow", "params"}) | retry, task.get("params"))
     if is_job(task):
         task |= dict.fromkeys(SOFTWARE_FIELDS, False)
         if "application" in task:

@@ -55,7 +55,6 @@ class TaskResult:
         log: What its last attempt printed on stdout and stderr.
         calls: The arguments of each call of its stub: a dictionary, or a `Command`. For a map, these are the calls for
             all items, in the order of the items.
-        child: The run of its sub-workflow, if it has one.
     """
 
     state: str
@@ -63,7 +62,6 @@ class TaskResult:
     error: str
     log: str = field(repr=False)
     calls: list[Any] = field(repr=False)
-    child: RunResult | None = field(repr=False)
     _load_output: Callable[[], Any] = field(repr=False, compare=False)
 
     @cached_property
@@ -124,8 +122,8 @@ class RunWorkflow(Protocol):
                 `FILE:NAME`. A relative path starts at pytest's root directory.
             params: The values of the workflow's parameters.
             stubs: What replaces some of the tasks: a value, `Files`, or a callable that returns one of these. A key is
-                a `@task` function, or the name of a task, of a map item (`align[B]`), or of a task in a sub-workflow
-                (`WORKFLOW/TASK`). A Python workflow also takes `now`, `approve`, `wait` and `state`.
+                a `@task` function, or the name of a task or of a map item (`align[B]`).
+                A Python workflow also takes `now`, `approve`, `wait` and `state`.
             check: Whether to raise an error if the run does not succeed.
             timeout: The number of seconds after which the run is stopped.
             secrets: The secrets that tasks may ask for, by name.

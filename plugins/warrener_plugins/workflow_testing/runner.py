@@ -161,7 +161,7 @@ def _explain_timeout(client: Client, run: str, timeout_s: float) -> str:
 
 
 class _ResultReader:
-    """Reads the results of a run and of its child runs.
+    """Reads the results of a run.
 
     Attributes:
         names: The names, as used for stubs, of the tasks that have been read.
@@ -177,9 +177,8 @@ class _ResultReader:
         self._client.get_run_directory(run)  # This brings the directory up to date.
         views = [view for view in self._iter_tasks(run) if not view.name.startswith(GENERATED_TASK_PREFIX)]
         views = [view for view in views if not (self._stubs.is_python and view.name == DRIVER_TASK)]
-        prefix = self._stubs.get_prefix(detail.workflow)
-        self.names += [prefix + view.name for view in views]
-        tasks = {view.name: self._read_task(run, prefix, view, views) for view in views}
+        self.names += [view.name for view in views]
+        tasks = {view.name: self._read_task(run, view, views) for view in views}
         state = Decoder(ValueStore(directory), trusts_all=True).decode(self._stubs.saved_state)
         return RunResult(str(detail.state), value, tasks, directory, self._published, state)
 
@@ -190,12 +189,12 @@ class _ResultReader:
             page = self._client.list_tasks(run, after=page.next, limit=1_000)
             yield from page.tasks
 
-    def _read_task(self, run: str, prefix: str, view: TaskView, views: list[TaskView]) -> TaskResult:
+    def _read_task(self, run: str, view: TaskView, views: list[TaskView]) -> TaskResult:
         output, has_succeeded = None, view.state is TaskState.SUCCEEDED
         if has_succeeded:
             with suppress(NotFoundError):
                 output = self._client.get_output(run, view.name)
-        is_function = self._stubs.is_function(prefix + view.name)
+        is_function = self._stubs.is_function(view.name)
         decode = Decoder(ValueStore(self._site.get_run_dir(RunId(run)) / VALUES_DIR), trusts_all=True).decode
         members = [view] if view.items is None else [one for one in views if get_map_name(one.name) == view.name]
         return TaskResult(
@@ -204,6 +203,5 @@ class _ResultReader:
             error="" if has_succeeded or view.state is TaskState.SKIPPED else view.message or "",
             log="".join(f"{line}\n" for line in read_log_tail(self._client, run, view, _MAX_LOG_LINES)),
             calls=[call for one in members for call in self._stubs.calls.get((run, one.name), ())],
-            child=None if view.child_run is None else self.read_run(view.child_run),
             _load_output=partial(decode, output) if is_function else lambda: output,
         )

@@ -43,7 +43,7 @@ from warrener.sdk.storage import ConstantStore, ValueStore, hash_file
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec
-from warrener_plugins.workflow_testing.definitions import adapt_task, convert_to_call, iter_workflows
+from warrener_plugins.workflow_testing.definitions import adapt_task, convert_to_call
 from warrener_plugins.workflow_testing.models import Command, Files
 from warrener_plugins.workflow_testing.stub_files import StubFiles
 from warrener_services.data_staging.executor import StageExecutor
@@ -88,9 +88,7 @@ class Stubs:
         self, given: Mapping[Any, Any], definition: Mapping[str, Any], function_names: Collection[str]
     ) -> None:
         self._given, self._workflow, self._context = given, definition["workflow"], contextvars.copy_context()
-        self._tasks = {
-            prefix + name: task for prefix, body in iter_workflows(definition) for name, task in body["tasks"].items()
-        }
+        self._tasks = definition["tasks"]
         self.calls: dict[tuple[str, str], list[Any]] = defaultdict(list)
         self.errors: dict[tuple[str, str], BaseException] = {}
         self.waits: dict[str, _Wait] = {}
@@ -140,19 +138,17 @@ class Stubs:
         if not isinstance(key, str):
             raise ValueError(f"stubs: {key!r} is not a task of the workflow {self._workflow}")  # noqa: TRY004
         task = self._tasks.get(name := get_map_name(key))
-        if task is None and not any(other.get("generates_tasks") for other in self._tasks.values()):
+        if task is None:
             raise self._build_unknown_error(name, [*self._tasks])
-        if task is not None and task.keys() & {"switch", "environment"}:
+        if task.keys() & {"switch", "environment"}:
             raise ValueError(f"stubs: {name} is a switch or an environment; stub the tasks around it instead")
-        if task is not None and "workflow" in task and name != key:
-            raise ValueError(f"stubs: {key} runs a sub-workflow; stub all of {name}, or {task['workflow']}/TASK")
         return key
 
     def _build_unknown_error(self, name: str, known: Sequence[str]) -> ValueError:
         return ValueError(f"stubs: there is no task {name!r}; there are {', '.join(known)}{suggest_name(name, known)}")
 
     def check_names(self, created: Sequence[str]) -> None:
-        """Raise `ValueError` if a stub was meant for a call, a map item or a generated task that a run did not have."""
+        """Raise `ValueError` if a stub was meant for a call or a map item that a run did not have."""
         for name in {key for key in self._given if isinstance(key, str)} - self._known - {*created}:
             siblings = [other for other in created if get_map_name(other) == get_map_name(name)]
             raise self._build_unknown_error(name, siblings or created)
@@ -161,13 +157,9 @@ class Stubs:
         """Return whether a task or an item, named as for a stub, is a function job."""
         return "function" in (self._tasks.get(name) or self._tasks.get(get_map_name(name), {}))
 
-    def get_prefix(self, workflow: str) -> str:
-        """Return the prefix that the tasks of a workflow have in the names of stubs."""
-        return "" if workflow == self._workflow else f"{workflow}/"
-
     def find_name(self, assignment: AssignedAttempt) -> str | None:
         """Return the name under which an attempt's task has a stub, or `None` if it must really run."""
-        name = self.get_prefix(assignment.dispatch.workflow) + assignment.dispatch.task_name
+        name = assignment.dispatch.task_name
         return next((one for one in (name, get_map_name(name)) if one in self.by_name), None)
 
     async def call(self, assignment: AssignedAttempt, arguments: Command | dict[str, Any]) -> Any:
@@ -374,7 +366,7 @@ class StubCallExecutor:
         if (wait := self._stubs.waits.get(assignment.dispatch.task_name)) is not None:
             return await self._answer_wait(assignment, wait)
         if self._stubs.find_name(assignment) is None:
-            name = self._stubs.get_prefix(assignment.dispatch.workflow) + get_map_name(assignment.dispatch.task_name)
+            name = get_map_name(assignment.dispatch.task_name)
             message = f"a test has no workers for calls and external jobs; pass stubs={{{name!r}: …}}"
             raise TaskFailedError(FailureCause.REJECTED, message)
         return _encode(to_plain_json, await self._stubs.call(assignment, assignment.dispatch.body.get("args", {})))

@@ -151,8 +151,8 @@ def _add_task(tx: Transaction, report: RunReport, run: RunRow, alert: Alert, ui_
     failure = replace(failure, message=redact_secrets(strip_control_characters(failure.message)))
     return replace(
         report,
-        failed_task=to_single_line(failure.label, MAX_LINE_LENGTH),
+        failed_task=to_single_line(failure.task, MAX_LINE_LENGTH),
         error=failure.error,
         excerpt=truncate_to_tail(failure.message.strip().partition("\n")[2]),
-        url=ui_url + build_task_path(failure.run, failure.task) if ui_url and failure.task else report.url,
+        url=ui_url + build_task_path(run.id, failure.task) if ui_url and failure.task else report.url,
     )

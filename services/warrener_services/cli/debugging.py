@@ -73,10 +73,13 @@ def load_task(client: Client, run: str, name: str | None) -> TaskDetailView:
     hint = f"; the failed tasks are {', '.join(failed[:10])}" if failed else ""
     if name is None and not (status.failure and status.failure.task):
         raise InvalidRequestError(f"run {status.id} has not failed because of a task; specify one{hint}")
-    run, name = (status.id, name) if name or not status.failure else (status.failure.run, status.failure.task)
-    task = client.get_task(run, name or "")
+    if not name and status.failure:
+        name = status.failure.task
+    task = client.get_task(status.id, name or "")
     if task.is_map:
-        raise InvalidRequestError(f"{task.name} is a map; specify one of the items in `warrener tasks list {run}`")
+        raise InvalidRequestError(
+            f"{task.name} is a map; specify one of the items in `warrener tasks list {status.id}`"
+        )
     if not (task.attempt or task.cache_hit or task.state is TaskState.SUCCEEDED):
         raise InvalidRequestError(f"{task.name} has not started (state: {task.state}), so it cannot be debugged{hint}")
     return task

@@ -129,7 +129,7 @@ def _check_workflow(client: Client, run: RunView, found: FileExplanation) -> Non
     header = re.compile(rf"""^workflow: *["']?{re.escape(run.workflow)}["']?\s""", re.MULTILINE)
     candidates = Path(definition["directory"]).glob("*.y*ml") if is_own and definition.get("directory") else ()
     files = [path for path in candidates if path.is_file() and header.search(path.read_text(errors="replace"))]
-    if len(files) != 1 or run.parent:
+    if len(files) != 1:
         found.unchecked.append("edits to the workflow itself, which `warrener run --dry-run` shows")
         return
     pairs = [f"{param.name}={param.value}" for param in stored.params if param.value is not None]

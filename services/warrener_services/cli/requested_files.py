@@ -49,7 +49,7 @@ def select_files(
         InvalidRequestError: If no task writes one of the files.
         InvalidWorkflowError: If the parameters are invalid.
     """
-    run, raw = KnownRun(definition, params, (), is_preceded=False), definition.definition
+    run, raw = KnownRun(definition, params), definition.definition
     if run.known is None:
         definition.plan(params, run=RunAttributes("0" * 16, ""))
     publish = raw["publish"] if isinstance(raw.get("publish"), dict) else {}

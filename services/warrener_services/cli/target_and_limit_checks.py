@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
 
 from warrener.client.sync_client import Client
 from warrener.core.errors import UnavailableError, WarrenerError
@@ -35,9 +34,6 @@ def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Validati
         yield from validate_jobs(definition, targets_config)
     bounds = {limit.name: limit.maximum for limit in limits if limit.maximum is not None}
     yield from _find_undefined_limits(definition, bounds)
-    for name, child in definition.children.items():
-        for problem in _find_undefined_limits(child, bounds):
-            yield replace(problem, path=("workflows", name, *problem.path))
 
 
 def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, int]) -> Iterator[ValidationProblem]:
@@ -49,12 +45,6 @@ def _find_undefined_limits(definition: WorkflowDefinition, bounds: Mapping[str, 
 
 
 def _uses_targets_config(definition: WorkflowDefinition) -> bool:
-    """Return whether any job in the workflow or its child workflows refers to something in the targets file."""
-    workflows = (definition, *definition.children.values())
-    jobs = (
-        task.spec
-        for workflow in workflows
-        for task in workflow.task_templates
-        if task.kind in (TaskKind.JOB, TaskKind.ENV)
-    )
+    """Return whether any job in the workflow refers to something in the targets file."""
+    jobs = (task.spec for task in definition.task_templates if task.kind in (TaskKind.JOB, TaskKind.ENV))
     return any(name in job for job in jobs for name in _TARGET_FIELDS)

@@ -130,7 +130,7 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         created = [Entry(name, "directory", 0o755, time_ns) for name in directories if name not in ("", ".")]
         shared = await self.files.share([entry for entry in entries if not entry.store])
         outputs = overlay([created, shared, [entry for entry in entries if entry.store]]).validate()
-        if outputs := await self.files.add_iteration(outputs, self.assignment.dispatch):
+        if outputs:
             self.assignment.files = TaskFiles(await self.files.save(outputs), outputs.content_digest)
         await self.owner.wait_for_lease()
         await run_in_thread(self.remove_incoming)

@@ -31,7 +31,6 @@ from warrener.workflows.planning.unresolved_spec import has_fast_inputs
 from warrener.workflows.source_digests import get_local_path
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.runs import get_root_run
 from warrener_services.gateway.queries.tasks import render_task_spec
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
@@ -63,7 +62,7 @@ class InputChanges(NamedTuple):
 async def find_changed_inputs(
     gateway: GatewayContext, run: RunRow, env_id: str | None = None, only: Collection[int] = ()
 ) -> InputChanges:
-    """Return the succeeded or running tasks of a run and its child runs that have read something that has changed.
+    """Return the succeeded or running tasks of a run that have read something that has changed.
 
     `env_id` identifies the variables of a local command. They apply if the run has finished, or has lost its own.
     `only` limits the check to the tasks with these numbers.
@@ -72,10 +71,10 @@ async def find_changed_inputs(
         ConflictError: If that cannot be determined, or the run cannot continue with its definition.
     """
     await check_definition(gateway, run, check_files=not only)
-    root, checks = await gateway.read(lambda tx: (get_root_run(tx, run), [*_iter_checks(tx, run)]))
+    checks = await gateway.read(lambda tx: [*_iter_checks(tx, run)])
     checks = [check for check in checks if not only or check.query.n in only]
-    is_lost = bool(root.env_id and gateway.local_server and not gateway.local_server.has_env(root.env_id))
-    env_id = env_id if env_id and root.env_id and (is_lost or root.is_finished) else root.env_id
+    is_lost = bool(run.env_id and gateway.local_server and not gateway.local_server.has_env(run.env_id))
+    env_id = env_id if env_id and run.env_id and (is_lost or run.is_finished) else run.env_id
     queues = sorted({check.task_queue for check in checks if check.task_queue})
     fallback = local if (local := get_job_queue(None)) in queues or gateway.local_server or not queues else queues[0]
     groups: dict[tuple[str, object], list[_Check]] = defaultdict(list)
@@ -90,7 +89,7 @@ async def find_changed_inputs(
         for check, answer in zip(group, answers, strict=True):
             if answer.problem:
                 raise _build_error(run, check, answer.problem)
-            if answer.change and "source" in check.query.job and await gateway.read(partial(_is_selection, root)):
+            if answer.change and "source" in check.query.job and await gateway.read(partial(_is_selection, run)):
                 advice = "ask for the files again with `warrener run`"
                 raise ConflictError(f"{answer.change}, so the files of run {run.id} may need other items now; {advice}")
             if answer.change:
@@ -112,22 +111,22 @@ async def check_definition(gateway: GatewayContext, run: RunRow, *, check_files:
     """
     if gateway.local_server is None:
         return
-    root, text = await gateway.read(lambda tx: (root := get_root_run(tx, run), tx.runs.get_definition(root.digest)))
+    text = await gateway.read(lambda tx: tx.runs.get_definition(run.digest))
 
     def check() -> None:
         definition = json.loads(text or "{}")
         if (inode := definition.get("directory_inode")) is not None:
             directory = Path(definition.get("directory") or "/")
             if not directory.is_dir() or directory.stat().st_ino != inode:
-                problem = f"the directory {directory} of run {root.id} has been moved, replaced or deleted"
-                raise ConflictError(f"{problem}; {suggest_linked_run(root.id)}")
+                problem = f"the directory {directory} of run {run.id} has been moved, replaced or deleted"
+                raise ConflictError(f"{problem}; {suggest_linked_run(run.id)}")
             if _is_copy(gateway.state_dir, find_project_state(directory)):
-                problem = f"run {root.id} belongs to {directory}, of which this project is a copy"
-                raise ConflictError(f"{problem}; {suggest_linked_run(root.id)}")
+                problem = f"run {run.id} belongs to {directory}, of which this project is a copy"
+                raise ConflictError(f"{problem}; {suggest_linked_run(run.id)}")
         if check_files:
-            check_embedded_files(definition, root.id)
+            check_embedded_files(definition, run.id)
 
-    if root.origin_type is None and not root.is_backfill:
+    if run.origin_type is None and not run.is_backfill:
         await asyncio.to_thread(check)
 
 
@@ -151,22 +150,20 @@ def _is_selection(run: RunRow, tx: Transaction) -> bool:
     return bool(json.loads(tx.runs.get_definition(run.digest) or "{}").get("selection", {}).get("items"))
 
 
-def _iter_checks(tx: Transaction, run: RunRow, caller: tuple[int, str] | None = None) -> Iterator[_Check]:
-    """Yield the checks for a run. For a child run, `caller` has the task to rerun and the prefix of the names."""
+def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
+    """Yield the checks for a run."""
     rows = {row.n: row for row in tx.tasks.list_by_run(run.id) if TaskFlag.HELPER not in row.flags and not row.fault}
     readers = {row.parent: row for row in rows.values() if row.name.endswith("[]")}  # The latest of each map.
     for n in sorted(rows.keys() & tx.tasks.get_all_numbers(run.id).values()):
         row = rows[n]
-        target, name = (n, row.name) if caller is None else (caller[0], f"{caller[1]}/{row.name}")
+        name = row.name
         if row.policy.is_finally:  # It runs again in any case.
             continue
         if row.kind == TaskKind.JOB and row.state in (*_STARTED_STATES, *WORK_STATES) and row.wait_state.awaited:
             users = [row, *(item for item in rows.values() if item.parent == n)] if row.for_each else [row]
-            yield from (_Check(name, run, "", query) for query in _build_sensor_queries(target, users))
+            yield from (_Check(name, run, "", query) for query in _build_sensor_queries(n, users))
         if row.for_each and row.state in _STARTED_STATES and n in readers:
             row = readers[n]
-        elif row.kind == TaskKind.WORKFLOW and row.state in _STARTED_STATES and (child := tx.runs.get_child(row.ref)):
-            yield from _iter_checks(tx, child, (target, name))
         files, is_job = parse_task_files(row.files), row.kind == TaskKind.JOB
         recorded = files if row.state is TaskState.SUCCEEDED and files.input_digest else None
         time = row.finished_at if recorded else row.dispatched_at if is_job and row.state in WORK_STATES else None
@@ -174,7 +171,7 @@ def _iter_checks(tx: Transaction, run: RunRow, caller: tuple[int, str] | None = 
             continue
         with suppress(TaskFailedError):  # An upstream task has run again on its own, and has failed.
             query = InputQuery(
-                n=target,
+                n=n,
                 job=render_task_spec(tx, row),
                 is_fast=has_fast_inputs(row),
                 time_s=time.timestamp(),

@@ -54,7 +54,7 @@ def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
     requested files replaces no other run, and is kept until the whole workflow has succeeded after it.
     """
     by_id, kept = {run.id: run for run in runs}, {run.id for run in runs if run.is_active}
-    finished = [run for run in runs if run.parent is None and run.finished_at is not None and not run.is_selection]
+    finished = [run for run in runs if run.finished_at is not None and not run.is_selection]
     succeeded = [run for run in finished if run.state == RunState.SUCCEEDED]
     latest = {run.workflow: run.accepted_at for run in sorted(succeeded, key=attrgetter("accepted_at"))}
     kept.update(
@@ -64,13 +64,9 @@ def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
         for time in ("accepted_at", "finished_at"):
             kept.update({run.workflow: run.id for run in sorted(candidates, key=attrgetter(time))}.values())
 
-    def get_root(run: RunSummary) -> RunId:
-        return get_root(by_id[run.parent]) if run.parent in by_id else run.id
-
     # A linked run takes results from the run that it continues, until all of its own tasks have succeeded.
     incomplete = (run for run in map(by_id.__getitem__, kept) if run.is_active or run.state != RunState.SUCCEEDED)
-    roots = {get_root(by_id[run]) for run in (*kept, *(run.continues for run in incomplete)) if run in by_id}
-    return {run.id for run in runs if get_root(run) in roots}
+    return kept | {run.continues for run in incomplete if run.continues in by_id}
 
 
 @dataclass
@@ -229,32 +225,25 @@ async def clean_project(
 
 
 async def delete_run(gateway: GatewayContext, run: RunRow) -> CleanupView:
-    """Delete a finished run and its child runs, with their logs, cached results, files and code.
+    """Delete a finished run, with its logs, cached results, files and code.
 
     Raises:
-        ConflictError: If the run is a child run, or is still needed by an unfinished one.
+        ConflictError: If the run is still needed by an unfinished one.
     """
     runs = await gateway.read(lambda tx: tx.file_references.list_runs(run.project))
-    if run.parent in {other.id for other in runs}:
-        raise ConflictError(f"run {run.id} is a part of the run {run.parent}; delete that one")
-    ids = {run.id}
-    while children := {other.id for other in runs if other.parent in ids} - ids:
-        ids |= children
-    if active := [other.id for other in runs if other.is_active and ids & {other.id, other.continues}]:
+    if active := [other.id for other in runs if other.is_active and run.id in (other.id, other.continues)]:
         raise ConflictError(f"run {active[0]} has not finished; wait for it, or use `warrener cancel {active[0]}`")
-    rows = (await gateway.read(lambda tx: tx.runs.load(ids))).values()
-    done = await clean_project(gateway, run.project, MIN_DATETIME, deleted=ids)
-    last_stored_at = max(row.accepted_at for row in (run, *rows))
-    await asyncio.sleep(min(DIGEST_CACHE_TTL, last_stored_at + DIGEST_CACHE_TTL - gateway.clock.now()).total_seconds())
+    done = await clean_project(gateway, run.project, MIN_DATETIME, deleted=[run.id])
+    await asyncio.sleep(min(DIGEST_CACHE_TTL, run.accepted_at + DIGEST_CACHE_TTL - gateway.clock.now()).total_seconds())
 
     def delete(tx: Transaction) -> None:
-        if not tx.retention.delete_runs(ids, gateway.clock.now()):
+        if not tx.retention.delete_runs([run.id], gateway.clock.now()):
             raise ConflictError(f"run {run.id} has just been restarted or deleted; see `warrener status {run.id}`")
-        tx.retention.delete_definitions([row.digest for row in rows])
+        tx.retention.delete_definitions([run.digest])
 
     await gateway.write(delete)
-    packages = {other.package for other in runs if other.id in ids and other.package}
-    if sharing := [other.id for other in runs if other.package in packages and other.id not in ids]:
+    packages = {other.package for other in runs if other.id == run.id and other.package}
+    if sharing := [other.id for other in runs if other.package in packages and other.id != run.id]:
         done.warnings.append(f"kept its uploaded files, because other runs use them: {', '.join(sharing[:10])}")
     return done
 

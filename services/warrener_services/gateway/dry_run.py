@@ -13,9 +13,9 @@ import json
 import re
 import sys
 from bisect import bisect_left, insort
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
@@ -56,7 +56,6 @@ from warrener.scheduling.joins import (
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.layers import DependencyGraph
-from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.gathered_inputs import select_inputs
 from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.item_paths import OutputIndex
@@ -78,12 +77,10 @@ from warrener.workflows.planning.unresolved_spec import (
     evaluate_switch,
     evaluate_when,
 )
-from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.sources import may_create_any_file
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task import CACHE_OFF_REASON
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener.workflows.targets_config import apply_targets
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError
@@ -216,49 +213,37 @@ def _may_overlap(first: str, second: str) -> bool:
     return _ANY_FILE in (first, second) or all(map(may_match, first.split("/"), second.split("/")))
 
 
-async def predict_tasks(
-    gateway: GatewayContext, definition: WorkflowDefinition, plan: RunPlan, run: RunRow
-) -> list[DryRunTaskView]:
+async def predict_tasks(gateway: GatewayContext, plan: RunPlan, run: RunRow) -> list[DryRunTaskView]:
     """Return what each task and map item of a run would do.
 
     Args:
         gateway: The gateway.
-        definition: The run's workflow.
         plan: The run's plan, with task classes and targets applied.
         run: The run, which is not stored.
     """
-    dry_run = _DryRun(gateway, run, SiteFileClient(gateway, run.project, run.env_id))
-    await _RunPredictor(dry_run, definition, plan).predict()
+    predictor = _RunPredictor(gateway, plan, run)
+    await predictor.predict()
     has_calls = any(task.policy.is_call for task in plan.tasks)
     return [
-        DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in dry_run.listed
+        DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in predictor.listed
     ]
 
 
-@dataclass(slots=True)
-class _DryRun:
-    """The state that a run and its child runs share. `computed` names the task that would compute each cache key."""
-
-    gateway: GatewayContext
-    root: RunRow
-    files: SiteFileClient
-    listed: list[_Prediction] = field(default_factory=list)
-    computed: dict[str, _Prediction] = field(default_factory=dict)
-    near: RunRow | None = None
-    """The run that holds the latest hit. Its site has the manifests."""
-    numbers: Iterator[int] = field(default_factory=count)
-    """Numbers the layers. Map items have no task numbers yet."""
-
-
 class _RunPredictor:
-    """Predicts the tasks of one run or child run. `prefix` and `callers` describe the tasks that enclose it."""
+    """Predicts the tasks of one run."""
 
-    def __init__(
-        self, dry_run: _DryRun, definition: WorkflowDefinition, plan: RunPlan, prefix: str = "",
-        callers: Sequence[Json] = (),
-    ) -> None:  # fmt: skip
-        self._dry_run, self._definition, self._plan = dry_run, definition, plan
-        self._prefix, self._callers = prefix, callers
+    def __init__(self, gateway: GatewayContext, plan: RunPlan, run: RunRow) -> None:
+        self._gateway = gateway
+        self._plan = plan
+        self._run = run
+        self._files = SiteFileClient(gateway, run.project, run.env_id)
+        self.listed: list[_Prediction] = []
+        self._computed: dict[str, _Prediction] = {}
+        """The task that would compute each cache key."""
+        self._near: RunRow | None = None
+        """The run that holds the latest hit. Its site has the manifests."""
+        self._layer_numbers = count()
+        """Numbers the layers. Map items have no task numbers yet."""
         self._numbers = {task.name: task.n for task in plan.tasks}
         self._outcomes: dict[int, _TaskOutcome] = {}
         self._writers = _WriterIndex()
@@ -273,7 +258,7 @@ class _RunPredictor:
         self._has_results = False
 
     async def predict(self) -> None:
-        gateway, where = self._dry_run.gateway, {"project": self._dry_run.root.project, "workflow": self._plan.name}
+        gateway, where = self._gateway, {"project": self._run.project, "workflow": self._plan.name}
         self._has_results = bool(await gateway.read(lambda tx: tx.events.results.count(1, **where)))
         unfinished: dict[int, TaskPlan] = {}
         for task in (self._plan.tasks[n] for n in self._graph.positions):
@@ -316,10 +301,10 @@ class _RunPredictor:
                     self._upstream.whole.add(n)
                     layers += (one.layer._replace(is_direct=is_direct) for one in outcome.predictions if one.layer)
                 else:
-                    self._upstream.layers.append(self._dry_run.files.pack(layers))
+                    self._upstream.layers.append(self._files.pack(layers))
                     self._upstream.followed.append((n, is_direct))
                     layers = []
-            self._upstream.layers.append(self._dry_run.files.pack(layers))
+            self._upstream.layers.append(self._files.pack(layers))
         return self._upstream
 
     def _list_layers(self, task: TaskPlan, index: int | None, reads: Sequence[str] | None) -> list[Layer] | _Prediction:
@@ -336,7 +321,7 @@ class _RunPredictor:
             items = [self._outcomes[n].predictions[one] for one in needed.get(n, ())]
             uncached += (item for item in items if item.entry is None)
             own = [item.layer._replace(is_direct=is_direct) for item in items if item.layer]
-            layers += (*self._dry_run.files.pack(own), *following)
+            layers += (*self._files.pack(own), *following)
         if reads is None:
             return uncached[0] if uncached else layers
         for position, item in enumerate(uncached):
@@ -351,15 +336,11 @@ class _RunPredictor:
         """Return the output that an env task had in a recent run. Its environment is assumed to exist still."""
         queue = task.scheduling_key.task_queue
         on_same_host: str | None = None
-        for run in tx.runs.search(RunFilter(workflow=self._definition.name))[0]:
+        for run in tx.runs.search(RunFilter(workflow=self._plan.name))[0]:
             numbers = tx.tasks.get_numbers_by_name(run.id, [task.name]).values()
             for row in tx.tasks.load([TaskRef(run.id, n) for n in numbers]).values():
                 spec = {name: value for name, value in row.parse_spec().items() if not name.startswith("pinned")}
-                if (
-                    row.state is not TaskState.SUCCEEDED
-                    or run.project != self._dry_run.root.project
-                    or spec != task.spec
-                ):
+                if row.state is not TaskState.SUCCEEDED or run.project != self._run.project or spec != task.spec:
                     continue
                 if row.task_queue == queue:
                     return row.output
@@ -378,11 +359,11 @@ class _RunPredictor:
         ]
 
     def _add(self, prediction: _Prediction) -> _Prediction:
-        self._dry_run.listed.append(prediction)
+        self.listed.append(prediction)
         return prediction
 
     async def _predict_task(self, task: TaskPlan) -> _TaskOutcome:
-        name = self._prefix + task.name
+        name = task.name
         spec = task.spec if task.is_unresolved else {"task_numbers": {}, "template": task.spec}
         if (blocked := self._join(task, name)) is not None:
             return _TaskOutcome([self._add(blocked)])
@@ -407,7 +388,7 @@ class _RunPredictor:
         edges = []
         for n in task.needs:
             need, condition = self._outcomes[n], task.conditions.get(n)
-            whole = _Prediction(self._prefix + self._plan.tasks[n].name, "run", state=need.state)
+            whole = _Prediction(self._plan.tasks[n].name, "run", state=need.state)
             if condition == ON_EACH and need.items:  # Each item depends on its own upstream item instead.
                 whole.state = TaskState.SUCCEEDED
             edges.append((whole if need.items is not None else need.predictions[0], condition))
@@ -505,7 +486,7 @@ class _RunPredictor:
 
     async def _read_listing(self, task: TaskPlan, name: str, listing: ListingSpec) -> Sequence[Json] | _Prediction:
         """Let a worker list the matches of a map's glob, or read its files."""
-        source, files = listing.source, self._dry_run.files
+        source, files = listing.source, self._files
         layers = (
             self._list_layers(task, None, source.files or [to_star_pattern(source.pattern)]) if source.in_run else []
         )
@@ -517,7 +498,7 @@ class _RunPredictor:
         while page.next is not None and len(entries) <= listing.max_items:
             try:
                 response = await files.request(
-                    self._dry_run.near, task.scheduling_key.task_queue, action="items", layers=layers,
+                    self._near, task.scheduling_key.task_queue, action="items", layers=layers,
                     listing=listing.model_copy(update={"cursor": page.next}).to_payload(),
                     code_address=await files.sign_upload(source.code),
                 )  # fmt: skip
@@ -548,8 +529,6 @@ class _RunPredictor:
             if task.kind is TaskKind.SWITCH:
                 return _predict_switch(name, spec, results, pending)
             body = _render(task, spec, results, pending)
-            if task.kind is TaskKind.WORKFLOW:
-                return await self._predict_child_run(task, name, spec, body)
             if "cache" not in spec.get("data", ()):
                 prediction = _Prediction(name, "run", f"not cacheable: {_explain_uncached(task, spec)}")
             else:
@@ -564,37 +543,20 @@ class _RunPredictor:
         prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
         return self._add(prediction)
 
-    async def _predict_child_run(
-        self, task: TaskPlan, name: str, spec: Mapping[str, Any], body: Mapping[str, Json] | _Prediction
-    ) -> _Prediction:
-        if isinstance(body, _Prediction):
-            return self._add(_Prediction(name, "unknown", f"its parameters depend on {body.name}"))
-        if task.policy.repeats:
-            return self._add(_Prediction(name, "run", "not cacheable: it has repeat"))
-        plan, files = self._plan, await self._dry_run.gateway.get_admin_files()
-        child = self._definition.build_sub_workflow(
-            task.name, body["name"], plan.params, plan.run, TemplateCostBudget()
-        )
-        child_plan = child.plan(body.get("params", {}), run=replace(plan.run, is_child=True))
-        child_plan = apply_targets(apply_task_classes(child_plan, files.scheduling), files.targets)
-        caller = [task.name, child.name, spec.get("item")]
-        await _RunPredictor(self._dry_run, child, child_plan, f"{name}/", [caller, *self._callers]).predict()
-        return _Prediction(name, "run")  # It is listed as its tasks. Its output contains the ID of the child run.
-
     async def _start_lookup(
         self, task: TaskPlan, name: str, spec: Mapping[str, Any], body: dict[str, Json] | _Prediction, *,
         results: TaskResults, index: int | None,
     ) -> _Prediction:  # fmt: skip
         """Return the prediction for a cached task. If that depends on its key, `_finish` fills it in."""
-        dry_run, cache = self._dry_run, spec["data"]["cache"]
-        if dry_run.root.force or "is_forced" in spec:
+        cache = spec["data"]["cache"]
+        if self._run.force or "is_forced" in spec:
             return _Prediction(name, "run", FORCED_REASON)
         if cache["scope"] == "task" and not self._has_results:  # No file needs to be read.
             task_id, own = (
-                compute_task_id(spec, dry_run.root, self._callers),
+                compute_task_id(spec, self._run),
                 _Prediction(name, "run", NO_RESULT_REASON),
             )
-            first = dry_run.computed.setdefault(task_id, own)  # A map may have two equal items.
+            first = self._computed.setdefault(task_id, own)  # A map may have two equal items.
             return own if first is own else _predict_dependent(name, first)
         followed = {link.task for link, _ in self._list_needed(task, index) if link.is_followed}
         after = {
@@ -616,9 +578,9 @@ class _RunPredictor:
                     task, index, [_ANY_FILE] if is_function_call else _list_read_paths(task.kind, body)
                 )
         if isinstance(found, _Prediction) or blockers:
-            task_id = compute_task_id(spec, dry_run.root, self._callers)
+            task_id = compute_task_id(spec, self._run)
             blocker = min([found, *blockers] if isinstance(found, _Prediction) else blockers, key=_is_uncertain)
-            if cache["scope"] == "task" and not await dry_run.gateway.read(
+            if cache["scope"] == "task" and not await self._gateway.read(
                 lambda tx: tx.events.get_latest_result(task_id)
             ):
                 return _Prediction(name, "run", NO_RESULT_REASON)
@@ -630,17 +592,17 @@ class _RunPredictor:
 
     async def _look_up(self, lookups: Sequence[_Lookup], queue: str) -> None:
         """Fill in the predictions for some cached tasks of one queue."""
-        dry_run, read, no_files = self._dry_run, self._dry_run.gateway.read, InputDigests(n=0)
+        read, no_files = self._gateway.read, InputDigests(n=0)
         queries = [
             InputQuery(n=n, job=one.body, layers=one.layers, is_fast=one.spec["data"]["cache"]["inputs"] == "fast")
             for n, one in enumerate(lookups)
             if needs_input_digests(one.spec, one.body)
         ]
-        if queries and dry_run.near is None:
-            task_id = compute_task_id(lookups[0].spec, dry_run.root, self._callers)
-            dry_run.near = await read(lambda tx: _load_holder(tx, tx.events.get_latest_result(task_id)))
+        if queries and self._near is None:
+            task_id = compute_task_id(lookups[0].spec, self._run)
+            self._near = await read(lambda tx: _load_holder(tx, tx.events.get_latest_result(task_id)))
         try:
-            answers = {answer.n: answer for answer in await dry_run.files.query_inputs(queries, queue, dry_run.near)}
+            answers = {answer.n: answer for answer in await self._files.query_inputs(queries, queue, self._near)}
         except NoWorkerError:
             answers = {query.n: InputDigests(n=query.n, problem=_NO_WORKER_REASON) for query in queries}
 
@@ -652,34 +614,32 @@ class _RunPredictor:
                 own = lookup.prediction
                 if isinstance(key, _Prediction):
                     found = key
-                elif (first := dry_run.computed.get(key.digest, own)) is not own:
+                elif (first := self._computed.get(key.digest, own)) is not own:
                     found = _predict_dependent(own.name, first)
                 elif (found := self._check_entry(tx, lookup, key, entries.get(key.digest), answers[n])).action == "run":
-                    dry_run.computed[key.digest] = own
+                    self._computed[key.digest] = own
                 own.action, own.reason, own.depends_on = found.action, found.reason, found.depends_on
                 own.state, own.output, own.entry = found.state, found.output, found.entry
                 if own.entry is not None and (manifest := parse_task_files(own.entry.files).outputs):
-                    own.layer = Layer(next(dry_run.numbers), manifest)
+                    own.layer = Layer(next(self._layer_numbers), manifest)
 
         for start in range(0, len(lookups), _MAX_LOOKUPS_PER_READ):
             await read(partial(predict, start))
         if hits := [(lookup, layer) for lookup in lookups if (layer := lookup.prediction.layer)]:
-            dry_run.near = await read(lambda tx: _load_holder(tx, hits[0][0].prediction.entry)) or dry_run.near
+            self._near = await read(lambda tx: _load_holder(tx, hits[0][0].prediction.entry)) or self._near
         await self._find_deleted({layer: lookup for lookup, layer in hits if lookup.body.get("temporary")}, queue)
 
     async def _find_deleted(self, hits: Mapping[Layer, _Lookup], queue: str) -> None:
         """Set `missing` for those of some hits whose temporary outputs were deleted."""
-        files, layers = self._dry_run.files, [*hits]
+        files, layers = self._files, [*hits]
         with suppress(NoWorkerError):
             for page in (layers[start : start + MAX_LAYERS] for start in range(0, len(layers), MAX_LAYERS)):
-                deleted = {
-                    *(await files.request(self._dry_run.near, queue, action="deleted", layers=files.pack(page))).tasks
-                }
+                deleted = {*(await files.request(self._near, queue, action="deleted", layers=files.pack(page))).tasks}
                 for lookup in (hits[layer] for layer in page if layer.task in deleted):
                     lookup.prediction.missing = lookup.body["temporary"]
 
     def _compute_key(self, lookup: _Lookup, inputs: InputDigests) -> CacheKey | _Prediction:
-        dry_run, name = self._dry_run, lookup.prediction.name
+        name = lookup.prediction.name
         if inputs.missing:
             return _Prediction(name, "unknown", "the outputs of an upstream task are no longer stored")
         if inputs.problem:
@@ -689,7 +649,7 @@ class _RunPredictor:
             )
         try:
             return compute_cache_key(
-                lookup.spec, lookup.body, lookup.results, dry_run.root, callers=self._callers, upstream=lookup.tickets,
+                lookup.spec, lookup.body, lookup.results, self._run, upstream=lookup.tickets,
                 input_digest=inputs.digest, input_parts=inputs.parts, eval_budget=TemplateCostBudget(),
             )  # fmt: skip
         except TaskFailedError as error:
@@ -731,7 +691,7 @@ class _RunPredictor:
             key.task_id,
             key.parts,
             ttl=ttl,
-            now=self._dry_run.gateway.clock.now(),
+            now=self._gateway.clock.now(),
             project_outputs=inputs.project_outputs,
         )
         if entry is None or reason is not None:

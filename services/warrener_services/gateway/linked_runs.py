@@ -19,7 +19,6 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.workflows.planning.generated_tasks import remove_generated_tasks
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener_services.gateway.changed_inputs import check_definition
 from warrener_services.gateway.context import GatewayContext
@@ -114,8 +113,6 @@ def _check_call_names(tx: Transaction, run: RunRow, names: Sequence[str]) -> Non
 def _load_run_to_continue(tx: Transaction, prefix: str) -> tuple[RunRow, str]:
     """Return a run with its definition, or raise `ConflictError` if no run can be linked to it."""
     run = find_run(tx, prefix)
-    if run.parent is not None:
-        raise ConflictError(f"run {run.id} is a child run; continue its parent {run.parent} instead")
     if (driver := tx.tasks.find_driver(run.id)) is not None:
         raise ConflictError(f"{driver.name} decides which tasks run {run.id} has; start that program again instead")
     if not run.is_finished or is_resume_pending(tx, run):
@@ -129,7 +126,7 @@ def _build_linked_definition(text: str, edited: Mapping[str, Json] | None) -> di
     """Return the definition of a linked run. An edited one keeps the earlier code and values, unless it has its own."""
     old = json.loads(text)
     if edited is None:
-        return remove_generated_tasks(old)
+        return dict(old)
     if edited.get("workflow") != old["workflow"]:
         raise InvalidWorkflowError([f"workflow: the name must match the run's workflow, {old['workflow']}"])
     names = ("code", "values_for", *(() if "directory" in edited else WORKFLOW_DIRECTORY_FIELDS))
@@ -151,7 +148,7 @@ async def validate_like_run(
         "priority": run.priority,
         "owner": run.owner,
         "target": run.target or LOCAL_TARGET,
-        "task_class": None if run.parent else run.task_class,
+        "task_class": run.task_class,
         "logical_time": None if run.logical_time is None else run.logical_time.isoformat(),
         **fields,
     }

@@ -101,7 +101,6 @@ async def list_workflows(
                 name=name,
                 recent_runs=build_views(recent, lambda run: RecentRunView.from_row(run, task_count=run.tasks)),
                 unfinished=unfinished[name],
-                is_sub_workflow=name not in deployed and all(run.parent for run in recent),
             )
 
         views = build_views(names[:limit], build)
@@ -133,7 +132,7 @@ async def describe_workflow(
 
     Raises:
         NotFoundError: If the workflow or the source run does not exist.
-        ConflictError: If the source run is a child run, or belongs to another workflow.
+        ConflictError: If the source run belongs to another workflow.
     """
     source = await gateway.read(lambda tx: _find_source(tx, project, name, source_run))
     summary = None if source.digest is None else await _get_summary(gateway, source.digest)
@@ -197,12 +196,10 @@ def _find_source(tx: Transaction, project: str, name: str, source_run: str | Non
         run = find_run(tx, source_run)
         if run.workflow != name:
             raise ConflictError(f"source_run: run {run.id} belongs to the workflow {run.workflow}, not to {name}")
-        if run.parent is not None:
-            raise ConflictError(f"source_run: run {run.id} is a child run; use its parent run {run.parent} instead")
         return _WorkflowSource(schedule, run, recent)
     if schedule is not None and schedule.deployed.digest is not None:
         return _WorkflowSource(schedule, None, recent)
-    candidates = [run.id for run in recent if run.parent is None and run.project == project]
+    candidates = [run.id for run in recent if run.project == project]
     caller = current_access.get().caller
     rows = tx.runs.load(candidates[:1] if caller.is_built_in else candidates)
     # Any submitter can reuse a workflow's name, and must not thereby replace the code that the caller repeats.

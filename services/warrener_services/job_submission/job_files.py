@@ -344,8 +344,7 @@ class JobFiles:
         """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run. This blocks."""
         upstream, upload = build_view(job.layers, batch.manifests), _unwrap(batch.uploads.get(spec.code))
         direct = {layer.task for layer in job.layers if layer.is_direct}
-        is_repeated = job is batch.dispatch and any(layer.task == job.n for layer in job.layers)
-        earlier = [entry for entry in upstream.select(".") if entry.task == job.n] if is_repeated else []
+        earlier: list[Entry] = []
         if given is not None:
             upstream, direct, earlier = FileView([(NO_TASK, given)]), {entry.task for entry in given}, [*given]
         elif not spec.inputs:  # The entries of a merged map have the numbers of its items.
@@ -543,7 +542,7 @@ class JobFiles:
                 upstream, published = await files.load(dispatch.layers), PathPatterns(spec.published)
                 entries = await run_in_thread(lambda: [_add_base(entry, upstream, published) for entry in entries])
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
-            outputs = await files.add_iteration(Manifest(entries), dispatch)
+            outputs = Manifest(entries)
             digest = await retry(files.save, outputs) if outputs else ""
         try:  # The context has been on the job's host, which is not trusted.
             inputs, input_digest, warnings = _CONTEXT.validate_json(collected.context)

@@ -41,7 +41,6 @@ class RunQueryApi(ClientApiBase):
         owner: str | None = None,
         project: str | None = None,
         workflow: str | None = None,
-        parent: str | None = None,
         tags: Sequence[str] = (),
         params: Mapping[str, Json] | None = None,
         outputs: Mapping[str, Json] | None = None,
@@ -65,7 +64,6 @@ class RunQueryApi(ClientApiBase):
             owner: List only the runs of this owner.
             project: List only the runs of this project. The default is the client's project, if it has one.
             workflow: List only the runs of the workflow with this name.
-            parent: List only the child runs of the run with this full ID.
             tags: List only runs that have all of these tags.
             params: List only runs that were given all of these parameter values.
             outputs: List only runs whose tasks' outputs contain all of these values.
@@ -84,7 +82,6 @@ class RunQueryApi(ClientApiBase):
             owner=owner,
             project=project,
             workflow=workflow,
-            parent=parent,
             tag=as_list(tags),
             param=_format_pairs(params),
             output=_format_pairs(outputs),
@@ -121,7 +118,7 @@ class RunQueryApi(ClientApiBase):
             wait_s: How many seconds to wait for the run to differ from the version identified by `etag`.
             etag: The `etag` value of an earlier response.
             max_tasks: The maximum number of tasks to return. Failed and running tasks are returned first.
-            progress: Whether to count the run's tasks as its summary does, including those of child runs.
+            progress: Whether to count the run's tasks as its summary does.
             tasks: Whether to set `tasks`, `counts`, `cached` and `omitted`. Without them, a large run is read quickly.
         """
         query = {"wait_s": wait_s or None, "etag": etag or None, "max_tasks": max_tasks, "progress": progress or None}

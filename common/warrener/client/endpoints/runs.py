@@ -212,7 +212,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         return self._create_handle(_FoundRun(id=found.id, key=found.key, new=False))
 
     async def get_archived_run(self, run: str) -> ArchivedRunView:
-        """Return the workflow and the final state of an archived or purged top-level run, given its full ID.
+        """Return the workflow and the final state of an archived or purged run, given its full ID.
 
         Raises:
             NotFoundError: If nothing is known about such a run.

@@ -391,7 +391,7 @@ class EventQueries(BaseQueries):
     def list_runs_between(
         self, schedule: str, start: datetime, end: datetime, limit: int
     ) -> Sequence[RunWithLogicalTime]:
-        """Return a workflow's latest top-level runs from `start` up to but not including `end`.
+        """Return a workflow's latest runs from `start` up to but not including `end`.
 
         This method, `list_runs_by_id` and `list_latest_runs` also find the recorded outcomes of deleted runs.
         """
@@ -424,7 +424,7 @@ class EventQueries(BaseQueries):
         self, schedule: str, start: datetime, end: datetime, limit: int, states: Sequence[str] = ()
     ) -> list[RunWithLogicalTime]:
         project, _, workflow = schedule.partition("/")
-        conditions = [runs.c.workflow == workflow, runs.c.project == project, runs.c.parent.is_(None)]
+        conditions = [runs.c.workflow == workflow, runs.c.project == project]
         if states:
             conditions.append(or_(runs.c.state.in_(states), *([_WAS_RESTARTED] if RunState.FAILED in states else [])))
         found: list[RunWithLogicalTime] = []

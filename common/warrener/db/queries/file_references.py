@@ -20,7 +20,6 @@ class RunSummary(NamedTuple):
     id: RunId
     workflow: str
     state: str
-    parent: RunId | None
     continues: RunId | None
     site: str | None
     accepted_at: datetime

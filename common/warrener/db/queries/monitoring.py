@@ -11,8 +11,7 @@ slices: a slice ends at the latest time at which some shard has had its share of
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import cached_property, lru_cache
 from heapq import merge
@@ -39,7 +38,6 @@ from sqlalchemy import (
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.run_states import COUNTS_AS_FAILED, FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskFlag, TaskState
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
@@ -53,7 +51,7 @@ from warrener.db.queries.base import (
     to_shard_tuple,
 )
 from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_COUNTED, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
-from warrener.db.queries.tasks import HAS_FAILED, STARTED_AT
+from warrener.db.queries.tasks import HAS_FAILED
 from warrener.db.rows.monitoring import (
     NO_RUN_END,
     FailedAttempt,
@@ -105,12 +103,11 @@ _IS_MAP = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).corre
 _IS_RUNNING = VISIBLE_STATE == TaskState.RUNNING
 _HAS_FAILED_STATE = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
 _IS_HANDLED = and_(_HAS_FAILED_STATE, tasks.c.excused.is_(True), tasks.c.policy.contains('"is_call":true'))
-_HAS_STARTED_CHILD = and_(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n, ~IS_CACHE_HIT)
 _REPEATED_RUN_FIELDS = ("workflow", "logical_time", "project", "params", "finished_at")
 _SELECT_LATER_SUCCESS = (
     select(runs.c.id)
     .where(*(runs.c[name] == bindparam(name) for name in _REPEATED_RUN_FIELDS[:-1]))
-    .where(runs.c.parent.is_(None), runs.c.state == RunState.SUCCEEDED, runs.c.finished_at > bindparam("finished_at"))
+    .where(runs.c.state == RunState.SUCCEEDED, runs.c.finished_at > bindparam("finished_at"))
     .order_by(runs.c.accepted_at.desc())
     .limit(1)
 )
@@ -239,41 +236,29 @@ class MonitoringQueries(BaseQueries):
         return [RunCandidate(position, sizes.get(position.run, 0)) for position in positions]
 
     def count_progress(
-        self, roots: Collection[RunRow], max_tasks: int = MAX_COUNTED_TASKS
+        self, rows: Collection[RunRow], max_tasks: int = MAX_COUNTED_TASKS
     ) -> dict[RunId, RunProgressCounts]:
         """Count the tasks of each run, for its progress.
 
-        A map counts as its items, and a task with a child run as the tasks of that run. The tasks that read a map's
-        items are left out, and so are those that had nothing to run, such as switches. The task that publishes files
-        counts, because a run would otherwise look complete while that task is running, or after it has failed.
+        A map counts as its items. The tasks that read a map's items are left out, and so are those that had nothing to
+        run, such as switches. The task that publishes files counts, because a run would otherwise look complete while
+        that task is running, or after it has failed.
 
-        That requires reading each task. If a run has more than `max_tasks` tasks, or its child runs at one depth do
-        together, then their counts come from their counters and from indexes instead. Only maps are left out there.
+        That requires reading each task. If a run has more than `max_tasks` tasks, its counts come from its counters and
+        from indexes instead. Only maps are left out there.
         """
-        counts = {root.id: RunProgressCounts() for root in roots}
-        level = {
-            root.id: {root.id: root.task_count} for root in roots
-        }  # By root, the runs at one depth with their sizes.
-        while level:
-            small = {root: sizes for root, sizes in level.items() if sum(sizes.values()) <= max_tasks}
-            small_ids = {run for sizes in small.values() for run in sizes}
-            large_ids = {run for root in level.keys() - small.keys() for run in level[root]}
-            by_task, by_counter = self._count_each_task(small_ids), self._read_counters(large_ids)
-            uncreated = self._count_uncreated_items(small_ids | large_ids)
-            for root, sizes in level.items():
-                for run in sizes:
-                    found = (by_task if root in small else by_counter).get(run, RunProgressCounts())
-                    counts[root] += found + RunProgressCounts(total=uncreated.get(run, 0))
-            children = self._list_latest_children(small_ids)
-            level = {
-                root: below
-                for root, sizes in small.items()
-                if (below := {child: size for run in sizes for child, size in children[run].values()})
-            }
-        return counts
+        ids = [run.id for run in rows]
+        if not ids:
+            return {}
+        small = {run.id for run in rows if run.task_count <= max_tasks}
+        counts = self._count_each_task(small) | self._read_counters({*ids} - small)
+        uncreated = self._count_uncreated_items(ids)
+        return {
+            run: counts.get(run, RunProgressCounts()) + RunProgressCounts(total=uncreated.get(run, 0)) for run in ids
+        }
 
     def _count_each_task(self, ids: Collection[RunId]) -> dict[RunId, RunProgressCounts]:
-        """Count the tasks of these runs one by one, except for those that have started child runs."""
+        """Count the tasks of these runs one by one."""
         if not ids:
             return {}
         query, bound = _build_select_progress(self._dialect)
@@ -324,21 +309,12 @@ class MonitoringQueries(BaseQueries):
         query = select(maps.c.run, func.sum(maps.c.size - maps.c.created)).where(self._is_in(maps.c.run, ids))
         return self._fetch_dict(query.where(maps.c.size > 0).group_by(maps.c.run))
 
-    def _list_latest_children(self, ids: Collection[RunId]) -> Mapping[RunId, Mapping[int, tuple[RunId, int]]]:
-        """Return the ID and the number of tasks of the latest child run of each task, by run and task number."""
-        is_current = exists().where(_HAS_STARTED_CHILD, ~IS_REPLACED).correlate(runs)
-        query = select(*runs.c["parent", "parent_n", "id", "tasks"]).where(self._is_in(runs.c.parent, ids), is_current)
-        found = defaultdict[RunId, dict[int, tuple[RunId, int]]](dict)
-        for parent, n, child, size in sorted(self._connection.execute(query), key=lambda row: get_creation_key(row.id)):
-            found[parent][n] = child, size
-        return found
-
     def find_failure(self, run: RunId) -> RunFailure | None:
-        """Return the earliest failure that counts against a run, looking inside its maps and its child runs."""
+        """Return the earliest failure that counts against a run, looking inside its maps."""
         return self.find_failures([run]).get(run)
 
     def find_failures(self, ids: Collection[RunId]) -> dict[RunId, RunFailure]:
-        """Do what `find_failure` does for several runs, with a few queries for each depth of child runs."""
+        """Do what `find_failure` does for several runs."""
         if not ids:
             return {}
         query, bound = _build_select_first_failures(self._dialect)
@@ -352,16 +328,9 @@ class MonitoringQueries(BaseQueries):
                 item = rows.get((run, item_number))
                 is_item_first = item and item.finished_at and task.finished_at and item.finished_at <= task.finished_at
                 first.append(item if item and is_item_first else task)
-        inner_failures = self.find_failures([task.failed_child for task in first if task.failed_child])
         found = self._find_rejections({*ids} - {task.run for task in first})
         for task in first:
-            name = str(task.name)
-            if (inner := inner_failures.get(task.failed_child)) is not None:
-                found[task.run] = replace(inner, label=f"{name}/{inner.label}".removesuffix("/"))
-            else:
-                found[task.run] = RunFailure(
-                    task.run, name, name, str(task.cause or task.state), str(task.message or "")
-                )
+            found[task.run] = RunFailure(str(task.name), str(task.cause or task.state), str(task.message or ""))
         return found
 
     def _find_rejections(self, ids: Collection[RunId]) -> dict[RunId, RunFailure]:
@@ -371,12 +340,10 @@ class MonitoringQueries(BaseQueries):
         by_incident = {build_incident_key(AlertKind.TASK_FAILED, run): run for run in ids}
         query = select(alerts.c.incident, alerts.c.text).where(self._is_in(alerts.c.incident, by_incident))
         reasons = self._fetch_dict(query.order_by(alerts.c.id))
-        return {
-            by_incident[key]: RunFailure(by_incident[key], "", "", "rejected", text) for key, text in reasons.items()
-        }
+        return {by_incident[key]: RunFailure("", "rejected", text) for key, text in reasons.items()}
 
     def find_later_success(self, run: RunRow) -> RunId | None:
-        """Return a top-level run that succeeded after `run` ended, with the same logical time and parameters."""
+        """Return a run that succeeded after `run` ended, with the same logical time and parameters."""
         if run.logical_time is None or run.finished_at is None:
             return None
         return self._connection.scalar(
@@ -498,7 +465,6 @@ class MonitoringQueries(BaseQueries):
         is_match = and_(
             runs.c.project == deployed.project,
             runs.c.state == RunState.SUCCEEDED,
-            runs.c.parent.is_(None),
             runs.c.is_backfill.is_not(True),
             runs.c.origin_type.is_(None) | runs.c.id.in_(triggered),
         )
@@ -515,7 +481,7 @@ class MonitoringQueries(BaseQueries):
         """
         accepted_at = select(runs.c.accepted_at).where(runs.c.id == tasks.c.run).scalar_subquery()
         since = case(
-            (tasks.c.finished_at.is_not(None), STARTED_AT),
+            (tasks.c.finished_at.is_not(None), tasks.c.started_at),
             (tasks.c.state == TaskState.READY, tasks.c.ready_at),
             (tasks.c.state == TaskState.DISPATCHED, tasks.c.dispatched_at),
             else_=func.coalesce(tasks.c.started_at, tasks.c.dispatched_at, tasks.c.ready_at, accepted_at),
@@ -560,7 +526,7 @@ class MonitoringQueries(BaseQueries):
             The tasks, the number of their runs, and whether no tasks were left out.
         """
         ids, is_complete = self._list_latest(workflow, since)
-        started = type_coerce(STARTED_AT, BigInteger)
+        started = type_coerce(tasks.c.started_at, BigInteger)
         query = select(
             *tasks.c["run", "workflow", "name", "state"],
             tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)),
@@ -617,8 +583,7 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
     is_item = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, in_list).correlate(tasks)
     is_top_level = and_(tasks.c.parent.is_(None), ~has_items)
     is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~IS_CACHE_HIT)
-    has_child = exists().where(_HAS_STARTED_CHILD).correlate(tasks)
-    is_counted = and_(or_(is_top_level, is_item), ~is_empty, or_(tasks.c.kind != TaskKind.WORKFLOW, ~has_child))
+    is_counted = and_(or_(is_top_level, is_item), ~is_empty)
     succeeded, failed, running, handled = (
         func.count(case((condition, 1))) for condition in (has_succeeded, _HAS_FAILED_STATE, _IS_RUNNING, _IS_HANDLED)
     )
@@ -645,13 +610,9 @@ def _build_select_first_failures(dialect: str) -> tuple[Select[Any], SqlRowListP
 
 @lru_cache
 def _build_select_failed_tasks(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
-    """Return a query for the bound tasks. `failed_child` is the latest child run of a task, if that run has failed."""
+    """Return a query for the bound tasks."""
     bound = build_task_refs_parameter(dialect)
-    child = select(case((runs.c.state == RunState.FAILED, runs.c.id)))
-    child = child.where(runs.c.parent == tasks.c.run, runs.c.parent_n == tasks.c.n)
-    child = child.order_by(build_filter_key(build_creation_key(runs.c.id)).desc()).limit(1)
-    failed_child = case((tasks.c.kind == TaskKind.WORKFLOW, child.scalar_subquery())).label("failed_child")
-    query = select(*tasks.c["run", "n", "name", "state", "cause", "finished_at", "message"], failed_child)
+    query = select(*tasks.c["run", "n", "name", "state", "cause", "finished_at", "message"])
     return query.join(bound.table, and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)), bound
 
 

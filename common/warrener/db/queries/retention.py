@@ -175,14 +175,14 @@ class RunRetentionQueries(BaseQueries):
                 "run": run.id, "workflow": build_schedule_name(run.project, run.workflow), "state": run.state,
                 "time": run.logical_time or run.accepted_at, "finished_at": run.finished_at,
             }
-            for run in self._connection.execute(select(runs).where(condition, runs.c.parent.is_(None)))
+            for run in self._connection.execute(select(runs).where(condition))
         ]  # fmt: skip
         self._upsert(run_outcomes, rows)
         for workflow in sorted({row["workflow"] for row in rows}):
             self._trim_outcomes(workflow)
 
     def get_outcome(self, run: RunId) -> RunOutcomeRow | None:
-        """Return the outcome of a deleted top-level run, if it is still known."""
+        """Return the outcome of a deleted run, if it is still known."""
         query = select(run_outcomes).where(run_outcomes.c.run == run, run_outcomes.c.state.is_not(None))
         row = self._fetch_first(RunOutcomeRow, query)
         return row if row is not None and self.is_visible(row.workflow.partition("/")[0]) else None

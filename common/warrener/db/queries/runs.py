@@ -42,7 +42,7 @@ from sqlalchemy import (
 )
 
 from warrener.core.errors import InvalidRequestError
-from warrener.core.ids import RunId, RunIdempotencyKey, TaskRef, get_creation_key, is_run_id
+from warrener.core.ids import RunId, RunIdempotencyKey, get_creation_key, is_run_id
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
 from warrener.core.site_location import SiteLocation
@@ -58,7 +58,6 @@ from warrener.db.queries.base import (
 )
 from warrener.db.queries.map_tasks import IS_REPLACED
 from warrener.db.queries.monitoring import MonitoringQueries
-from warrener.db.queries.run_commands import has_pending_command
 from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.run_commands import REOPENING_ACTIONS
 from warrener.db.rows.runs import (
@@ -130,9 +129,6 @@ def _list_candidate_indexes(criteria: RunFilter) -> list[_CandidateIndex]:
         if value is not None:
             ids = select(runs.c.id).where(build_filter_key(column) == value)
             indexes.append(_CandidateIndex(ids, build_filter_key(_CREATED)))
-    if criteria.parent is not None:
-        children = select(runs.c.id).where(runs.c.parent == criteria.parent)
-        indexes.append(_CandidateIndex(children, build_filter_key(_CREATED)))
     return indexes
 
 
@@ -180,7 +176,6 @@ _SELECT_BY_ID_RANGE = (
     .order_by(runs.c.id)
     .limit(LIMIT_PARAMETER)
 )
-_SELECT_ANY_CHILD = select(runs.c.parent).where(runs.c.parent == bindparam("run")).limit(1)
 _SELECT_ANNOTATIONS = (
     select(run_annotations).where(run_annotations.c.run == bindparam("run")).order_by(run_annotations.c.n)
 )
@@ -271,16 +266,16 @@ class RunQueries(BaseQueries):
         )
         return self._fetch_all(_to_run_row, query.order_by(_CREATED).limit(limit))
 
-    def is_any_working(self, ids: Collection[RunId]) -> bool:
-        """Return whether any of these runs has a task that is in progress, or can start without a further event."""
+    def is_working(self, run: RunId) -> bool:
+        """Return whether a run has a task that is in progress, or can start without a further event."""
         is_working = (
             tasks.c.state.in_(sorted({TaskState.READY, *IN_FLIGHT_STATES}))
             | ((tasks.c.state == TaskState.WAITING) & (tasks.c.unmet_needs == 0))
             | tasks.c.wait_type.in_([DeferredWaitType.CACHE, DeferredWaitType.CALLBACK])
-            # The work of a map or a child run is in other rows, so its task counts only while it is being stopped.
+            # The work of a map is in other rows, so its task counts only while it is being stopped.
             | ((tasks.c.state == TaskState.DEFERRED) & tasks.c.cause.is_not(None))
         )
-        return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
+        return bool(self._connection.scalar(select(exists().where(tasks.c.run == run, is_working))))
 
     def list_unfinished_with_tag(self, project: str, tag: str) -> list[RunId]:
         """Return the unfinished runs of a project that have a tag, in the order of their acceptance."""
@@ -325,7 +320,7 @@ class RunQueries(BaseQueries):
         """Return the active runs of local commands that may still start jobs on the target `local`."""
         may_start_jobs = select(tasks.c.n).where(
             tasks.c.run == runs.c.id,
-            tasks.c.kind.in_([TaskKind.JOB, TaskKind.WORKFLOW]),
+            tasks.c.kind == TaskKind.JOB,
             tasks.c.state.not_in(sorted(FINAL_TASK_STATES)),
         )
         query = select(runs.c.id).where(
@@ -359,8 +354,8 @@ class RunQueries(BaseQueries):
         return self._fetch_dict(self._filter_visible(query, runs.c.project).group_by(runs.c.state))
 
     def count_unfinished_by(self, column: Literal["owner", "project"]) -> dict[str, int]:
-        """Count the unfinished runs of each owner or project, except child runs and restarts that wait for a quota."""
-        query = select(runs.c[column], func.count()).where(runs.c.finished_at.is_(None), runs.c.parent.is_(None))
+        """Count the unfinished runs of each owner or project, except restarts that wait for a quota."""
+        query = select(runs.c[column], func.count()).where(runs.c.finished_at.is_(None))
         query = query.where(runs.c.waits_for.is_distinct_from("quota"))
         return self._fetch_dict(query.group_by(runs.c[column]))
 
@@ -399,22 +394,6 @@ class RunQueries(BaseQueries):
         # SQLite allows binary values in text columns, and they could not be written into a scheduling key.
         return {run: (project, SiteLocation(str(site), str(directory or ""))) for run, project, site, directory in rows}
 
-    def get_child(self, ref: TaskRef) -> RunRow | None:
-        """Return the latest child run that a task started."""
-        query = select(*_COLUMNS).where(runs.c.parent == ref.run, runs.c.parent_n == ref.n)
-        return self._fetch_first(_to_run_row, query.order_by(_CREATED.desc()))
-
-    def has_children(self, run: RunId) -> bool:
-        """Return whether a run has any child runs."""
-        return self._connection.scalar(_SELECT_ANY_CHILD, {"run": run}) is not None
-
-    def list_active_children(self, run: RunId) -> Sequence[RunId]:
-        """Return the child runs of a run that are unfinished or have pending commands."""
-        is_active = runs.c.finished_at.is_(None) | has_pending_command()
-        return self._connection.scalars(
-            select(runs.c.id).where(runs.c.parent == run, is_active).order_by(_CREATED)
-        ).all()
-
     def list_paused(self, shards: Collection[int]) -> Sequence[RunId]:
         """Return the IDs of the paused runs in these shards."""
         return self._connection.scalars(
@@ -426,9 +405,9 @@ class RunQueries(BaseQueries):
         bound = {"first": prefix.ljust(16, "0"), "last": prefix.ljust(16, "z"), "limit": limit}
         return self._fetch_all(_to_run_row, self._filter_visible(_SELECT_BY_ID_RANGE, runs.c.project), bound)
 
-    def get_latest_top_level(self, owner: str | None = None, project: str | None = None) -> RunRow | None:
-        """Return the newest run that is not a child run, optionally of one owner or project, if there is one."""
-        query = self._filter_visible(select(*_COLUMNS).where(runs.c.parent.is_(None)), runs.c.project)
+    def get_latest(self, owner: str | None = None, project: str | None = None) -> RunRow | None:
+        """Return the newest run, optionally of one owner or project, if there is one."""
+        query = self._filter_visible(select(*_COLUMNS), runs.c.project)
         if owner is None and project is None:
             return self._fetch_first(_to_run_row, query.order_by(_CREATED.desc()))
         for column, value in ((runs.c.owner, owner), (runs.c.project, project)):
@@ -436,8 +415,8 @@ class RunQueries(BaseQueries):
         return self._fetch_first(_to_run_row, query.order_by(build_filter_key(_CREATED).desc()))
 
     def get_latest_finished(self) -> RunRow | None:
-        """Return the newest finished run that is not a child run, unless very many unfinished ones are newer."""
-        query = select(*runs.c["id", "finished_at"]).where(runs.c.parent.is_(None)).order_by(_CREATED.desc())
+        """Return the newest finished run, unless very many unfinished ones are newer."""
+        query = select(*runs.c["id", "finished_at"]).order_by(_CREATED.desc())
         newest = self._fetch_dict(self._filter_visible(query, runs.c.project).limit(_MAX_NEWER_RUNS))
         return next((self.load([run]).get(run) for run, finished_at in newest.items() if finished_at), None)
 
@@ -567,8 +546,6 @@ def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
         query = query.where(runs.c.owner == criteria.owner)
     if criteria.workflow is not None:
         query = query.where(runs.c.workflow == criteria.workflow)
-    if criteria.parent is not None:
-        query = query.where(runs.c.parent == criteria.parent)
     if criteria.before is not None:
         query = query.where(get_creation_key(criteria.before) > _CREATED)
     return query

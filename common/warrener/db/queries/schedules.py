@@ -56,7 +56,6 @@ from warrener.db.rows.schedules import (
 )
 from warrener.db.tables import (
     HOLDS_ORIGIN_SLOT,
-    INHERITS_ORIGIN,
     IS_GRANT,
     IS_WAITING,
     compacted_occurrences,
@@ -415,10 +414,10 @@ def _build_select_slots(dialect: str) -> tuple[Executable, SqlRowListParameter]:
     active, bound = _build_select_active_runs(dialect, "waits_for", "queue_priority")
     origin = runs.c.origin_type, runs.c.origin_id
     more = runs.c.waits_for, runs.c.queue_priority
-    # There are few `admit` commands and few child runs with an origin, so they are read for all workflows.
-    slot = runs.c.id, runs.c.project, func.coalesce(runs.c.origin_workflow, runs.c.workflow), *origin, *more
+    # There are few `admit` commands, so they are read for all workflows.
+    slot = runs.c.id, runs.c.project, runs.c.workflow, *origin, *more
     grants = select(*slot, true()).select_from(run_commands.join(runs, runs.c.id == run_commands.c.run)).where(IS_GRANT)
-    return union_all(active.add_columns(false()), grants, select(*slot, false()).where(INHERITS_ORIGIN)), bound
+    return union_all(active.add_columns(false()), grants), bound
 
 
 @lru_cache
@@ -426,7 +425,7 @@ def _build_select_active_runs(dialect: str, *more_columns: str) -> tuple[Select[
     bound = SqlRowListParameter(dialect, {"project": Text(), "workflow": Text()})
     named = (runs.c.project == bound.table.c.project) & (runs.c.workflow == bound.table.c.workflow)
     query = select(*runs.c["id", "project", "workflow", "origin_type", "origin_id", *more_columns])
-    query = query.where(HOLDS_ORIGIN_SLOT, runs.c.parent.is_(None))
+    query = query.where(HOLDS_ORIGIN_SLOT)
     if dialect != "postgresql":
         return query.select_from(bound.table.join(runs, named)), bound
     # PostgreSQL expects few active runs, and would compare each with every name. OFFSET forces a lookup for each name.

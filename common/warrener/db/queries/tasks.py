@@ -178,8 +178,6 @@ _DISPLAY_RANK = case(
     {state.value: n for n, state in enumerate(_DISPLAY_ORDER)}, value=tasks.c.state, else_=len(TaskState)
 )
 _COUNTS_AS_FAILED = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
-STARTED_AT = func.coalesce(tasks.c.started_at, case((tasks.c.kind == TaskKind.WORKFLOW, tasks.c.dispatched_at)))
-"""When the latest attempt started. A task that runs a sub-workflow is dispatched, but no worker starts it."""
 IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
 """The condition that users see a task. The task that reads the items of a map is reported through that map."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
@@ -290,7 +288,7 @@ class TaskQueries(BaseQueries):
         query, order = self._build_select_listed(run, criteria), [tasks.c.n.asc()]
         if sort == "duration":
             end = func.coalesce(type_coerce(tasks.c.finished_at, BigInteger), to_microseconds(now))
-            order.insert(0, (end - type_coerce(STARTED_AT, BigInteger)).desc().nulls_last())
+            order.insert(0, (end - type_coerce(tasks.c.started_at, BigInteger)).desc().nulls_last())
         selections: list[ColumnElement[bool]] = [true()]
         if sort == "state":
             failed = select(tasks.c.n).where(tasks.c.run == run, IS_UNSUCCESSFUL, _COUNTS_AS_FAILED)
@@ -452,11 +450,10 @@ class TaskQueries(BaseQueries):
         query = _build_select_active_sample(is_small=run.tasks <= _MAX_SAMPLED_TASKS)
         return self._select(query, {"run": run.id, "shard": run.shard, "key": get_creation_key(run.id), "limit": limit})
 
-    def list_delegating(self, run_ids: Collection[RunId], limit: int) -> Sequence[TaskRow]:
-        """Return up to `limit` deferred tasks of these runs whose work is done by a child run or an external system."""
-        is_delegating = or_(tasks.c.child_run.is_not(None), tasks.c.wait_type == DeferredWaitType.CALLBACK.value)
-        query = select(*_LIST_COLUMNS).where(IS_DELAYED, tasks.c.run.in_(sorted(run_ids)), is_delegating)
-        return self._select(query.limit(limit))
+    def has_external_work(self, run: RunId) -> bool:
+        """Return whether a run has a deferred task whose work is done by an external system."""
+        is_external = tasks.c.wait_type == DeferredWaitType.CALLBACK.value
+        return bool(self._connection.scalar(select(exists().where(IS_DELAYED, tasks.c.run == run, is_external))))
 
     def list_possibly_started(self, run_ids: Collection[RunId], since: datetime, limit: int) -> Sequence[TaskRow]:
         """Return up to `limit` tasks of these runs that a worker has started, or that were dispatched after `since`.

@@ -81,16 +81,12 @@ class RunFailure:
     """The first failure that made a run fail.
 
     Attributes:
-        run: The run of the failed task, which may be a child run.
         task: The name of the task or map item. It is empty if the run could not be planned.
-        label: The name after those of the tasks that started its child run, as in `outer/inner`.
         cause: A `FailureCause`, or the state of a task without one.
         message: The task's complete message, which is untrusted text.
     """
 
-    run: RunId
     task: str
-    label: str
     cause: str
     message: str
 
@@ -132,7 +128,6 @@ class RecentRun(NamedTuple):
     tasks: int
     digest: str
     project: str
-    parent: RunId | None
 
 
 class ReadyTaskCount(NamedTuple):

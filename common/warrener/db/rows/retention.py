@@ -24,7 +24,7 @@ class ArchiveRow:
 
 
 class RunOutcomeRow(NamedTuple):
-    """The final state of a deleted top-level run. `warrener.db.tables` explains the columns."""
+    """The final state of a deleted run. `warrener.db.tables` explains the columns."""
 
     run: RunId
     workflow: str

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Literal, NamedTuple
 
-from warrener.core.ids import DEFAULT_PROJECT, RunId, RunIdempotencyKey, TaskRef
+from warrener.core.ids import DEFAULT_PROJECT, RunId, RunIdempotencyKey
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.site_location import SiteLocation
 from warrener.db.rows.schedules import RunOrigin, RunOriginType, build_schedule_name
@@ -48,15 +48,13 @@ class RunRow:
     on_failure: str | None = None
     """`stop` or `fail_fast`. With `None`, the other tasks continue after a failure."""
     halted: bool | None = None
-    """Whether a failure or an abort has halted the run since it last started."""
+    """Whether a failure has halted the run since it last started."""
     outcome: str | None = None
-    """`succeeded` or `failed`, if a task sets the run's result."""
+    """`succeeded` or `failed`, if the run's driver has reported a result."""
     groups: str | None = None
-    """The maximum number of concurrent tasks per group, as JSON. The key `""` applies to all tasks."""
+    """The values of `max_parallel` in the workflow, as JSON. The key is `""` for all tasks, and `m[]` for a map."""
     max_parallel: int | None = None
     """The submission's limit on all tasks, which applies in addition to `groups` and can be changed later."""
-    parent: RunId | None = None
-    parent_n: int | None = None
     task_class: str | None = None
     """The class of all tasks, if the submission chose one."""
     concurrency: str | None = None
@@ -96,8 +94,6 @@ class RunRow:
     """How many of `tasks` are helpers that users do not see, or have `TaskFlag.UNCOUNTED`."""
     origin_max: int | None = None
     """The maximum number of active runs of this run's trigger. A schedule uses its current `overlap`."""
-    origin_workflow: str | None = None
-    """The workflow of the top-level run, if this is a child run that inherited that run's origin."""
     waits_for: Literal["quota", "origin"] | None = None
     """The next admission check that the run must pass, if one comes before the check of its `concurrency` key."""
     queue_priority: int | None = None
@@ -110,8 +106,6 @@ class RunRow:
 
     While they are, the run does not finish and starts no `finally` tasks.
     """
-    retry_class: str | None = None
-    """The class that provides the default `retries` instead of `task_class`. If empty, each task's own class does."""
     force: bool | None = None
     """Whether the run's tasks run even if their results are cached."""
     check_inputs: bool | None = None
@@ -127,7 +121,7 @@ class RunRow:
     repeated_tasks: str | None = None
     """For a linked run, the names of the earlier run's tasks that a user wants to run again, as a JSON list."""
     env_id: str | None = None
-    """The random ID under which a local server keeps the environment variables of a top-level run's command."""
+    """The random ID under which a local server keeps the environment variables of the run's command."""
     waits_for_env: bool | None = None
     """Whether a local server has paused the run because those variables were lost in a restart."""
     is_backfill: bool | None = None
@@ -178,8 +172,8 @@ class RunRow:
 
     @property
     def origin_schedule(self) -> str:
-        """The deployed workflow whose schedule or trigger started this run or its top-level run."""
-        return build_schedule_name(self.project, self.origin_workflow or self.workflow)
+        """The deployed workflow whose schedule or trigger started this run."""
+        return build_schedule_name(self.project, self.workflow)
 
     @property
     def parent_task(self) -> TaskRef | None:
@@ -269,7 +263,6 @@ class RunFilter:
         tags: Tags that a run must all have.
         params: Names and values of parameters that a run must have been given, as a user would type them.
         outputs: Names and values that must appear in the output of one of the run's tasks.
-        parent: Selects the child runs of the run with this ID.
     """
 
     states: Collection[str] = ()
@@ -282,7 +275,6 @@ class RunFilter:
     outputs: Sequence[tuple[str, str]] = ()
     since: datetime | None = None
     until: datetime | None = None
-    parent: str | None = None
 
     @property
     def is_by_end_time(self) -> bool:
@@ -295,7 +287,7 @@ class RunFilter:
     @property
     def has_conditions(self) -> bool:
         """Whether the filter can exclude a run, other than by the page that it selects."""
-        has_name = any(name is not None for name in (self.owner, self.workflow, self.parent))
+        has_name = any(name is not None for name in (self.owner, self.workflow))
         return has_name or any((self.states, self.tags, self.params, self.outputs, self.since, self.until))
 
 

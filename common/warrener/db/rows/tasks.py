@@ -11,7 +11,7 @@ from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, Ta
 from warrener.core.json_utils import parse_json_object
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_kinds import TaskKind, get_function_name
+from warrener.core.task_kinds import get_function_name
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import (
     AWAITED_RUN_FAILED,
@@ -82,7 +82,6 @@ class TaskRow:
     flags: TaskFlag = TaskFlag.NONE
     wait_type: DeferredWaitType | None = None
     wait_state: TaskWaitState = INITIAL_WAIT_STATE
-    child_run: RunId | None = None
     files: str | None = None
     cache_miss: str | None = None
     partial_output_dir: str | None = None
@@ -166,7 +165,7 @@ class TaskRow:
 
     @property
     def can_resume(self) -> bool:
-        """Whether an earlier attempt did the same work, so that the next one may reuse its checkpoint or child run."""
+        """Whether an earlier attempt did the same work, so that the next one may reuse its checkpoint."""
         return self.attempt >= (self.first_attempt or 1)
 
     @property
@@ -192,18 +191,12 @@ class TaskRow:
 _ACTIVE_STATES = IN_FLIGHT_STATES | {TaskState.READY}
 
 
-def has_active_child_run(row: TaskRow) -> bool:
-    """Return whether a task has a child run in progress."""
-    return row.state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW and row.dispatched_at is not None
-
-
 def is_active(row: TaskRow) -> bool:
-    """Return whether a task counts against the maximum number of parallel tasks of its run and its groups.
+    """Return whether a task counts against the maximum number of parallel tasks of its run and its map.
 
-    A task counts while it is ready or in flight. A sub-workflow task counts while its child run is in progress. For a
-    map, the individual items count.
+    A task counts while it is ready or in flight. For a map, the individual items count.
     """
-    return row.state in _ACTIVE_STATES or has_active_child_run(row)
+    return row.state in _ACTIVE_STATES
 
 
 LARGE_COLUMNS = ("message", "output")

@@ -12,7 +12,6 @@ companions.py               finds the outputs that lie beside the inputs of othe
 path_patterns.py            compares paths that contain wildcards and templates
 temporary_outputs.py        checks temporary outputs, and finds their readers
 file_conflicts.py           detects tasks that would write a file while other tasks read or write it
-sub_workflow_validation.py  validates and orders the sub-workflows of a definition
 plan.py                     the plan of one run
 map_items.py                the items of `for_each` tasks
 unresolved_spec.py          task specs that can be rendered only at run time
@@ -20,5 +19,4 @@ job_templates.py            renders the templates of a job, whose commands can r
 task_results.py             loads the results of upstream tasks for templates
 target_settings.py          applies a target's defaults and limits to a job
 run_admission.py            turns a submission into a run, and enforces `concurrency`
-generated_tasks.py          adds the tasks that a task has generated to the definition of its run
 """

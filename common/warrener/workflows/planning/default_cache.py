@@ -37,8 +37,6 @@ def apply_default_cache(
 ) -> list[TaskSpec]:
     """Return the tasks of a valid workflow, with `cache` or `uncached_reason` set where the default applies.
 
-    A sub-workflow task with an `uncached_reason` turns the default off for the tasks of its child run.
-
     Args:
         workflow: The workflow.
         edges: The dependencies of each task, which must not contain a cycle.
@@ -64,8 +62,8 @@ def apply_default_cache(
         cache = task.data.get("cache")
         if cache is None:
             reason = _find_conflict(task, used, workflow)
-            reason = reason or _find_uncached_need(task, effects)
-            if reason or task.kind is TaskKind.WORKFLOW:
+            reason = reason or _find_uncached_need(effects)
+            if reason:
                 tasks[n] = replace(task, uncached_reason=reason)
                 continue
             cache = {**default, "is_default": True}
@@ -77,9 +75,9 @@ def apply_default_cache(
 
 
 def _is_candidate(task: TaskSpec, workflow: WorkflowSpec) -> bool:
-    """Return whether the default applies to a task that has no `cache` of its own, or to its sub-workflow."""
+    """Return whether the default applies to a task that has no `cache` of its own."""
     if task.uncached_reason or task.kind not in (TaskKind.JOB, TaskKind.CALL):
-        return task.kind is TaskKind.WORKFLOW and not task.uncached_reason
+        return False
     is_command = task.kind is TaskKind.JOB and "function" not in task.spec
     return bool(workflow.default_cache not in (None, False) or (is_command and task.spec.get("outputs")))
 
@@ -90,9 +88,8 @@ def _list_working_needs(
     """Return the tasks in `needs`. A switch or an approval does no work, so its own needs take its place."""
     found: list[int] = []
     for need in task.needs:
-        if need.task != task.generated_by:
-            n = numbers[need.task]
-            found += known[n] if tasks[n].kind in _DECISION_KINDS else [n]
+        n = numbers[need.task]
+        found += known[n] if tasks[n].kind in _DECISION_KINDS else [n]
     return list(dict.fromkeys(found))
 
 
@@ -120,15 +117,8 @@ def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowS
     policy, variable = task.policy, find_attempt_variable(task.spec)
     conflicts = {
         "the workflow's defaults have cache: false": workflow.default_cache is False,
-        "the task that runs its workflow is not cacheable": workflow.is_caller_uncached,
         "it is a finally task": policy.is_finally,
         "it has defer": "defer" in task.data,
-        # The awaited values are part of a job's own key, but not of the keys in a sub-workflow.
-        "it has awaits": task.kind is TaskKind.WORKFLOW and "awaits" in task.data,
-        "it has repeat": policy.repeats,
-        "it has generates_tasks": policy.generates_tasks,
-        "it has abort_on": policy.abort_on is not None,
-        "it has retries.change": bool(policy.retries.change),
         "it has join: any": policy.join is JoinMode.ANY,
         "it depends on the outcome of another task": any(
             need.condition not in (None, ON_EACH) and not need.condition.cases for need in task.needs if need.condition
@@ -140,9 +130,9 @@ def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowS
     return next((reason for reason, applies in conflicts.items() if applies), "")
 
 
-def _find_uncached_need(task: TaskSpec, effects: Sequence[TaskSpec]) -> str:
+def _find_uncached_need(effects: Sequence[TaskSpec]) -> str:
     for need in effects:
-        if "cache" not in need.data or task.kind is TaskKind.WORKFLOW:
+        if "cache" not in need.data:
             detail = "is not cached" if need.spec.get("outputs") else "declares no outputs"
             return f"it needs {need.name}, which {detail}"
     return ""

@@ -10,11 +10,11 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, TypeVar
 
 from warrener.core.caches import TextCache, cache_by_text
@@ -27,7 +27,6 @@ from warrener.core.validation_messages import (
     describe_value,
     find_non_json,
     format_location,
-    format_name,
     format_problems,
     sort_problems,
 )
@@ -50,7 +49,6 @@ from warrener.workflows.planning.graph import (
     find_cycle_problems,
     list_free_names,
     list_spec_templates,
-    make_generator_edge_neutral,
     validate_finally_tasks,
 )
 from warrener.workflows.planning.item_paths import list_variables
@@ -65,22 +63,14 @@ from warrener.workflows.planning.plan import (
     add_to_run_group,
     plan_tasks,
     render_concurrency_key,
-    resolve_limit,
     resolve_limits,
     serialize_spec,
     validate_constant_conditions,
     validate_constant_templates,
 )
 from warrener.workflows.planning.stored_plan import decode_plan, dump_tasks, encode_plan, load_tasks
-from warrener.workflows.planning.sub_workflow_validation import (
-    build_sub_definition,
-    list_called_workflows,
-    propagate_shared_fields,
-    sort_sub_workflows,
-    validate_call_params,
-)
 from warrener.workflows.planning.temporary_outputs import find_temporary_problems, list_temporary_needs
-from warrener.workflows.planning.unresolved_spec import render_spec, validate_spec
+from warrener.workflows.planning.unresolved_spec import validate_spec
 from warrener.workflows.spec import workflow as fields
 from warrener.workflows.spec.control_flow import TABLES
 from warrener.workflows.spec.data_fields import split_map_data
@@ -88,9 +78,8 @@ from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS, get_glob_path
 from warrener.workflows.spec.params import ParamSpec, get_project_paths, resolve_params
 from warrener.workflows.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
-from warrener.workflows.spec.secrets import extract_secrets, validate_secret_params
-from warrener.workflows.spec.software import merge_software
-from warrener.workflows.spec.task import TaskSpec, apply_inheritance, get_limit_family
+from warrener.workflows.spec.secrets import extract_secrets
+from warrener.workflows.spec.task import TaskSpec, get_limit_family
 from warrener.workflows.spec.task_parser import find_unretried_defaults
 from warrener.workflows.spec.template_checks import (
     find_constant_date_formats,
@@ -107,12 +96,9 @@ T = TypeVar("T")
 _MAX_CACHED_LENGTH = 512 * 1024
 """The maximum length, in JSON characters, of a definition that is cached in parsed form.
 
-The cache pays off because submissions usually repeat the same workflow. A definition with sub-workflows must not exceed
-this length, because the scheduler loads it again for every task that starts a sub-workflow.
+The cache pays off because submissions usually repeat the same workflow.
 """
 _MAX_STORED_PLAN_LENGTH = 16 * 1024 * 1024
-MAX_TOTAL_TASKS = 1_000_000
-"""The maximum number of tasks in a run and all its child runs, as far as the definition determines that number."""
 _FILE_MATCHING_COST = 100_000
 """The cost per task of comparing inputs and outputs again for a run, in `TemplateCostBudget` units."""
 _FOLLOWER_FIELDS = ("as", "max_items", "max_parallel", "tolerate", "on_failure")
@@ -147,25 +133,18 @@ class WorkflowDefinition:
     """The number of `finally` tasks, or None if there are none."""
     on_failure: str | None
     groups: Mapping[str, int]
-    """The maximum number of concurrently active tasks per group in one run. The group "" contains all tasks."""
-    children: Mapping[str, WorkflowDefinition]
-    """The definitions of the sub-workflows, by name."""
-    total_task_count: int
-    """The number of tasks including those of sub-workflows, as far as the definition determines it."""
+    """The values of `max_parallel`, under the key "" for the workflow and `m[]` for a map `m`."""
     limits: frozenset[LimitUse]
-    """The named concurrency limits that its tasks and sub-workflows use.
+    """The named concurrency limits that its tasks use.
 
     A name with a template is given as its fixed prefix followed by `*`, such as `writer:*`.
     """
     classes: frozenset[str]
-    """The task classes that its tasks and sub-workflows use."""
+    """The task classes that its tasks use."""
     concurrency: fields.RunConcurrencySpec | None
-    unbounded_groups: frozenset[str]
-    """The groups without a `max` that its tasks belong to, including the tasks of sub-workflows."""
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
     _graph: _DeclaredGraph | None = field(repr=False)
     """What is needed to infer the dependencies from files again, if they can depend on the parameters of a run."""
-    _uncached_tasks: frozenset[str] = field(repr=False)
 
     @classmethod
     def parse(
@@ -190,12 +169,6 @@ class WorkflowDefinition:
         text = dump_json_unicode(dict(definition))
         if message := fields.get_size_error(text):
             raise InvalidWorkflowError([f"{locate(())}: {message}"])
-        if definition.get("workflows") and (length := len(dump_json(dict(definition)))) > _MAX_CACHED_LENGTH:
-            message = (
-                f"a workflow with sub-workflows can have at most {_MAX_CACHED_LENGTH:,} characters, "
-                f"and this one has {length:,}"
-            )
-            raise InvalidWorkflowError([f"{locate(('workflows',))}: {message}"])
         if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
             return _parse_cached(text)
         return _parse_definition(json.loads(text), locate, TemplateCostBudget())
@@ -221,7 +194,7 @@ class WorkflowDefinition:
         if (loaded := _loaded.get(text)) is None:
             definition = json.loads(text)
             if (plan := decode_plan(text, read_plan())) is not None:
-                loaded = _load_with_children(definition, plan)
+                loaded = _load_fields(definition, plan)
             else:
                 loaded = _parse_definition(definition, format_location, TemplateCostBudget(), accepted=True)
             if len(text) <= _MAX_CACHED_LENGTH:
@@ -236,21 +209,18 @@ class WorkflowDefinition:
     @cached_property
     def stored_plan(self) -> str | None:
         """The plan to store with the definition, or None if it is too large or its graph differs between runs."""
-        if any(workflow._graph is not None for workflow in (self, *self.children.values())):  # noqa: SLF001
+        if self._graph is not None:
             return None
-        children = {name: child._dump_fields() for name, child in self.children.items()}  # noqa: SLF001
-        plan = encode_plan(self.text, [self._dump_fields(), children])
-        return plan if len(plan) <= _MAX_STORED_PLAN_LENGTH else None
-
-    def _dump_fields(self) -> dict[str, Json]:
-        return {
+        stored = {
             **{name: getattr(self, name) for name in _JSON_FIELDS},
-            **{name: sorted(getattr(self, name)) for name in (*_NAME_SET_FIELDS, "limits")},
+            "classes": sorted(self.classes),
+            "limits": sorted(self.limits),
             "params": {name: spec.model_dump(exclude_unset=True) for name, spec in self.params.items()},
             "concurrency": self.concurrency and self.concurrency.model_dump(exclude_unset=True),
-            "children": [*self.children],
             "tasks": dump_tasks(self._tasks),
         }
+        plan = encode_plan(self.text, stored)
+        return plan if len(plan) <= _MAX_STORED_PLAN_LENGTH else None
 
     @property
     def task_names(self) -> tuple[str, ...]:
@@ -316,47 +286,6 @@ class WorkflowDefinition:
             raise InvalidWorkflowError(format_problems(problems))
         return tasks
 
-    def build_sub_workflow(
-        self, task: str, workflow: str, params: Mapping[str, Json], run: RunAttributes, eval_budget: TemplateCostBudget
-    ) -> WorkflowDefinition:
-        """Return the definition for the child run of a task, including the settings that the child run inherits.
-
-        Args:
-            task: The name of the calling task, or of its map.
-            workflow: The name of the sub-workflow.
-            params: The parameters of the parent run.
-            run: The attributes of the parent run.
-            eval_budget: Accumulates the cost of evaluating templates.
-
-        Raises:
-            InvalidWorkflowError: If the sub-workflow is invalid with the inherited settings.
-        """
-
-        def get_context() -> dict[str, Json]:
-            return {"params": self.resolve_params(params), "run": self._get_run_fields(run)}
-
-        def resolve(use: LimitUse) -> LimitUse:
-            if TEMPLATE_OPEN not in use.name:
-                return use
-            return resolve_limit(use, get_context(), eval_budget, ("tasks", task, "limits"))
-
-        raw_task = self.definition["tasks"].get(task, {})
-        inner = apply_inheritance(
-            self.definition,
-            raw_task,
-            self.children[workflow].definition,
-            resolve,
-            is_uncached=task in self._uncached_tasks,
-        )
-        if software := merge_software({}, self.definition.get("defaults", {})):
-            problems, context = list[ValidationProblem](), get_context()
-            software = render_spec(TaskKind.ENV, software, context, ("defaults",), problems, eval_budget=eval_budget)
-            if problems:
-                raise InvalidWorkflowError(format_problems(problems))
-            own = inner.get("defaults", {})
-            inner["defaults"] = own | merge_software(software, own)
-        return WorkflowDefinition.load_stored(dump_json(inner))
-
     def get_concurrency_key(
         self, params: Mapping[str, Json], run: RunAttributes, eval_budget: TemplateCostBudget
     ) -> str:
@@ -369,49 +298,27 @@ class WorkflowDefinition:
 
     def find_static_problems(self) -> list[ValidationProblem]:
         """Return the errors in `when` conditions and `for_each` lists that do not depend on a run's parameters."""
-        eval_budget = TemplateCostBudget()
-        problems = validate_constant_conditions(self._tasks, eval_budget)
-        for name, child in self.children.items():
-            child_problems = validate_constant_conditions(child._tasks, eval_budget)  # noqa: SLF001
-            problems += [replace(problem, path=("workflows", name, *problem.path)) for problem in child_problems]
-        return problems
+        return validate_constant_conditions(self._tasks, TemplateCostBudget())
 
     def _get_run_fields(self, run: RunAttributes) -> dict[str, Json]:
         timestamp = run.logical_time.astimezone(UTC).isoformat() if run.logical_time else None
         return dict(zip(RUN_FIELDS, (run.id, timestamp, run.owner, self.name), strict=True))
 
 
-_JSON_FIELDS = ("name", "version", "digest", "finally_count", "on_failure", "groups", "total_task_count")
-_NAME_SET_FIELDS = ("classes", "unbounded_groups", "_uncached_tasks")
+_JSON_FIELDS = ("name", "version", "digest", "finally_count", "on_failure", "groups")
 
 
-def _load_with_children(definition: dict[str, Json], plan: Json) -> WorkflowDefinition:
-    """Build a definition from its stored plan, which lists each sub-workflow after those that it runs."""
-    stored, stored_children = plan
-    children: dict[str, WorkflowDefinition] = {}
-    if stored_children:
-        bodies = propagate_shared_fields(definition["workflows"], definition, [])
-        calls = {name: list_called_workflows(body) for name, body in bodies.items()}
-        for name, child in stored_children.items():
-            children[name] = _load_fields(build_sub_definition(name, bodies, calls), child, children)
-    return _load_fields(definition, stored, children)
-
-
-def _load_fields(
-    definition: dict[str, Json], stored: Mapping[str, Json], children: Mapping[str, WorkflowDefinition]
-) -> WorkflowDefinition:
-    values = {name: stored[name] for name in _JSON_FIELDS} | {
-        name: frozenset(stored[name]) for name in _NAME_SET_FIELDS
-    }
+def _load_fields(definition: dict[str, Json], stored: Mapping[str, Json]) -> WorkflowDefinition:
+    """Build a definition from its stored plan."""
     return WorkflowDefinition(
         definition=definition,
         params={name: ParamSpec.model_validate(spec) for name, spec in stored["params"].items()},
         concurrency=stored["concurrency"] and fields.RunConcurrencySpec.model_construct(**stored["concurrency"]),
-        children={name: children[name] for name in stored["children"]},
+        classes=frozenset(stored["classes"]),
         limits=frozenset(map(LimitUse._make, stored["limits"])),
         _tasks=tuple(load_tasks(stored["tasks"])),
         _graph=None,
-        **values,
+        **{name: stored[name] for name in _JSON_FIELDS},
     )
 
 
@@ -433,7 +340,6 @@ def _parse_definition(
     definition: dict[str, Any],
     locate: Callable[[JsonPath], str],
     eval_budget: TemplateCostBudget,
-    parsed_children: Mapping[str, WorkflowDefinition] | None = None,
     *,
     accepted: bool = False,
 ) -> WorkflowDefinition:
@@ -442,22 +348,15 @@ def _parse_definition(
     Args:
         definition: The workflow as JSON.
         locate: Formats the location of a problem.
-        eval_budget: Is shared by the constant templates of the definition and of all its sub-workflows.
-        parsed_children: For a sub-workflow, the sub-workflows that have already been validated.
+        eval_budget: Accumulates the cost of the definition's constant templates.
         accepted: Whether to skip the checks that the definition has already passed at submission.
     """
     problems: list[ValidationProblem] = []
-    inner, child_errors = definition.get("workflows") or {}, list[str]()
-    if parsed_children is None:
-        bodies = propagate_shared_fields(inner, definition, problems)
-        children, child_errors = _parse_sub_workflows(bodies, problems, locate, eval_budget, accepted=accepted)
-    else:
-        children = {name: parsed_children[name] for name in inner if name in parsed_children}
     workflow = fields.parse_workflow_spec(definition, problems)
     graph = None
     if workflow is not None:
         workflow = replace(workflow, tasks=infer_item_rules(workflow.tasks, problems))
-        graph = _build_graph(workflow, definition, problems, children, inner if isinstance(inner, dict) else ())
+        graph = _build_graph(workflow, definition, problems)
     tasks = () if graph is None else _link_tasks(graph, problems)
     if not accepted:
         problems.extend(find_constant_date_formats(definition))
@@ -467,60 +366,32 @@ def _parse_definition(
             for task in workflow.tasks:
                 problems.extend(find_unretried_defaults(task))
         validate_constant_templates(tasks, eval_budget, problems)
-        _validate_schedule_and_trigger(
-            definition, None if child_errors else workflow, problems, is_inner=parsed_children is not None
-        )
-    # A child run with a concurrency key could end up waiting for its parent.
-    problems.extend(
-        ValidationProblem(
-            ("workflows", name, "concurrency"), "allowed only in the top-level workflow; use limits instead"
-        )
-        for name, child in children.items()
-        if child.concurrency is not None
-    )
-    total_tasks = _count_total_tasks(tasks, children)
-    if parsed_children is None and total_tasks > MAX_TOTAL_TASKS and not accepted:
-        message = f"the workflow has {total_tasks:,} tasks including its sub-workflows"
-        problems.append(ValidationProblem(("workflows",), f"{message}; the maximum is {MAX_TOTAL_TASKS:,}"))
-    if problems or child_errors or workflow is None:
-        raise InvalidWorkflowError([*format_problems(sort_problems(problems, definition), locate), *child_errors])
+        _validate_schedule_and_trigger(definition, workflow, problems)
+    if problems or workflow is None:
+        raise InvalidWorkflowError(format_problems(sort_problems(problems, definition), locate))
     check_cpu_limit()  # Some steps tolerate templates that fail. Their result is incomplete if they were interrupted.
     policies = [task.plan.policy for task in tasks]
-    classes = frozenset(policy.task_class for policy in policies if policy.task_class)
-    unbounded_groups = frozenset(policy.group for policy in policies if policy.group)
     return WorkflowDefinition(
         name=workflow.name,
         version=workflow.version,
-        digest=_compute_digest(definition, children),
+        digest=_compute_digest(definition),
         definition=definition,
         params=workflow.params,
         finally_count=sum(policy.is_finally for policy in policies) or None,
         on_failure=workflow.on_failure,
         groups=workflow.groups,
-        children=children,
-        total_task_count=total_tasks,
-        limits=_collect_limits(tasks, children),
-        classes=classes.union(*(child.classes for child in children.values())),
+        limits=_collect_limits(tasks),
+        classes=frozenset(policy.task_class for policy in policies if policy.task_class),
         concurrency=workflow.concurrency,
-        unbounded_groups=unbounded_groups.union(*(child.unbounded_groups for child in children.values())),
         _tasks=tasks,
         _graph=graph if graph is not None and graph.files.needs_params else None,
-        _uncached_tasks=frozenset(task.plan.name for task in tasks if task.plan.uncached_reason),
     )
 
 
 def _validate_schedule_and_trigger(
-    definition: Mapping[str, Json],
-    workflow: fields.WorkflowSpec | None,
-    problems: list[ValidationProblem],
-    *,
-    is_inner: bool,
+    definition: Mapping[str, Json], workflow: fields.WorkflowSpec | None, problems: list[ValidationProblem]
 ) -> None:
     """Validate the schedule and the event trigger of a workflow."""
-    if is_inner:
-        outer = (name for name in ("schedule", "on", "datasets") if name in definition)
-        problems.extend(ValidationProblem((name,), "allowed only in the top-level workflow") for name in outer)
-        return
     if (schedule := parse_schedule(definition, problems)) is not None and workflow is not None:
         problems.extend(validate_schedule_params(schedule, workflow.params))
     if (trigger := parse_trigger(definition, problems)) and workflow is not None:
@@ -529,19 +400,15 @@ def _validate_schedule_and_trigger(
         problems.extend(find_self_loops(definition, trigger))
 
 
-def _collect_limits(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> frozenset[LimitUse]:
+def _collect_limits(tasks: Sequence[ParsedTask]) -> frozenset[LimitUse]:
     own = {use for key in {task.plan.scheduling_key for task in tasks} for use in key.limits}
     own.update(use._replace(name=get_limit_family(use.name)) for task in tasks for use in task.plan.templated_limits)
-    return frozenset(own).union(*(child.limits for child in children.values()))
+    return frozenset(own)
 
 
-def _compute_digest(definition: dict[str, Any], children: Mapping[str, WorkflowDefinition]) -> str:
-    """Return the digest that identifies a definition: a hash of its content and task order, ignoring formatting.
-
-    Sub-workflows are represented by their own digests.
-    """
-    inner = {"workflows": {name: child.digest for name, child in children.items()}} if children else {}
-    content: list[Any] = [{**definition, **inner}, list(definition["tasks"])]
+def _compute_digest(definition: dict[str, Any]) -> str:
+    """Return the digest that identifies a definition: a hash of its content and task order, ignoring formatting."""
+    content: list[Any] = [definition, list(definition["tasks"])]
     if cases := _get_case_order(definition["tasks"]):
         content.append(cases)
     canonical = json.dumps(content, sort_keys=True, ensure_ascii=False, separators=(",", ":"))
@@ -560,68 +427,6 @@ def _get_case_order(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
 # ── Parsing: the work that is shared by all runs ────────────────────────────────────────────────────────────
 
 
-def _parse_sub_workflows(
-    bodies: Json,
-    problems: list[ValidationProblem],
-    locate: Callable[[JsonPath], str],
-    eval_budget: TemplateCostBudget,
-    *,
-    accepted: bool,
-) -> tuple[dict[str, WorkflowDefinition], list[str]]:
-    """Parse the sub-workflows of a definition. Return the valid ones, and the error messages of the others."""
-    if not isinstance(bodies, dict):
-        return {}, []  # This is reported when the top-level fields are validated.
-    found: dict[str, WorkflowDefinition] = {}
-    child_errors: list[str] = []
-    calls = {name: list_called_workflows(body) for name, body in bodies.items() if isinstance(body, dict)}
-    for name in sort_sub_workflows(bodies, calls, problems):
-        locate_inner = partial(lambda name, path: locate(("workflows", name, *path)), name)
-        try:  # Sub-workflows share their parsed children, because a hundred copies would take a gigabyte.
-            found[name] = _parse_definition(
-                build_sub_definition(name, bodies, calls), locate_inner, eval_budget, found, accepted=accepted
-            )
-        except InvalidWorkflowError as error:
-            child_errors.extend(problem for problem in error.problems if problem not in child_errors)
-    return found, child_errors
-
-
-def _count_total_tasks(tasks: Sequence[ParsedTask], children: Mapping[str, WorkflowDefinition]) -> int:
-    """Return the number of tasks, including the tasks of sub-workflows.
-
-    A sub-workflow counts once per `for_each` item, or just once if the items are not known yet.
-    """
-    total = len(tasks)
-    for task in tasks:
-        if task.plan.kind is TaskKind.WORKFLOW:
-            over = None if task.for_each is None else task.for_each.fields.get("over")
-            items = len(over) if isinstance(over, (list, tuple)) else 1
-            total += items * children[str(task.plan.spec["name"])].total_task_count
-    return total
-
-
-def _validate_sub_workflow_task(
-    task: TaskSpec, children: Mapping[str, WorkflowDefinition], inner: Container[str], groups: Mapping[str, int]
-) -> Iterator[ValidationProblem]:
-    """Yield the problems of a sub-workflow task. `inner` names all sub-workflows, including the invalid ones."""
-    name = task.spec["name"]
-    if name in inner and name not in children:
-        yield ValidationProblem(
-            (*task.task_path, "workflow"), f"the sub-workflow {format_name(name)} is invalid; see the other errors"
-        )
-    elif name not in children:
-        message = f"there is no workflow {describe_value(name).removeprefix('the text ')} in workflows:"
-        yield ValidationProblem((*task.task_path, "workflow"), message, str(name), children)
-    else:
-        yield from validate_call_params(task.spec["params"], children[name].params, (*task.task_path, "params"))
-        for group in sorted(children[name].unbounded_groups & groups.keys())[:1]:
-            message = (
-                f"a task of {format_name(name)} uses the group '{format_name(group)}', "
-                "whose max does not apply to sub-workflows"
-            )
-            advice = "give the sub-workflow its own entry in groups:, or use a limit that both workflows share"
-            yield ValidationProblem((*task.task_path, "workflow"), f"{message}; {advice}")
-
-
 @dataclass(frozen=True, slots=True)
 class _DeclaredGraph:
     """The valid tasks of a workflow with the edges that its author declared, and with what follows from their files."""
@@ -638,11 +443,7 @@ class _DeclaredGraph:
 
 
 def _build_graph(
-    workflow: fields.WorkflowSpec,
-    definition: Mapping[str, Json],
-    problems: list[ValidationProblem],
-    children: Mapping[str, WorkflowDefinition],
-    inner: Container[str],
+    workflow: fields.WorkflowSpec, definition: Mapping[str, Json], problems: list[ValidationProblem]
 ) -> _DeclaredGraph | None:
     """Validate the tasks of a workflow and find their dependencies. Return None if there are problems."""
     numbers = {task.name: n for n, task in enumerate(workflow.tasks)}
@@ -657,12 +458,6 @@ def _build_graph(
     for task in workflow.tasks:
         if task.kind is TaskKind.JOB:
             problems.extend(extract_secrets(task.spec, workflow.params, task.spec_path))
-        elif task.kind is TaskKind.WORKFLOW:
-            problems.extend(_validate_sub_workflow_task(task, children, inner, workflow.groups))
-            if (child := children.get(task.spec["name"])) is not None:
-                task.spec["digest"] = child.digest
-                given, path = task.spec["params"], (*task.task_path, "params")
-                problems.extend(validate_secret_params(given, child.params, path, workflow.params))
     if problems:
         return None
     problems.extend(validate_finally_tasks(workflow.tasks, workflow.finally_tasks, edges))
@@ -687,7 +482,6 @@ def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tup
         problems.extend(find_temporary_problems(tasks, edges))
     if problems:
         return ()
-    edges = [make_generator_edge_neutral(task, own, graph.numbers) for task, own in zip(tasks, edges, strict=True)]
     certain = {n: inferred.certain_writers for n, inferred in files.items()}
     tasks = apply_default_cache(replace(graph.workflow, tasks=tuple(tasks)), edges, graph.references, certain)
     tasks, all_edges = add_environment_edges(tasks, edges, graph.numbers)
@@ -773,7 +567,7 @@ def _parse_task(
     task_refs, numbers = graph.references[n], graph.numbers
     spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
     gather = _build_item_fields(n, graph) if for_each is None and graph.files.by_task.get(n, _NO_FILES).links else None
-    is_plain = not gather and task.when is None and task.for_each is None and task.repeat is None and not task.data
+    is_plain = not gather and task.when is None and task.for_each is None and not task.data
     is_constant = is_plain and references == NO_REFERENCES and not is_workerless and not task.environment
     is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
     # A job's resources are known only when the settings of its target have been applied.
@@ -799,12 +593,11 @@ def _parse_task(
     followed = {graph.workflow.tasks[upstream].name for upstream in graph.files.by_task.get(n, _NO_FILES).followed}
     task_numbers = {name: numbers[name] for name in sorted((references.tasks | task_refs.items.tasks) - followed)}
     task_numbers |= {task.environment: numbers[task.environment]} if task.environment else {}
-    repeat = None if task.repeat is None else task.repeat.to_dict()
     data = split_map_data(task.data, () if task.for_each is None else task.item_rule.names, followed)
     data |= {"gather": gather} if gather else {}
     if graph.workflow.selection and task.name in graph.workflow.selection.forced and "cache" in task.data:
         data["is_forced"] = True
-    return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, repeat, data)
+    return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, data)
 
 
 def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
@@ -867,5 +660,4 @@ def _parse_for_each(n: int, graph: _DeclaredGraph) -> ParsedForEach | None:
 
 def _varies_by_attempt(task: TaskSpec) -> bool:
     """Return whether the spec that is dispatched for a task may differ between attempts."""
-    policy = task.policy
-    return bool(policy.retries.change or task.environment) or policy.repeats or policy.uses_events
+    return bool(task.environment) or task.policy.uses_events

@@ -222,5 +222,5 @@ class _TaskConcurrencyAnalyzer(NamedTuple):
         return not isinstance(over, (list, tuple)) or len(over) > 1
 
     def _are_serialized(self, first: TaskSpec, other: TaskSpec) -> bool:
-        """Return whether a group limit, such as a map's `max_parallel`, lets only one of the tasks run at a time."""
+        """Return whether the `max_parallel` of their run or map lets only one of the tasks run at a time."""
         return any(self.groups.get(group) == 1 for group in {*first.policy.groups} & {*other.policy.groups})

@@ -154,7 +154,7 @@ def infer_file_dependencies(
 
 def _find_unproduced_results(tasks: Sequence[TaskSpec], matcher: _FileMatcher) -> Iterator[ValidationProblem]:
     """Yield a problem for each entry of `publish` that no task writes in time. The publish task is the last one."""
-    is_open = any(task.policy.generates_tasks or task.policy.is_driver for task in tasks)
+    is_open = any(task.policy.is_driver for task in tasks)
     if not tasks or tasks[-1].name != PUBLISH_TASK_NAME or is_open:
         return
     uses = [*matcher.iter_inputs(len(tasks) - 1)]
@@ -407,7 +407,7 @@ class _EdgeBuilder:
             return {}
         self._skippable = self._find_skippable(matches) if self._has_branches else set()
         by_reader: defaultdict[int, list[_Match]] = defaultdict(list)
-        for match in filter(self._check_generated_writer, matches):
+        for match in matches:
             by_reader[match.read.n].append(match)
         for n, task in enumerate(self._tasks):
             if n in by_reader or task.inherits_items or task.item_rule.sources:
@@ -527,24 +527,6 @@ class _EdgeBuilder:
         self._problems.append(
             ValidationProblem(first.read.path.location, f"dependency cycle through files: {shown}. {advice}")
         )
-
-    def _check_generated_writer(self, match: _Match) -> bool:
-        """Return whether the reader is certain to still be waiting when the writer is added to the run."""
-        writer, reader = self._tasks[match.written.n], match.read.n
-        generator = self._numbers.get(writer.generated_by) if writer.generated_by else None
-        if (
-            generator is None
-            or self._get_phase(reader) > self._get_phase(generator)
-            or self._declared_order.is_before(generator, reader)
-        ):
-            return True
-        if match.overlap > Overlap.POSSIBLE:
-            message = (
-                f"the generated task '{writer.name}' writes {match.read.path.text[:200]}, but this task may already "
-                f"have read it; add needs: [{{task: {writer.generated_by}, with_generated: true}}]"
-            )
-            self._problems.append(ValidationProblem(match.read.path.location, message))
-        return False
 
     def _add_dependencies(self, n: int, matches: Sequence[_Match]) -> None:
         task, declared, result = self._tasks[n], self._declared[n], self._results[n]
@@ -742,14 +724,11 @@ class _EdgeBuilder:
         needs = self._declared[reader]
         return bool(needs) and all(self._success_order.is_before(writer, need) for need in needs)
 
-    def _has_own_needs(self, n: int) -> bool:
-        return any(self._tasks[need].name != self._tasks[n].generated_by for need in self._declared[n])
-
     def _adapt_to_join(self, n: int, condition: EdgeCondition | None) -> EdgeCondition | None:
         """An explicit `join` applies to the task's `needs`, or to the writers of its inputs if it has no `needs`."""
         if self._tasks[n].policy.join is JoinMode.ALL_SUCCEEDED:
             return condition
-        return ON_NOT_FAILED if self._has_own_needs(n) else None
+        return ON_NOT_FAILED if self._declared[n] else None
 
     def _check_join_any(self, n: int, matches: Sequence[_Match]) -> None:
         """Report a task that `join: any` could start before one of its inputs is written."""
@@ -759,7 +738,7 @@ class _EdgeBuilder:
             if match.written.n in edges:
                 by_input[match.read].add(match.written.n)
         for read, writers in by_input.items():
-            if self._has_own_needs(n) or len(writers) < len(edges) or (self._results[n].followed and len(edges) > 1):
+            if self._declared[n] or len(writers) < len(edges) or (self._results[n].followed and len(edges) > 1):
                 message = (
                     f"with join: any, the task could start before '{self._tasks[min(writers)].name}' has written "
                     f"{read.path.text[:200]}; use another join"

@@ -33,10 +33,9 @@ from warrener.scheduling.joins import (
 )
 from warrener.workflows.planning.job_templates import can_use_job_variables, compile_command_template
 from warrener.workflows.spec import workflow as fields
-from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT, RESERVED_NAMES
+from warrener.workflows.spec.control_flow import RESERVED_NAMES
 from warrener.workflows.spec.data_fields import iter_data_templates
 from warrener.workflows.spec.job_files import FILE_FIELDS, list_file_locations
-from warrener.workflows.spec.params import ParamSpec, validate_param_value
 from warrener.workflows.spec.secrets import find_misplaced_secrets
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS
@@ -294,13 +293,12 @@ def collect_references(
 ) -> TaskTemplateReferences:
     """Return the names that a task's templates and expressions refer to. Invalid names are added to `problems`."""
     for_each = task.for_each
-    variables = (*(FIRST_ITERATION_CONTEXT if task.repeat is not None else ()), *task.item_rule.names)
+    variables = task.item_rule.names
     found = NO_REFERENCES
     for templates, extra_names in _iter_task_templates(task):
         found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
-    problems.extend(_validate_retry_changes(task, found, workflow.params))
-    if "cache" in task.data and (found.attempt or task.policy.retries.change):
-        message = "a cached task must be the same in every attempt; do not use attempt or retries.change with cache"
+    if "cache" in task.data and found.attempt:
+        message = "a cached task must be the same in every attempt; do not use attempt with cache"
         problems.append(ValidationProblem((*task.task_path, "cache"), message))
     if for_each is None or task.inherits_items:
         return TaskTemplateReferences(found)
@@ -335,7 +333,7 @@ def list_free_names(task: TaskSpec) -> list[str]:
         for _, text, compile_text in templates:
             with suppress(TemplateError):
                 found |= compile_text(text).references.names.difference(extra_names)
-    return sorted(found.difference(RESERVED_NAMES, FIRST_ITERATION_CONTEXT if task.repeat else ()))
+    return sorted(found.difference(RESERVED_NAMES))
 
 
 def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSource], Sequence[str]]]:
@@ -363,8 +361,6 @@ def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSou
             yield [(path, text, compile_template)], runtime_names
     for path, text in _iter_expressions(task):
         yield [(path, text, compile_expression)], () if path[2] == "when" else runtime_names
-    if task.repeat is not None and task.repeat.until is not None:
-        yield [((*task.task_path, "repeat", "until"), task.repeat.until, compile_expression)], ["output"]
     if task.for_each is not None and task.for_each.key is not None:
         yield [((*task.task_path, "for_each", "key"), task.for_each.key, compile_expression)], ()
     for template in iter_data_templates(task.data):
@@ -412,23 +408,6 @@ def _iter_expressions(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
             yield from (((*task.spec_path, "cases", text), text) for text in task.spec["cases"])
         else:
             yield (*task.spec_path, "on"), on
-
-
-def _validate_retry_changes(
-    task: TaskSpec, references: TemplateReferences, params: Mapping[str, ParamSpec]
-) -> Iterator[ValidationProblem]:
-    """Yield the problems of `retries.change`, which overrides parameters for retries."""
-    for cause, values in task.policy.retries.change.items():
-        for name, value in values.items():
-            path = (*task.task_path, "retries", "change", cause, name)
-            if name not in params:
-                yield ValidationProblem(path, "the workflow has no such parameter", name, params)
-            elif references.params.isdisjoint({name, "*"}):
-                yield ValidationProblem(
-                    path, f"no template of the task uses params.{name}, so changing it would not affect the retry"
-                )
-            else:
-                yield from validate_param_value(params[name], value, path)
 
 
 def _find_unknown_names(
@@ -483,23 +462,6 @@ def get_guaranteed_edges(task: TaskSpec, edges: TaskEdges) -> TaskEdges:
     if task.policy.join is not JoinMode.ALL_SUCCEEDED:
         return {}
     return {n: on for n, on in edges.items() if on is None or on.cases}
-
-
-def make_generator_edge_neutral(task: TaskSpec, edges: TaskEdges, numbers: Mapping[str, int]) -> TaskEdges:
-    """Return a task's edges, with the dependency on the task that generated it changed to "has finished".
-
-    This applies only to a generated task with `join: any` or `join: none_failed` and other dependencies. Otherwise the
-    success of the generating task alone would satisfy the join.
-    """
-    generator = numbers.get(task.generated_by or "")
-    if (
-        generator is None
-        or generator not in edges
-        or len(edges) == 1
-        or task.policy.join not in (JoinMode.ANY, JoinMode.NONE_FAILED)
-    ):
-        return edges
-    return {**edges, generator: ON_FINISHED}
 
 
 def add_environment_edges(

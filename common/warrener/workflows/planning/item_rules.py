@@ -28,7 +28,6 @@ from warrener.workflows.planning.path_patterns import (
     is_same_item,
 )
 from warrener.workflows.spec.control_flow import (
-    FIRST_ITERATION_CONTEXT,
     RESERVED_NAMES,
     TABLES,
     ForEachSpec,
@@ -60,8 +59,7 @@ def infer_item_rules(tasks: Sequence[TaskSpec], problems: list[ValidationProblem
 
 def _list_path_variables(task: TaskSpec, field: str) -> dict[DeclaredPath, list[str]]:
     paths = list_declared_paths(task, field) if task.name != PUBLISH_TASK_NAME else ()
-    own = FIRST_ITERATION_CONTEXT if task.repeat else ()
-    return {path: names for path in paths if (names := [n for n in list_variables(path.text) if n not in own])}
+    return {path: names for path in paths if (names := [*list_variables(path.text)])}
 
 
 class _RuleBuilder:
@@ -84,8 +82,8 @@ class _RuleBuilder:
             wildcards = list_glob_variables(text) if can_split else ()
             if wildcards:
                 self._splits.setdefault(n, {})[text] = to_star_pattern(text)
-                if RESERVED_NAMES.intersection(wildcards) or is_late(text) or task.repeat:
-                    message = "a split cannot use a reserved name, repeat, attempt or the result of a task"
+                if RESERVED_NAMES.intersection(wildcards) or is_late(text):
+                    message = "a split cannot use a reserved name, attempt or the result of a task"
                     self._problems.append(ValidationProblem(location, message))
             for pattern in self._parse(to_templates(text)) if wildcards or list_variables(text) else ():
                 self._outputs[pattern].append((n, text))
@@ -231,14 +229,9 @@ class _RuleBuilder:
         """Report a task that cannot get its items from another one."""
         name = format_name(upstream.name)
         location: JsonPath = (*task.task_path, "needs") if path is None or self._list_followed(task) else path.location
-        if (
-            task.kind in (TaskKind.SWITCH, TaskKind.APPROVE)
-            or task.policy.generates_tasks
-            or task.repeat
-            or task.for_each
-        ):
-            message = f"the task runs for each item of '{name}', so it cannot have for_each, repeat or generates_tasks"
-            self._problems.append(ValidationProblem(location, f"{message}, or be a switch"))
+        if task.kind in (TaskKind.SWITCH, TaskKind.APPROVE) or task.for_each:
+            message = f"the task runs for each item of '{name}', so it cannot have for_each or be a switch"
+            self._problems.append(ValidationProblem(location, message))
         elif task.policy.join is JoinMode.ANY and len(task.needs) > 1:
             message = f"with join: any, the task could start before '{name}' has any items; use another join"
             self._problems.append(ValidationProblem(location, message))

@@ -35,7 +35,6 @@ from warrener.workflows.planning.map_items import (
     resolve_values,
 )
 from warrener.workflows.planning.unresolved_spec import render_spec, validate_spec
-from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflows.spec.task import format_invalid_limit_name
 from warrener.workflows.spec.task_kinds import get_spec_path
 from warrener.workflows.templates.compiler import (
@@ -58,8 +57,7 @@ _TASK_COST, _SPEC_COST = 1_000, 25_000
 class RunAttributes:
     """A run's ID, owner, project and other attributes that are needed to plan it, besides workflow and parameters.
 
-    `priority` and `task_class` override the values of every task. If `is_child` is true, they were inherited from the
-    parent task.
+    `priority` and `task_class` override the values of every task.
     """
 
     id: str
@@ -68,9 +66,6 @@ class RunAttributes:
     priority: int | None = None
     task_class: str | None = None
     project: str = DEFAULT_PROJECT
-    is_child: bool = False
-    retry_class: str | None = None
-    """See `RunRow.retry_class`."""
     is_throttled: bool = False
     """Whether the run has its own `max_parallel`, against which all of its tasks count."""
     target: str | None = None
@@ -133,7 +128,7 @@ class RunPlan:
     """The total size of the task specs as JSON."""
     run: RunAttributes
     classes: frozenset[str] = frozenset()
-    """The task classes that the run's tasks and sub-workflows use."""
+    """The task classes that the run's tasks use."""
 
     def renumber(self, numbers: Mapping[str, int]) -> RunPlan:
         """Return the plan with its tasks renumbered. `numbers` maps each task name to its number in the run."""
@@ -183,8 +178,6 @@ class ParsedTask:
     task_numbers: Mapping[str, int] = field(default_factory=dict)
     """The numbers of the tasks that its templates and expressions refer to, by name."""
     for_each: ParsedForEach | None = None
-    repeat: Mapping[str, Json] | None = None
-    """The `repeat` settings, as returned by `RepeatSpec.to_dict`."""
     data: Mapping[str, Json] = field(default_factory=dict)
     """The task's data fields, as returned by `split_map_data`, and `gather` (see `get_item_fields`)."""
 
@@ -237,13 +230,13 @@ def add_to_run_group(tasks: Sequence[TaskPlan]) -> tuple[TaskPlan, ...]:
 def _refer_to_large_params(task: ParsedTask, large: LargeParameters) -> ParsedTask:
     """Replace the large parameters in a function's arguments with references, which its worker downloads."""
     spec, used = task.plan.spec, task.references.params
-    if not used or "kwargs" not in spec or task.plan.policy.retries.change:
+    if not used or "kwargs" not in spec:
         return task
     replaced: set[str] = set()
     spec = {**spec, "kwargs": large.replace(spec["kwargs"], replaced)}
     if not replaced:
         return task
-    others = dump_json([spec, task.when, dict(task.data), task.repeat, task.for_each and task.for_each.fields])
+    others = dump_json([spec, task.when, dict(task.data), task.for_each and task.for_each.fields])
     unused = {name for name in replaced if not re.search(rf"params\W+{re.escape(name)}\b", others)}
     return replace(task, plan=replace(task.plan, spec=spec), references=replace(task.references, params=used - unused))
 
@@ -268,7 +261,7 @@ def validate_constant_templates(
             or references.run
             or references.is_deferred
         ):
-            _validate_rendered_spec(task, {"attempt": 1, **FIRST_ITERATION_CONTEXT}, eval_budget, problems)
+            _validate_rendered_spec(task, {"attempt": 1}, eval_budget, problems)
 
 
 def validate_constant_conditions(
@@ -333,15 +326,14 @@ def _render_or_defer(
     plan, path, references = task.plan, task.plan.spec_path, task.references
     guarded = task.when is not None and not _is_true_at_submission(task, known, eval_budget, problems)
     if not guarded and "gather" not in task.data:
-        context, is_deferred = {**known, "attempt": 1, **FIRST_ITERATION_CONTEXT}, references.is_deferred
+        context, is_deferred = {**known, "attempt": 1}, references.is_deferred
         rendered = render_spec(
             plan.kind, plan.spec, context, path, problems, eval_budget=eval_budget, keep_deferred=is_deferred
         )
         body = {} if is_deferred else validate_spec(plan.kind, rendered, path, problems)
         if not plan.is_unresolved:
             return body, False
-    repeat = {} if task.repeat is None else {"repeat": dict(task.repeat), "item": dict(FIRST_ITERATION_CONTEXT)}
-    return _build_unresolved_spec(task, known, when=task.when if guarded else None, **repeat), True
+    return _build_unresolved_spec(task, known, when=task.when if guarded else None), True
 
 
 def _plan_map(
@@ -386,8 +378,7 @@ def _build_unresolved_spec(
 ) -> dict[str, Json]:
     """Bundle a task's unrendered spec with the values that are already known, so that it can be rendered later.
 
-    `extra` may contain `when` (if it is still undecided), `for_each`, and `repeat` together with the variables of the
-    first iteration as `item`. Values of None are omitted.
+    `extra` may contain `when` (if it is still undecided) and `for_each`. Values of None are omitted.
     """
     plan, references, params = task.plan, task.references, context["params"]
     # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
@@ -407,7 +398,7 @@ def _build_unresolved_spec(
             else {name: params[name] for name in sorted(references.params)},
             "run": {name: context["run"][name] for name in sorted(references.run)},
         },
-        **({"attempt": True} if references.attempt or plan.policy.retries.change or plan.policy.repeats else {}),
+        **({"attempt": True} if references.attempt else {}),
         **(
             {"attempt": True, "reads_resources": True}
             if "resources" in references.names and plan.kind is TaskKind.JOB
@@ -462,14 +453,14 @@ def resolve_limits(
     first_task_names = {(task.scheduling_key, task.templated_limits): task.name for task in reversed(tasks)}
     keys = {
         (key, uses): add_limits(
-            key, [resolve_limit(use, context, eval_budget, ("tasks", name, "limits")) for use in uses]
+            key, [_resolve_limit(use, context, eval_budget, ("tasks", name, "limits")) for use in uses]
         )
         for (key, uses), name in first_task_names.items()
     }
     return tuple(replace(task, scheduling_key=keys[task.scheduling_key, task.templated_limits]) for task in tasks)
 
 
-def resolve_limit(
+def _resolve_limit(
     use: LimitUse, context: Mapping[str, Json], eval_budget: TemplateCostBudget, path: JsonPath
 ) -> LimitUse:
     """Render the templates in the name of a concurrency limit. Raise `InvalidWorkflowError` if it is invalid."""

@@ -170,8 +170,6 @@ def get_run_context(run: RunRow) -> RunAttributes:
         run.priority,
         run.task_class,
         run.project,
-        run.parent is not None,
-        run.retry_class,
         run.max_parallel is not None,
         run.target,
     )

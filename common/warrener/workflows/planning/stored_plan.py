@@ -23,7 +23,7 @@ from warrener.scheduling.task_policy import parse_policy
 from warrener.workflows.planning.plan import ParsedForEach, ParsedTask, TaskPlan
 from warrener.workflows.templates.compiler import NO_REFERENCES, TemplateReferences
 
-PLANNER_VERSION = 11
+PLANNER_VERSION = 12
 """Increase this whenever the stored format changes, or parsing gives a different result for a valid definition."""
 
 _REFERENCE_FIELDS = tuple(field.name for field in fields(TemplateReferences))
@@ -107,7 +107,6 @@ def _dump_shared_fields(task: ParsedTask) -> dict[str, Json]:
         when=task.when,
         task_numbers=task.task_numbers,
         for_each=for_each and [for_each.fields, _dump_references(for_each.references), for_each.is_when_per_item],
-        repeat=task.repeat,
         data=task.data,
     )
 
@@ -132,7 +131,6 @@ def _load_shared_fields(stored: Mapping[str, Json]) -> tuple[dict[str, Json], di
         "when": stored.get("when"),
         "task_numbers": stored.get("task_numbers", {}),
         "for_each": for_each and ParsedForEach(for_each[0], _load_references(for_each[1]), for_each[2]),
-        "repeat": stored.get("repeat"),
         "data": stored.get("data", {}),
     }
 

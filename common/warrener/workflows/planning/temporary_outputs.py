@@ -31,13 +31,8 @@ def find_temporary_problems(tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges
             writers.setdefault(path.text.rstrip("/"), []).append(n)
     for n, task in producers.items():
         location, temporary = (*task.spec_path, "temporary"), task.spec["temporary"]
-        conflicts = {
-            "repeat": task.policy.repeats,
-            "generates_tasks": task.policy.generates_tasks,
-            "defer": "defer" in task.data,
-        }
-        for field in (field for field, applies in conflicts.items() if applies):
-            yield ValidationProblem(location, f"a task with {field} cannot have temporary outputs; remove one of them")
+        if "defer" in task.data:
+            yield ValidationProblem(location, "a task with defer cannot have temporary outputs; remove one of them")
         for text in (*temporary, *task.spec.get("inputs", ())):
             others = [m for m in writers.get(text.rstrip("/"), ()) if m != n or text not in temporary]
             is_updated = text in temporary and text in task.spec.get("inputs", ())

@@ -125,27 +125,10 @@ def evaluate_when(
         TaskFailedError: With the cause `TEMPLATE`, if the condition cannot be evaluated.
     """
     when = unresolved_spec["for_each"].get("when") if item else unresolved_spec.get("when")
-    if when is None or (
-        "repeat" in unresolved_spec and unresolved_spec["item"]["iteration"] > 1
-    ):  # The condition is evaluated only before the first iteration.
+    if when is None:
         return True
     with _evaluate_field(unresolved_spec["task"], "when", eval_budget) as budget:
         return evaluate_condition(when, build_context(unresolved_spec, results, item), budget)
-
-
-def evaluate_until(
-    unresolved_spec: Mapping[str, Json], results: TaskResults, output: Json, *, eval_budget: TemplateCostBudget
-) -> bool:
-    """Return whether the `until` condition of a repeating task is true for its latest output, which ends the loop.
-
-    Raises:
-        TaskFailedError: With the cause `TEMPLATE`, if the `until` condition cannot be evaluated.
-    """
-    until = unresolved_spec["repeat"]["until"]
-    if until is None:
-        return False
-    with _evaluate_field(unresolved_spec["task"], "repeat.until", eval_budget) as budget:
-        return evaluate_condition(until, {**build_context(unresolved_spec, results), "output": output}, budget)
 
 
 def list_switch_cases(unresolved_spec: Mapping[str, Json]) -> list[str]:
@@ -181,13 +164,13 @@ def evaluate_switch(
 
 def resolve_spec(
     unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY, *,
-    attempt: int = 1, param_overrides: Mapping[str, Json] = _EMPTY, granted: Mapping[str, Json] | None = None,
+    attempt: int = 1, granted: Mapping[str, Json] | None = None,
     eval_budget: TemplateCostBudget,
 ) -> dict[str, Json]:  # fmt: skip
     """Render the remaining templates of a task spec, and return the final spec that is sent to a worker.
 
-    If `unresolved_spec["attempt"]` is set, the result is valid for one attempt only. `param_overrides` replaces
-    parameters of the run for this attempt. `granted` has the resources that it gets, if they are known already.
+    If `unresolved_spec["attempt"]` is set, the result is valid for one attempt only. `granted` has the resources that
+    it gets, if they are known already.
 
     Raises:
         TaskFailedError: With the cause `TEMPLATE`. The message names the task, the field and the missing value.
@@ -196,7 +179,7 @@ def resolve_spec(
     path = get_spec_path(task, kind)
     problems: list[ValidationProblem] = []
     context = build_context(unresolved_spec, results, item)
-    context |= {"params": {**context["params"], **param_overrides}, "attempt": attempt}
+    context |= {"attempt": attempt}
     context |= {} if granted is None else {GRANTED_KEY: granted}
     spec = render_spec(kind, unresolved_spec["template"], context, path, problems, eval_budget=eval_budget)
     body = {} if problems else validate_spec(kind, spec, path, problems)
@@ -213,7 +196,7 @@ def resolve_spec(
 
 def resolve_spec_once(
     unresolved_spec: Mapping[str, Json], results: TaskResults, *, attempt: int = 1,
-    param_overrides: Mapping[str, Json] = _EMPTY, granted: Mapping[str, Json] | None = None,
+    granted: Mapping[str, Json] | None = None,
     eval_budget: TemplateCostBudget,
 ) -> str:  # fmt: skip
     """Return the result of `resolve_spec` as JSON, and raise its errors.
@@ -223,21 +206,12 @@ def resolve_spec_once(
     """
     source = dump_json([*map(unresolved_spec.get, ("kind", "template", "target_settings"))])
     context = {"defer_token": "", **build_context(unresolved_spec, results if "tasks" in source else _EMPTY)}
-    key = hashlib.sha256((source + dump_json([context, attempt, param_overrides, granted])).encode()).hexdigest()
+    key = hashlib.sha256((source + dump_json([context, attempt, granted])).encode()).hexdigest()
     if (known := _resolved_specs.get(key)) is not None:
         eval_budget.add_cost(known[1])
         return known[0]
     before = eval_budget.cost
-    text = dump_json(
-        resolve_spec(
-            unresolved_spec,
-            results,
-            attempt=attempt,
-            param_overrides=param_overrides,
-            granted=granted,
-            eval_budget=eval_budget,
-        )
-    )
+    text = dump_json(resolve_spec(unresolved_spec, results, attempt=attempt, granted=granted, eval_budget=eval_budget))
     _resolved_specs.put(key, (text, eval_budget.cost - before), min_chars=len(text) + _ENTRY_OVERHEAD_CHARS)
     return text
 

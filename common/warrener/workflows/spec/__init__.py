@@ -6,7 +6,7 @@ task.py             the fields that are common to all tasks
 task_parser.py      parses tasks, and applies the defaults
 task_kinds.py       the section for each kind of task, such as `env`, `stage`, `job` and `call`
 job_files.py        the ways to write a job's `inputs` and `outputs`
-control_flow.py     `needs`, `for_each` and `repeat`
+control_flow.py     `needs` and `for_each`
 placement.py        `requires`, `prefer`, `spread` and `together`
 params.py           parameters, with their types and constraints
 secrets.py          references to secrets

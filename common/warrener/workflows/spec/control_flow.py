@@ -1,16 +1,14 @@
-"""The task fields for control flow: `for_each`, `needs` and `repeat`.
+"""The task fields for control flow: `for_each` and `needs`.
 
 A task with `for_each` (a map) runs once for each item of a list. `needs` lists the upstream tasks, each with the
 outcome that it must have. A dependency such as `{task: resize, each: true}` chains two maps, so that the task follows
-the upstream task item by item. A task with `repeat` runs in a loop, and each iteration receives the output of the
-previous one.
+the upstream task item by item.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from datetime import timedelta
 from functools import cached_property
 from typing import Annotated, Any, Literal, NamedTuple
 
@@ -21,8 +19,7 @@ from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, Validation
 from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.scheduling.joins import ON_EACH, EdgeCondition
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
-from warrener.scheduling.retries import Duration
-from warrener.workflows.spec.base import SpecModel, validate_model
+from warrener.workflows.spec.base import validate_model
 from warrener.workflows.spec.globs import get_glob_error, is_glob, list_glob_variables
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, check_declared_path
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -249,8 +246,6 @@ class DependencySpec(ShortFormModel):
     """The required outcome of the upstream task, by default `succeeded`. `done` means that it succeeded or failed."""
     each: bool = Field(default=False, strict=True)
     """Whether to run once per item of the upstream task, as soon as that item has succeeded."""
-    with_generated: bool = Field(default=False, strict=True)
-    """Whether to also depend on the tasks that the upstream task generates."""
     case: Annotated[tuple[str, ...], Field(min_length=1), OneOrMany()] | None = None
     """The case that the upstream switch must select, or a list of cases."""
 
@@ -293,22 +288,3 @@ def _parse_dependency(item: Json, path: JsonPath, problems: list[ValidationProbl
             )
         )
     return Dependency(need.task, EdgeCondition("case", need.case))
-
-
-FIRST_ITERATION_CONTEXT = {"iteration": 1, "previous_output": None}
-"""The extra variables of a `repeat` task in its first iteration."""
-
-
-class RepeatSpec(SpecModel):
-    """The settings of a task that runs in a loop."""
-
-    max: int = Field(ge=1, le=100_000, strict=True)
-    """The maximum number of iterations."""
-    until: str | None = None
-    """An expression that ends the loop successfully when it is true, such as `output.error < 0.01`."""
-    delay: Duration = timedelta()
-    """The delay between iterations."""
-
-    def to_dict(self) -> dict[str, int | float | str | None]:
-        """Return the settings in the form in which they are stored with the task."""
-        return {"max": self.max, "until": self.until, "delay_s": self.delay.total_seconds()}

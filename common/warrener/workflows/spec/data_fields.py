@@ -367,10 +367,8 @@ def parse_task_data(
 
 def _find_conflicts(data: Mapping[str, Json], fields: Mapping[str, Json], kind: TaskKind) -> Iterator[tuple[str, str]]:
     for name in ("cache", "defer"):
-        if name in data and (
-            kind not in (TaskKind.JOB, TaskKind.CALL) or any(map(fields.get, ("repeat", "generates_tasks", "abort_on")))
-        ):
-            yield name, "allowed only for a job or a call, and not together with repeat, generates_tasks or abort_on"
+        if name in data and kind not in (TaskKind.JOB, TaskKind.CALL):
+            yield name, "allowed only for a job or a call"
     if "produces" in data and kind in (TaskKind.SWITCH, TaskKind.APPROVE):
         yield "produces", "a switch or approval task cannot produce data"
     if "cache" in data and (variable := find_attempt_variable({**fields, "description": ""})):

@@ -21,7 +21,7 @@ from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.job_files import list_paths
 
 WORKFLOW_DIRECTORY_FIELDS: Final = ("directory", "directory_inode", "source_paths")
-"""The top-level fields that describe the workflow's directory. Sub-workflows inherit them."""
+"""The top-level fields that describe the workflow's directory."""
 MAX_SOURCE_PATHS: Final = 1_000
 _TEMPLATE_PATTERN = re.compile(r"\{\{(?:(?!\}\}|\{\{).)*\}\}", re.DOTALL)
 

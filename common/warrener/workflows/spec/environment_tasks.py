@@ -51,8 +51,6 @@ def add_environment_tasks(
     requests: dict[str, tuple[dict[str, Json], JsonPath, list[TaskSpec]]] = {}
     result = [*tasks]
     for n, task in enumerate(tasks):
-        if task.kind is TaskKind.WORKFLOW and defaults:
-            task.spec["software"] = dict(defaults)
         if task.kind is not TaskKind.JOB:
             continue
         if id(task.spec) not in converted:
@@ -122,7 +120,7 @@ def _validate_templates(request: Mapping[str, Json], path: JsonPath) -> Iterator
     for location, text in iter_strings(dict(request), path):
         if TEMPLATE_OPEN in text and _varies_within_run(text, is_expression=False):
             message = "an environment is built before the job starts, so its templates can use only params and run"
-            advice = "to vary it by item or by result, pass the value to a sub-workflow as a parameter"
+            advice = "to vary it by item or by result, write one task for each environment, or use a Python workflow"
             yield ValidationProblem(location, f"{message}; {advice}")
 
 
@@ -150,10 +148,7 @@ def _build_task(
         job_requires=tuple(sorted(requires.get(first.scheduling_key.task_queue, ()))[:MAX_PLACEMENT_RULES]),
         allow_failure=True,
         retries=RetryPolicy().model_copy(update={"count": retry.count, "delay": retry.delay}),
-        **{
-            field: getattr(first.policy, field)
-            for field in ("is_finally", "task_class", "run_site", "on_site_lost", "outer_workflows")
-        },
+        **{field: getattr(first.policy, field) for field in ("is_finally", "task_class", "run_site", "on_site_lost")},
     )
     key = SchedulingKey(get_target_queue(TaskKind.ENV, request.get("target")), site=first.scheduling_key.site)
     return TaskSpec(

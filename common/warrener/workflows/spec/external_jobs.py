@@ -38,12 +38,8 @@ def convert_to_call(
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):
         message = "an external task always defers until the task's timeout; only {every: …} is allowed here"
         problems.append(ValidationProblem((*path, "defer"), message))
-    conflicts: list[JsonPath] = [(name,) for name in ("repeat", "generates_tasks", "abort_on") if fields.get(name)]
     if isinstance(retry, dict) and "grow" in retry:
-        conflicts.append(("retries", "grow"))
-    problems.extend(
-        ValidationProblem((*path, *subpath), "cannot be combined with external; remove it") for subpath in conflicts
-    )
+        problems.append(ValidationProblem((*path, "retries", "grow"), "cannot be combined with external; remove it"))
     if len(problems) > problem_count:
         return None
     return {

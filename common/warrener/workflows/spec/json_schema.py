@@ -37,9 +37,6 @@ def build_json_schema() -> JsonSchemaValue:
     schema = WorkflowFieldsSpec.model_json_schema(schema_generator=_WorkflowSchemaGenerator)
     definitions = schema.pop("$defs")
     _add_job_fields(definitions)
-    # A sub-workflow is a workflow that takes its name from its key, or the name of a file that contains one.
-    definitions["SubWorkflow"] = {**schema, "type": ["object", "string"], "required": ["tasks"]}
-    schema["properties"]["workflows"]["additionalProperties"] = {"$ref": "#/$defs/SubWorkflow"}
     return {"$schema": GenerateJsonSchema.schema_dialect, **schema, "title": "Warrener workflow", "$defs": definitions}
 
 

@@ -19,15 +19,12 @@ from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.workflows.spec.params import ParamSpec
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.compiler import iter_strings
 
 _SINGLE_PARAM_PATTERN = re.compile(r"""\{\{\s*params(?:\.(\w+)|\[\s*(?:'([\w-]+)'|"([\w-]+)")\s*\])\s*\}\}""")
-_SECRET_FIELDS = {TaskKind.JOB: "env", TaskKind.WORKFLOW: "params"}
-"""For each kind of task, the field whose values can be secrets."""
 _SYNTAX_HINT = 'write the literal secret://NAME, or "{{ params.NAME }}" for a parameter of type secret'
 
 
-def is_secret_parameter(value: Json, params: Mapping[str, ParamSpec]) -> bool:
+def _is_secret_parameter(value: Json, params: Mapping[str, ParamSpec]) -> bool:
     """Return whether a value is a template that consists of one parameter of type `secret`."""
     found = _SINGLE_PARAM_PATTERN.fullmatch(value) if isinstance(value, str) else None
     param = None if found is None else params.get(found[1] or found[2] or found[3])
@@ -46,7 +43,7 @@ def find_misplaced_secrets(
         params: The parameters of the workflow.
         task: The task that contains the template.
     """
-    if path[:-1] == (*task.spec_path, _SECRET_FIELDS.get(task.kind)) and is_secret_parameter(text, params):
+    if task.kind is TaskKind.JOB and path[:-1] == (*task.spec_path, "env") and _is_secret_parameter(text, params):
         return []
     return [
         _build_misplaced_problem(path, name)
@@ -81,7 +78,7 @@ def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path
     for name, value in env.items():
         if not isinstance(value, str):
             continue
-        if is_secret_reference(value) or is_secret_parameter(value, params):
+        if is_secret_reference(value) or _is_secret_parameter(value, params):
             secrets[name] = value
         elif TEMPLATE_OPEN in value and SECRET_PREFIX in value:
             problems.append(
@@ -98,36 +95,17 @@ def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path
 
 
 def validate_secret_params(
-    given: Mapping[str, Json],
-    specs: Mapping[str, ParamSpec],
-    path: JsonPath,
-    caller_params: Mapping[str, ParamSpec] | None = None,
+    given: Mapping[str, Json], specs: Mapping[str, ParamSpec], path: JsonPath
 ) -> Iterator[ValidationProblem]:
-    """Yield a problem for each unsafe way of passing a secret as a parameter to another run.
-
-    A template must not choose the value of a `secret` parameter, and a secret must not be passed to a parameter of
-    another type.
+    """Yield a problem for each `secret` parameter whose value a schedule or a trigger would choose with a template.
 
     Args:
-        given: The values for another run's parameters, with their templates not yet evaluated.
+        given: The values for a run's parameters, with their templates not yet evaluated.
         specs: The parameters of that run's workflow.
         path: The location of `given` in the definition.
-        caller_params: The parameters of the calling workflow, if there is one. Its secrets can be passed on.
     """
     for name, value in given.items():
-        if name not in specs:
-            continue
-        is_passed_on = is_secret_parameter(value, caller_params or {})
-        if specs[name].type != "secret":
-            if is_passed_on:
-                message = f"the value is a secret, and the parameter {name} is not; give that parameter the type secret"
-                yield ValidationProblem((*path, name), message)
-        elif isinstance(value, str) and TEMPLATE_OPEN in value and not is_passed_on:
+        if name in specs and specs[name].type == "secret" and isinstance(value, str) and TEMPLATE_OPEN in value:
             yield ValidationProblem(
                 (*path, name), f"{name} is a secret, which a template cannot choose; {_SYNTAX_HINT}"
             )
-
-
-def find_secret_references(value: Json) -> set[str]:
-    """Return all literal secret references anywhere in a JSON value."""
-    return {text for _, text in iter_strings(value, ()) if is_secret_reference(text)}

@@ -1,25 +1,15 @@
-"""The fields that all tasks share, the parsed `TaskSpec`, and the settings that a child run inherits.
-
-Moving tasks into a sub-workflow must not change the settings that apply to them. The scheduler therefore starts a child
-run from a definition that already contains the settings inherited from the calling task and the enclosing workflow.
-Everything that later reads that definition, such as generated tasks and nested sub-workflows, sees these
-settings without knowing where they came from.
-
-Most settings become `defaults` of the sub-workflow, which its own defaults and tasks can override. The constraints that
-the calling task sets itself (`limits` and `requires`) cannot be overridden, and go into the `inherited` field.
-"""
+"""The fields that all tasks share, and the parsed `TaskSpec`."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, PlainValidator, field_validator
 
-from warrener.core.errors import FailureCause
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
@@ -31,25 +21,21 @@ from warrener.core.yaml_shorthands import (
     ShortForm,
     ShortFormModel,
     accept_boolean,
-    ensure_list,
 )
 from warrener.messages.base import NameText
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.limits import (
-    KEEP_FOR_TASK,
     LIMIT_FAMILY_PATTERN,
     LIMIT_NAME_PATTERN,
     MAX_LIMIT_VALUE,
     MAX_LIMITS_PER_TASK,
     QUOTA_PREFIX,
     LimitUse,
-    merge_limit_uses,
 )
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.retries import Duration, LeaseDuration, PositiveDuration, RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import (
-    AbortOnSpec,
     ApprovalPolicy,
     OnLost,
     OnSiteLost,
@@ -57,7 +43,7 @@ from warrener.scheduling.task_policy import (
     TaskPolicy,
 )
 from warrener.workflows.spec.base import SpecModel, TemplateText
-from warrener.workflows.spec.control_flow import Dependency, DependencySpec, ForEachSpec, ItemRule, RepeatSpec
+from warrener.workflows.spec.control_flow import Dependency, DependencySpec, ForEachSpec, ItemRule
 from warrener.workflows.spec.data_fields import CacheField, TaskDataFieldsSpec
 from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, TOKEN_ARGUMENT, ExternalJobSpec
 from warrener.workflows.spec.params import ParamDeclarations
@@ -284,18 +270,8 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """How long the task waits after it could otherwise start."""
     approve: Annotated[ApprovalGateSpec | None, accept_boolean(ApprovalGateSpec, "{timeout: 2h}")] = None
     """Requires manual approval before the task starts. With `fields`, the task only collects the response."""
-    abort_on: AbortOnSpec | None = None
-    """An exit code that immediately ends the whole run."""
-    sets_result: bool = Field(default=False, strict=True)
-    """Whether the task's outcome becomes the run's outcome. Allowed only for `finally` tasks."""
-    generates_tasks: bool = Field(default=False, strict=True)
-    """Whether the task's output contains tasks to add to the run, as `{tasks: {…}}`."""
-    generated_by: str | None = None
-    """The name of the task that added this one. Warrener sets this field."""
-    repeat: RepeatSpec | None = None
-    """Runs the task in a loop. Templates can use `iteration` and `previous_output`."""
     group: str | None = Field(default=None, min_length=1, max_length=128)
-    """The task's group. The top-level `groups` limits how many of its tasks run concurrently."""
+    """A name under which the task is shown and counted together with others."""
     description: str = ""
     """A description of the task."""
     environment: Annotated[Any, JsonSchemaTypeHint(EnvironmentTaskSpec)] = None
@@ -312,10 +288,6 @@ class TaskFieldsSpec(TaskDataFieldsSpec, TaskDefaultsSpec):
     """Keeps the run open while an outside program, such as Snakemake, supplies its tasks. Write `driver: {}`."""
     switch: Annotated[Any, JsonSchemaTypeHint(SwitchSpec)] = None
     """Selects one case and does no other work. Tasks depend on a case with `needs: [{task: …, case: …}]`."""
-    workflow: Annotated[Any, JsonSchemaTypeHint(str)] = None
-    """The sub-workflow to run, from the top-level `workflows`."""
-    params: dict[str, Any] | None = None
-    """The parameters for the sub-workflow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,7 +309,6 @@ class TaskSpec:
     """The expression that decides whether the task runs."""
     for_each: ForEachSpec | None = None
     """The items that the task runs for."""
-    repeat: RepeatSpec | None = None
     inherits_items: bool = False
     """Whether the task has no `for_each` of its own, but gets its items from other maps."""
     item_rule: ItemRule = ItemRule()  # noqa: RUF009 - it is immutable
@@ -347,10 +318,8 @@ class TaskSpec:
     """The task's limits whose names contain templates. The other limits are in `scheduling_key`."""
     data: dict[str, Json] = field(default_factory=dict)
     """The task's data fields, as returned by `parse_task_data`."""
-    generated_by: str | None = None
-    """The name of the task that generated this task."""
     uncached_reason: str = ""
-    """Why the task is not cached, if the default would otherwise apply to it or to the tasks of its sub-workflow."""
+    """Why the task is not cached, if the default would otherwise apply to it."""
     environment: str = ""
     """The name of the generated task that builds the job's software."""
     source_path: JsonPath = ()
@@ -371,137 +340,8 @@ class TaskSpec:
         return get_spec_path(self.name, self.kind)
 
 
-INHERITED_FIELD = "inherited"
-"""The top-level field that the scheduler adds to the definition of a child run."""
 CACHE_OFF_REASON = "it has cache: false"
 """The `uncached_reason` of a task that turns caching off itself."""
-_WORKER_FIELDS = (
-    "slots",
-    "lease",
-    "start_timeout",
-    "start_timeout_from",
-    "on_lost",
-    "on_site_lost",
-    "prefer",
-    "spread",
-    "together",
-)
-"""The fields that apply only to tasks that run on a worker."""
-_DEFAULTS_ONLY_FIELDS = ("timeout", "expected_duration")
-"""The fields that a sub-workflow inherits only from the outer workflow's `defaults`.
-
-If the calling task sets them itself, they apply to the child run as a whole.
-"""
-
-
-class InheritedSettingsSpec(SpecModel):
-    """The settings that a sub-workflow inherits from its calling task and workflow, and cannot override."""
-
-    workflows: tuple[str, ...] = Field(default=(), max_length=100)
-    """The names of the enclosing workflows, outermost first."""
-    limits: LimitList = ()
-    requires: RequirementList = ()
-    zone: str | None = Field(default=None, max_length=100)
-    """The time zone of the outermost workflow's schedule."""
-    is_uncached: bool = False
-    """Whether only the tasks that request it are cached, because the calling task is not cacheable."""
-
-
-def apply_inheritance(
-    outer: Mapping[str, Any],
-    task: Mapping[str, Any],
-    inner: Mapping[str, Any],
-    resolve: Callable[[LimitUse], LimitUse],
-    *,
-    is_uncached: bool = False,
-) -> dict[str, Json]:
-    """Return the definition of a child run, including the inherited settings.
-
-    Args:
-        outer: The validated definition of the parent run.
-        task: The calling task, as written.
-        inner: The validated definition of the sub-workflow.
-        resolve: Renders the templates in a limit name with the parameters of the parent run.
-        is_uncached: Whether the calling task is not cacheable.
-    """
-    outer_defaults, outer_inherited = outer.get("defaults", {}), outer.get(INHERITED_FIELD, {})
-
-    def resolve_limits(*sources: Mapping[str, Any]) -> list[dict[str, Json]]:
-        specs = (TaskDefaultsSpec.model_validate({"limits": fields.get("limits", [])}) for fields in sources)
-        uses = merge_limit_uses(resolve(limit.to_use()) for spec in specs for limit in spec.limits)
-        return [use._asdict() for use in uses]
-
-    defaults = {
-        name: outer_defaults[name]
-        for name in (*_WORKER_FIELDS, *_DEFAULTS_ONLY_FIELDS, "cache", *JOB_DEFAULT_FIELDS)
-        if name in outer_defaults
-    }
-    defaults |= {name: task[name] for name in _WORKER_FIELDS if name in task}
-    if "limits" in outer_defaults and "limits" not in task:
-        defaults["limits"] = resolve_limits(outer_defaults)
-    if "requires" in outer_defaults and "requires" not in task:
-        defaults["requires"] = outer_defaults["requires"]
-    if should_retry_whole_run(outer_defaults, task):
-        # This also disables the retries of a task class. Otherwise the two retry counts would multiply.
-        defaults["retries"] = 0
-    elif "retries" in outer_defaults:
-        defaults["retries"] = outer_defaults["retries"]
-    schedule = outer.get("schedule")
-    inherited = {
-        "workflows": [*outer_inherited.get("workflows", ()), outer["workflow"]],
-        "limits": resolve_limits(outer_inherited, task),
-        "requires": [
-            *dict.fromkeys((*ensure_list(outer_inherited.get("requires", [])), *ensure_list(task.get("requires", []))))
-        ],
-        "zone": schedule.get("zone") if isinstance(schedule, dict) else outer_inherited.get("zone"),
-        "is_uncached": is_uncached,
-    }
-    result = {**inner, INHERITED_FIELD: {name: value for name, value in inherited.items() if value}}
-    if defaults:
-        result["defaults"] = merge_defaults(defaults, inner.get("defaults", {}))
-    if "on_failure" in outer:
-        result.setdefault("on_failure", outer["on_failure"])
-    if outer.get("site") and not any(
-        "stage" in inner_task and inner_task.get("site") for inner_task in inner["tasks"].values()
-    ):
-        result.setdefault("site", outer["site"])
-    if (maximum := outer.get("max_parallel")) is not None:  # The throttles of the two runs then share their slots.
-        result["max_parallel"] = min(maximum, inner.get("max_parallel") or maximum)
-    return result
-
-
-def should_retry_whole_run(defaults: Mapping[str, Json], task: Mapping[str, Json]) -> bool:
-    """Return whether `retries` applies to a sub-workflow task itself, rather than to each task of its child run."""
-    default_retry = defaults.get("retries")
-    return "retries" in task or (
-        isinstance(default_retry, dict) and not default_retry.keys().isdisjoint(("child", "change"))
-    )
-
-
-def find_unsupported_fields(task: TaskFieldsSpec, raw_fields: Mapping[str, Json]) -> Iterator[tuple[str, str]]:
-    """Yield the fields that cannot take effect on a sub-workflow task, each with its error message."""
-    advice = "move it to a task of the sub-workflow"
-    if "limits" in raw_fields and any(use.keep == KEEP_FOR_TASK for use in task.limits):
-        message = (
-            "each task of the sub-workflow acquires the limit separately, so it cannot be kept for the whole child run"
-        )
-        yield (
-            "limits",
-            f"{message}; remove keep, or limit the number of child runs with a group or for_each.max_parallel",
-        )
-    if task.generates_tasks:
-        yield "generates_tasks", f"the output of a sub-workflow cannot add tasks; {advice}, or use a downstream task"
-    if task.abort_on is not None:
-        yield "abort_on", f"a sub-workflow has no exit code; {advice}, or abort from a downstream task with on: failed"
-    if task.together is not None and task.together.tasks:
-        yield "together", "the tasks of a sub-workflow cannot be placed with tasks outside it; remove `with`"
-    retry = raw_fields.get("retries")
-    if (
-        isinstance(retry, dict)
-        and retry.get("on")
-        and not any(map(task.retries.should_retry, (FailureCause.ERROR, FailureCause.TIMEOUT)))
-    ):
-        yield "retries", f"a sub-workflow fails only with the causes error and timeout; list these in `on`, or {advice}"
 
 
 def merge_defaults(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:

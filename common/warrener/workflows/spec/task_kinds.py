@@ -229,7 +229,6 @@ LITERAL_FIELDS = {
     },
     TaskKind.CALL: set[str](),
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
-    TaskKind.WORKFLOW: {"name"},
     TaskKind.APPROVE: {"fields"},
     TaskKind.WAIT: {"question"},
     TaskKind.DRIVER: set[str](),
@@ -849,17 +848,6 @@ class SwitchSpec(TaskKindSpec):
     """The case to select if no other case matches. Without it, the switch then fails."""
 
 
-class SubWorkflowSpec(TaskKindSpec):
-    """A run of a sub-workflow. In a workflow file, it is written as `workflow: name`, with `params` next to it."""
-
-    name: str = Field(min_length=1, max_length=64)
-    params: dict[str, Json] = Field(default_factory=dict)
-    digest: str = ""
-    """The sub-workflow's digest. It is included so that the task's spec changes when the sub-workflow is edited."""
-    software: dict[str, Json] = Field(default={})
-    """The software that it inherits from `defaults`, which is included for the same reason."""
-
-
 class ApprovalInputSpec(TaskKindSpec):
     """The values that an approval task asks a person for. They are declared like parameters, and become its output."""
 
@@ -885,7 +873,6 @@ KIND_SPECS: dict[TaskKind, type[TaskKindSpec]] = {
     TaskKind.JOB: JobSpec,
     TaskKind.CALL: FunctionCallSpec,
     TaskKind.SWITCH: SwitchSpec,
-    TaskKind.WORKFLOW: SubWorkflowSpec,
     TaskKind.APPROVE: ApprovalInputSpec,
     TaskKind.WAIT: WaitSpec,
     TaskKind.DRIVER: DriverSpec,

@@ -32,7 +32,6 @@ from warrener.core.validation_messages import (
     describe_value,
     format_name,
     list_public_fields,
-    suggest_name,
 )
 from warrener.scheduling.joins import FAILURE_CONDITIONS
 from warrener.scheduling.limits import merge_limit_uses
@@ -63,13 +62,10 @@ from warrener.workflows.spec.task import (
     CACHE_OFF_REASON,
     JOB_DEFAULT_FIELDS,
     KIND_FIELDS,
-    InheritedSettingsSpec,
     TaskFieldsSpec,
     TaskSpec,
     WorkflowDefaultsSpec,
-    find_unsupported_fields,
     merge_defaults,
-    should_retry_whole_run,
 )
 from warrener.workflows.spec.task_kinds import (
     COMMAND_FIELDS,
@@ -148,10 +144,11 @@ class TaskKindSpecParser:
             self.problems.append(ValidationProblem((*path, "retries", "grow", "timeout"), message))
 
     def validate_retry_causes(self, policy: RetryPolicy, retry: Json, path: JsonPath, *, has_auto_memory: bool) -> None:
-        """Check that the task retries the cause of each entry in its own `retries.grow` and `retries.change`."""
-        for setting, key, message in _find_unretried_entries(policy, has_auto_memory=has_auto_memory):
-            if isinstance(retry, dict) and setting in retry:
-                self.problems.append(ValidationProblem((*path, "retries", setting, key), message))
+        """Check that the task retries the cause of each entry in its own `retries.grow`."""
+        if not isinstance(retry, dict) or "grow" not in retry:
+            return
+        for resource, message in _find_unretried_growth(policy, has_auto_memory=has_auto_memory):
+            self.problems.append(ValidationProblem((*path, "retries", "grow", resource), message))
 
     def _validate(self, kind: TaskKind, spec: dict[str, Json], path: JsonPath) -> bool:
         """Validate a section except for its templated values, and return whether it is valid."""
@@ -193,8 +190,6 @@ _SINGLE_SHOT_KINDS = {TaskKind.SWITCH: "a switch", TaskKind.APPROVE: "an approva
 _KIND_CHOICES = ", ".join(("shell", "argv", *KIND_FIELDS))
 _JOB_FIELDS = frozenset(JobSpec.model_fields.keys() - TaskFieldsSpec.model_fields.keys())
 _SUGGESTED_JOB_FIELDS = tuple(sorted(_JOB_FIELDS.intersection(list_public_fields(JobSpec))))
-_MAX_GROUP_COMPARISONS = 10
-"""The maximum number of group names that are checked for typos. Comparing one with hundreds takes about 20 ms."""
 
 
 def parse_defaults(fields: Mapping[str, Json], problems: list[ValidationProblem]) -> dict[str, Json]:
@@ -214,17 +209,14 @@ class TaskParser:
     problems: list[ValidationProblem]
     finally_tasks: Collection[str] = ()
     """The names of the `finally` tasks, which start after all other tasks have finished."""
-    groups: Mapping[str, int] = field(default_factory=dict)
-    """The limits of the workflow's groups. The group "" contains every task."""
+    has_max_parallel: bool = False
+    """Whether the workflow has `max_parallel`, which limits the group "" of all its tasks."""
     map_groups: dict[str, int] = field(default_factory=dict, init=False)
     """The limits of the implicit groups for the maps with `max_parallel` that have been parsed so far."""
-    inherited: InheritedSettingsSpec = field(default_factory=InheritedSettingsSpec)
     _task_cache: dict[str, TaskSpec] = field(default_factory=dict)
     """Valid tasks, keyed by their text without `needs`. Large workflows contain many nearly identical tasks."""
     _fields_cache: dict[str, TaskFieldsSpec] = field(default_factory=dict)
     """Validated task fields, keyed by their text without `needs` and the kind-specific section."""
-    _misspelled_groups: dict[str, bool] = field(default_factory=dict)
-    """Maps each undeclared group name to whether it resembles a declared one."""
 
     def parse(self, name: str) -> TaskSpec:
         """Parse a task. An invalid task becomes a placeholder, so that dependencies can still be checked."""
@@ -278,10 +270,6 @@ class TaskParser:
         )
         if input_fields is not None:
             fields = {**fields, TaskKind.APPROVE.value: {"fields": input_fields}}
-        if kind is TaskKind.WORKFLOW:
-            fields = {**fields, kind.value: {"name": fields[kind], "params": fields.get("params") or {}}}
-        elif "params" in fields:
-            self.problems.append(ValidationProblem((*path, "params"), "only a task with workflow: can have params"))
         if kind is TaskKind.DRIVER and (len(self.raw_tasks) > 1 or fields.keys() - {kind, "lease", "description"}):
             message = "a driver must be the only task of its workflow, and can have only a lease and a description"
             self.problems.append(ValidationProblem(path, message))
@@ -333,22 +321,17 @@ class TaskParser:
         if not isinstance(spec.get("resources", {}), dict):
             message = "expected a mapping such as {cpus: 4, memory: 8GiB}; each of its values may be a template"
             self.problems.append(ValidationProblem((*path, "resources"), message))
-        if kind is TaskKind.WORKFLOW:
-            task = self._adapt_for_sub_workflow(task, fields, path)
-        limits = merge_limit_uses(limit.to_use() for limit in (*self.inherited.limits, *task.limits))
+        limits = merge_limit_uses(limit.to_use() for limit in task.limits)
         scheduling_key = SchedulingKey(
             _get_task_queue(kind, spec),
             tuple(sorted(use for use in limits if TEMPLATE_OPEN not in use.name)),
             task.site,
         )
         is_finally = name in self.finally_tasks
-        if task.group is not None and self._is_misspelled_group(task.group):
-            message = f"there is no group '{task.group[:80]}' in groups:"
-            self.problems.append(ValidationProblem((*path, "group"), message, task.group, self.groups))
         is_driver = spec.get("is_driver") is True
         if is_driver and len(self.raw_tasks) > 1:
             self.problems.append(ValidationProblem(path, "a driver must be the only task of its workflow"))
-        groups = tuple(group for group in ("", task.group) if group in self.groups and not is_driver)
+        groups: tuple[str, ...] = ("",) if self.has_max_parallel and not is_driver else ()
         if (for_each := task.for_each) is not None:
             self.problems.extend(validate_item_source(for_each, (*path, "for_each")))
             if for_each.max_parallel is not None:
@@ -356,18 +339,14 @@ class TaskParser:
                 groups += (name + MAP_GROUP_SUFFIX,)
         updates: dict[str, Any] = {
             "groups": groups,
-            "group": None if task.group in groups else task.group,
             "uses_events": bool(data),
             "is_driver": is_driver,
             "auto_memory": _get_memory_growth(task.retries.grow) if has_auto_memory else None,
-            "outer_workflows": self.inherited.workflows,
-            "requires": tuple(dict.fromkeys((*self.inherited.requires, *task.requires))),
         }
         policy = _build_policy(task, spec, is_finally=is_finally, **updates)
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
         self.problems.extend(
-            ValidationProblem((*path, field), message)
-            for field, message in _find_conflicts(task, kind, is_finally=is_finally)
+            ValidationProblem((*path, field), message) for field, message in _find_conflicts(task, kind)
         )
         return TaskSpec(
             name,
@@ -380,10 +359,8 @@ class TaskParser:
             policy,
             when,
             for_each,
-            task.repeat,
             explicit_fields=frozenset(task.model_fields_set & {"priority", "retries"}),
             data=data,
-            generated_by=task.generated_by,
             uncached_reason=CACHE_OFF_REASON if fields.get("cache") is False else "",
             templated_limits=tuple(use for use in limits if TEMPLATE_OPEN in use.name),
         )
@@ -405,30 +382,6 @@ class TaskParser:
             defaults.pop("memory", None)
         resources = drop_auto_memory(merged := defaults | job.pop("resources", {}))
         return job | ({"resources": resources} if resources else {}), len(resources) < len(merged)
-
-    def _adapt_for_sub_workflow(
-        self, task: TaskFieldsSpec, fields: Mapping[str, Json], path: JsonPath
-    ) -> TaskFieldsSpec:
-        """Validate the fields of a sub-workflow task, and drop the defaults that apply to its child tasks instead."""
-        self.problems.extend(
-            ValidationProblem((*path, name), message) for name, message in find_unsupported_fields(task, fields)
-        )
-        if "timeout" not in fields:
-            task = task.model_copy(update={"timeout": None})
-        # An update marks the field as explicitly set, and explicit `retries` replace those of the task's class.
-        if "retries" not in task.model_fields_set or should_retry_whole_run(self.defaults, fields):
-            return task
-        return task.model_copy(update={"retries": RetryPolicy()})
-
-    def _is_misspelled_group(self, group: str) -> bool:
-        """Return whether an undeclared group name resembles a declared one. Only the first few names are checked."""
-        if (
-            group not in self.groups
-            and group not in self._misspelled_groups
-            and len(self._misspelled_groups) < _MAX_GROUP_COMPARISONS
-        ):
-            self._misspelled_groups[group] = bool(suggest_name(group, self.groups))
-        return self._misspelled_groups.get(group, False)
 
     def _validate_fields(self, fields: Mapping[str, Json], path: JsonPath) -> TaskFieldsSpec | None:
         """Validate the fields that all kinds of tasks share, except `needs`. The result is cached."""
@@ -488,18 +441,12 @@ def _list_kind_fields(fields: Mapping[str, Json]) -> list[str]:
     return [name for name in COMMAND_FIELDS if name in fields][:1] + [name for name in KIND_FIELDS if name in fields]
 
 
-def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind, *, is_finally: bool) -> Iterator[tuple[str, str]]:
+def _find_conflicts(task: TaskFieldsSpec, kind: TaskKind) -> Iterator[tuple[str, str]]:
     """Yield each field that conflicts with another field of the task, with an error message."""
     if task.site and kind not in SITE_BOUND_KINDS:
-        yield "site", "allowed only for jobs, stage and environment; a sub-workflow sets its site at its top level"
-    if task.sets_result and not is_finally:
-        yield "sets_result", "only a finally task can decide the outcome of the run"
+        yield "site", "allowed only for jobs, stage and environment"
     if task.for_each is not None and kind in _SINGLE_SHOT_KINDS:
         yield "for_each", f"{_SINGLE_SHOT_KINDS[kind]} runs only once; put for_each on a downstream task"
-    if task.repeat is not None and (task.for_each is not None or kind in _SINGLE_SHOT_KINDS):
-        yield "repeat", "allowed only for jobs, environment, stage, call and workflow, and not together with for_each"
-    if task.generates_tasks and (task.for_each is not None or task.repeat is not None or kind in _SINGLE_SHOT_KINDS):
-        yield "generates_tasks", "cannot be combined with for_each, repeat, a switch or an approval task"
 
 
 def _get_cache_key(raw: Json) -> str:
@@ -513,40 +460,34 @@ def _get_task_queue(kind: TaskKind, spec: Mapping[str, Json]) -> task_queues.Tas
     return task_queues.get_target_queue(kind, spec.get("target"))
 
 
-def _find_unretried_entries(policy: RetryPolicy, *, has_auto_memory: bool) -> Iterator[tuple[str, str, str]]:
-    """Yield `grow` or `change`, the key and a message, for each entry whose cause the policy does not retry."""
+def _find_unretried_growth(policy: RetryPolicy, *, has_auto_memory: bool) -> Iterator[tuple[str, str]]:
+    """Yield each resource in `grow` whose failure cause the policy does not retry, with a message."""
     if policy.on is None and not policy.not_on:
         return
     if has_auto_memory and policy.on is not None:  # `memory: auto` retries this cause unless `not_on` lists it.
         policy = policy.model_copy(update={"on": (*policy.on, "oom")})
-    entries = [("grow", name, cause) for cause, name in RESOURCE_BY_CAUSE.items() if getattr(policy.grow, name, None)]
-    changes = [("change", cause, cause) for cause in policy.change]
-    for setting, key, cause in (*entries, *changes):
-        if not policy.may_retry(cause):
+    for cause, resource in RESOURCE_BY_CAUSE.items():
+        if getattr(policy.grow, resource, None) and not policy.may_retry(cause):
             advice = f"add '{cause}' to retries.on, or remove it from retries.not_on"
-            yield setting, key, f"has no effect, because '{cause}' is not retried; {advice}"
+            yield resource, f"has no effect, because '{cause}' is not retried; {advice}"
 
 
 def find_unretried_defaults(task: TaskSpec) -> Iterator[ValidationProblem]:
-    """Report each entry of `retries.grow` and `retries.change` that a valid task gets from `defaults` in vain.
+    """Report each entry of `retries.grow` that a valid task gets from `defaults` in vain.
 
-    The workflow's `grow` concerns only the tasks that set the resource. A child run is not checked, because it gets
-    its parent's defaults only when it starts, which is too late to reject them.
+    The workflow's `grow` concerns only the tasks that set the resource.
     """
     policy = task.policy
-    if policy.outer_workflows:
-        return
     has_auto_memory = policy.auto_memory is not None
     resources = task.spec.get("resources")
     has_resource = {
         "memory": has_auto_memory or (isinstance(resources, dict) and "memory" in resources),
         "timeout": policy.timeout_s is not None and task.kind not in WORKERLESS_KINDS,
     }
-    for setting, key, message in _find_unretried_entries(policy.retries, has_auto_memory=has_auto_memory):
-        if setting == "change" or has_resource[key]:
-            empty = "null" if setting == "grow" else "{}"
-            advice = f"It comes from defaults; to exempt the task, give it retries: {{{setting}: {empty}}}"
-            yield ValidationProblem(("tasks", task.name, "retries", setting, key), f"{message}. {advice}")
+    for resource, message in _find_unretried_growth(policy.retries, has_auto_memory=has_auto_memory):
+        if has_resource[resource]:
+            advice = "It comes from defaults; to exempt the task, give it retries: {grow: null}"
+            yield ValidationProblem(("tasks", task.name, "retries", "grow", resource), f"{message}. {advice}")
 
 
 def _get_memory_growth(grow: RetryResourceGrowth | None) -> RetryResourceGrowth:
@@ -576,14 +517,12 @@ def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally:
         handles_failure=task.handles_failure,
         allow_failure=task.allow_failure,
         is_finally=is_finally,
-        repeats=task.repeat is not None,
-        generates_tasks=task.generates_tasks,
         continue_exit=_get_continue_exit_code(spec),
-        sets_result=task.sets_result,
         delay_s=_to_seconds(task.delay),
-        abort_on=task.abort_on,
         approve=None if task.approve is None else task.approve.to_policy(),
         task_class=task.task_class,
+        group=task.group,
+        requires=tuple(dict.fromkeys(task.requires)),
         prefer=task.prefer,
         spread=task.spread,
         together=task.together,

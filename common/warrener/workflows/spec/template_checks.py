@@ -18,7 +18,6 @@ from typing import Any
 from warrener.core.json_utils import Json, dump_json_unicode
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
-from warrener.workflows.spec.control_flow import FIRST_ITERATION_CONTEXT
 from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS
 from warrener.workflows.spec.software import SOFTWARE_FIELDS
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, JobSpec, get_section_name
@@ -46,17 +45,15 @@ _TASK_FIELDS: FieldTree = {
         for kind, model in KIND_SPECS.items()
         if kind is not TaskKind.JOB
     },
-    **_mark_rendered("stage", "params", "when", "limits", "produces"),
+    **_mark_rendered("stage", "when", "limits", "produces"),
     "switch": {"on": _RENDERED},
     "external": _mark_rendered("args"),
     "for_each": _mark_rendered("over", "matrix", "include", "exclude", "key", "table", "lines", "json_lines"),
     "awaits": _AWAITS_FIELDS,
     "cache": _mark_rendered("key"),
-    "repeat": _mark_rendered("until"),
 }
 _WORKFLOW_FIELDS: FieldTree = {
     "tasks": _EXEMPT,
-    "workflows": _EXEMPT,
     "directory": _EXEMPT,
     "selection": _EXEMPT,
     "publish": _RENDERED,
@@ -78,7 +75,7 @@ def find_unrendered_templates(
     yield from _search(definition, _WORKFLOW_FIELDS, (), ("logical", "previous", "next"))
     for name, task in definition["tasks"].items():
         if TEMPLATE_OPEN in repr(task):
-            names = ["attempt", *item_variables.get(name, ()), *(FIRST_ITERATION_CONTEXT if task.get("repeat") else ())]
+            names = ["attempt", *item_variables.get(name, ())]
             yield from _search(task, _get_task_field_tree(task), ("tasks", name), names)
 
 
@@ -93,8 +90,6 @@ def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
         }
     elif not isinstance(for_each, dict):
         field_tree["for_each"] = _RENDERED
-    if task.get("generates_tasks"):  # The task's program generates tasks, which contain templates of their own.
-        field_tree["files"] = _EXEMPT
     return field_tree
 
 
@@ -126,17 +121,17 @@ def _search(
 
 
 _CONSTANT_DATE_PATTERN = re.compile(r"date(?<!update) ?\((?![^()%]{0,100}%)")
-_EXPRESSION_FIELDS = frozenset({"when", "until", "match", "filter", "over", "for_each", "key"})
+_EXPRESSION_FIELDS = frozenset({"when", "match", "filter", "over", "for_each", "key"})
 """The fields in which an expression is written without braces."""
 
 
 def find_constant_date_formats(definition: Mapping[str, Json]) -> Iterator[ValidationProblem]:
-    """Yield a problem for each `date` format without a `%` directive. Sub-workflows are checked separately."""
+    """Yield a problem for each `date` format without a `%` directive."""
     # Searching the whole text first costs a third as much as visiting every string.
     if not _CONSTANT_DATE_PATTERN.search(dump_json_unicode(dict(definition))):
         return
     advice = "use % directives, such as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
-    for path, text in iter_strings({**definition, "workflows": None}, ()):
+    for path, text in iter_strings(dict(definition), ()):
         if _CONSTANT_DATE_PATTERN.search(text):
             compile_text = (
                 compile_expression if path[-1] in _EXPRESSION_FIELDS and TEMPLATE_OPEN not in text else compile_template

@@ -202,18 +202,14 @@ class AwaitsOrProducesEntry(NamedTuple):
         return self.fields.get("workflow") in (SELF_WORKFLOW, definition["workflow"])
 
 
-def find_data_references(
-    definition: Mapping[str, Json], field: str, path: JsonPath = ()
-) -> Iterator[AwaitsOrProducesEntry]:
-    """Yield all `awaits` or all `produces` entries of a validated definition, including its sub-workflows."""
-    tasks = (((*path, "tasks", name), task) for name, task in definition["tasks"].items() if field in task)
-    for holder_path, holder in ((path, definition), *tasks):
+def find_data_references(definition: Mapping[str, Json], field: str) -> Iterator[AwaitsOrProducesEntry]:
+    """Yield all `awaits` or all `produces` entries of a validated definition."""
+    tasks = ((("tasks", name), task) for name, task in definition["tasks"].items() if field in task)
+    for holder_path, holder in (((), definition), *tasks):
         for n, entry in enumerate(ensure_list(holder.get(field) or [])):
             yield AwaitsOrProducesEntry(
                 (*holder_path, field, n), {"dataset": entry} if isinstance(entry, str) else entry
             )
-    for name, inner in (definition.get("workflows") or {}).items():
-        yield from find_data_references(inner, field, ("workflows", name))
 
 
 def find_self_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json]) -> Iterator[ValidationProblem]:

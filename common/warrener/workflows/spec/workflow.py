@@ -48,9 +48,7 @@ from warrener.workflows.spec.params import ParamDeclarations, ParamSpec, apply_e
 from warrener.workflows.spec.schedule import Calendars, ScheduleSpec
 from warrener.workflows.spec.software import SOFTWARE_FIELDS, merge_software
 from warrener.workflows.spec.task import (
-    INHERITED_FIELD,
     ClassName,
-    InheritedSettingsSpec,
     SiteName,
     TaskFieldsSpec,
     TaskSpec,
@@ -77,10 +75,6 @@ MAX_WORKFLOW_BYTES = 64 * 1024 * 1024
 """The maximum size of a definition in UTF-8, whether it is YAML or JSON."""
 MAX_TASKS = 100_000
 """The maximum number of tasks in a definition."""
-MAX_SUB_WORKFLOWS = 100
-"""The maximum number of sub-workflows in a definition."""
-MAX_GENERATOR_TASKS = 100
-"""The maximum number of tasks that generate other tasks."""
 MAX_READY_QUEUES = 1_000
 """The maximum number of different combinations of limits, requirements, site and app among a workflow's tasks.
 
@@ -99,13 +93,6 @@ def get_size_error(text: str) -> str | None:
         if size_bytes > MAX_WORKFLOW_BYTES
         else None
     )
-
-
-class TaskGroupLimitSpec(SpecModel):
-    """A task group."""
-
-    max: int = Field(ge=1, le=1_000_000, strict=True)
-    """The maximum number of its tasks that are active at the same time in one run."""
 
 
 class RunConcurrencySpec(SpecModel):
@@ -166,7 +153,7 @@ _TaskDeclarations = Annotated[
 
 def _reject_include(_: Json) -> Json:
     """Reject an `include` that the loader has not replaced with its tasks."""
-    raise ValueError("only a top-level workflow that is loaded from a file can include others; write the tasks here")
+    raise ValueError("only a workflow that is loaded from a file can include others; write the tasks here")
 
 
 class WorkflowFieldsSpec(SpecModel):
@@ -228,12 +215,8 @@ class WorkflowFieldsSpec(SpecModel):
     """Tasks that start after all other tasks have finished, regardless of their outcome."""
     on_failure: Literal["continue", "stop", "fail_fast"] = "continue"
     """What happens after a task fails: other tasks continue, no new tasks start, or all tasks are cancelled."""
-    workflows: dict[str, Any] = Field(default={}, max_length=MAX_SUB_WORKFLOWS)
-    """Sub-workflows by name, each a definition or a file name. A task runs one with `workflow: NAME`."""
     max_parallel: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
     """The maximum number of concurrent tasks in a run."""
-    groups: dict[str, TaskGroupLimitSpec] = Field(default={}, max_length=1_000)
-    """Task groups, each with a concurrency limit that applies per run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,18 +234,12 @@ class WorkflowSpec:
     concurrency: RunConcurrencySpec | None = None
     default_cache: Json = None
     """The value of `defaults.cache`, as written."""
-    is_caller_uncached: bool = False
-    """Whether this is the sub-workflow of a task that is not cacheable."""
     selection: FileSelection | None = None
 
 
 def parse_workflow_spec(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowSpec | None:
     """Parse a definition given as JSON. Return None if its problems prevent parsing the tasks."""
     raw_fields = reject_misplaced_fields(definition, "workflow", (), problems)
-    inherited = (
-        validate_model(InheritedSettingsSpec, raw_fields.pop(INHERITED_FIELD, {}), (INHERITED_FIELD,), problems)
-        or InheritedSettingsSpec()
-    )
     header = _parse_header(raw_fields, problems)
     if header is None:
         return None
@@ -284,9 +261,6 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     for n, name in enumerate(header.finally_tasks):
         if name not in header.tasks:
             problems.append(ValidationProblem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
-    groups = {name: group.max for name, group in header.groups.items()}
-    if header.max_parallel is not None:
-        groups[""] = header.max_parallel
     others = {name: value for name, value in header.defaults.items() if name not in SOFTWARE_FIELDS}
     if software := merge_software({}, header.defaults):
         software = TaskKindSpecParser({}, problems).parse(TaskKind.ENV, software, ("defaults",)) or {}
@@ -294,17 +268,12 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     default_cache = defaults.pop("cache", None)  # It applies only to some tasks; see `default_cache.py`.
     overrides = raw_fields[OVERRIDES_FIELD] if header.overrides else {}
     raw_tasks = {name: apply_overrides(overrides, name, task) for name, task in header.tasks.items()}
-    parser = TaskParser(defaults, raw_tasks, problems, frozenset(header.finally_tasks), groups, inherited)
+    parser = TaskParser(defaults, raw_tasks, problems, frozenset(header.finally_tasks), header.max_parallel is not None)
     tasks = tuple(map(parser.parse, header.tasks))
     tasks += _build_publish_task(header, tasks, problems)
     tasks = assign_sites(tasks, header.site, problems)
-    tasks = _apply_workflow_settings(header, tasks, inherited.zone, problems)
+    tasks = _apply_workflow_settings(header, tasks, problems)
     tasks = _mark_confinable(add_environment_tasks(tasks, software, problems))
-    if sum(task.policy.generates_tasks for task in tasks) > MAX_GENERATOR_TASKS:
-        message = (
-            f"more than {MAX_GENERATOR_TASKS} tasks add other tasks, and each addition parses the whole workflow again"
-        )
-        problems.append(ValidationProblem(("tasks",), f"{message}; add them all from one task"))
     if len({(task.scheduling_key, task.templated_limits, task.policy.requires) for task in tasks}) > MAX_READY_QUEUES:
         message = (
             f"the tasks use more than {MAX_READY_QUEUES:,} different combinations of limits, requires, "
@@ -312,10 +281,11 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
         )
         problems.append(ValidationProblem(("tasks",), message))
     on_failure = None if header.on_failure == "continue" else header.on_failure
-    groups = groups | parser.map_groups
+    groups = {} if header.max_parallel is None else {"": header.max_parallel}
+    groups |= parser.map_groups
     return WorkflowSpec(
         header.workflow, header.version, params, tasks, header.finally_tasks, on_failure, groups, header.concurrency,
-        default_cache=default_cache, is_caller_uncached=inherited.is_uncached, selection=header.selection,
+        default_cache=default_cache, selection=header.selection,
     )  # fmt: skip
 
 
@@ -330,12 +300,11 @@ def _mark_confinable(tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:
         ):
             return tasks
     mark = cache(lambda policy: policy.model_copy(update={"is_confinable": True}))  # Many tasks share one policy.
-    kinds = {*SITE_BOUND_KINDS, TaskKind.WORKFLOW}  # A stage worker may have to list the items of a sub-workflow.
-    return tuple(replace(task, policy=mark(task.policy)) if task.kind in kinds else task for task in tasks)
+    return tuple(replace(task, policy=mark(task.policy)) if task.kind in SITE_BOUND_KINDS else task for task in tasks)
 
 
 def _apply_workflow_settings(
-    header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], outer_zone: str | None, problems: list[ValidationProblem]
+    header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...], problems: list[ValidationProblem]
 ) -> tuple[TaskSpec, ...]:
     """Apply the workflow's wait conditions, upload, directory and time zone to its tasks."""
     if awaits := parse_awaits(header.awaits, (), problems):
@@ -344,7 +313,7 @@ def _apply_workflow_settings(
         _attach_code(job, header.code)
     if header.directory is not None or (header.code is not None and header.code.has_sources):
         tasks = _apply_directory(header, tasks)
-    zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
+    zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else None
     if isinstance(zone, str):
         tasks = tuple(_apply_timezone(task, zone) for task in tasks)
     return tasks
@@ -427,9 +396,9 @@ def _build_publish_task(
     # A branch that was not taken has no results, which must not keep the others from being delivered.
     policy = TaskPolicy(join=JoinMode.NONE_FAILED, task_class=header.task_class)
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
-    # Generated tasks may produce results too. All other dependencies follow from the files.
-    generators = (task.name for task in tasks if task.policy.generates_tasks or task.policy.is_driver)
-    return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, tuple(map(Dependency, generators)), policy=policy),)
+    # The tasks of a driver may produce results too. All other dependencies follow from the files.
+    drivers = (task.name for task in tasks if task.policy.is_driver)
+    return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, tuple(map(Dependency, drivers)), policy=policy),)
 
 
 def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:

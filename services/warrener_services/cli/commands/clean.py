@@ -68,7 +68,7 @@ def clean(
 [bold]Examples[/bold]
   warrener runs delete 0svw9d2t --yes
 
-Its child runs go too. Published results, backups, and files that other runs use are kept.
+Published results, backups, and files that other runs use are kept.
 """)
 def delete(
     run: RunArgument,

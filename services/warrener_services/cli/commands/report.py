@@ -80,20 +80,19 @@ def report(
 
 
 def _read_failures(client: Client, run: RunDetailView) -> list[ReportedFailure]:
-    """Return the first failed tasks of a run, beginning with the one that made it fail, which may be in a child run."""
+    """Return the first failed tasks of a run, beginning with the one that made it fail."""
     from warrener.local.run_progress import read_log_tail
     from warrener.local.run_summary import LOG_TAIL_LINES
     from warrener_services.gateway.web.report import ReportedFailure
 
     failed = client.list_tasks(run.id, state=["failed", "expired"], limit=_MAX_FAILURES).tasks
     # A map that has failed items is reported through them.
-    tasks = {(run.id, task.name): (task.name, task) for task in failed if task.items is None}
+    tasks = [task for task in failed if task.items is None]
     if (first := run.failure) is not None and first.task:
-        tasks.pop((first.run, first.task), None)
-        tasks = {(first.run, first.task): (first.label, client.get_task(first.run, first.task)), **tasks}
+        tasks = [client.get_task(run.id, first.task), *(task for task in tasks if task.name != first.task)]
     return [
-        ReportedFailure(label, task, read_log_tail(client, run_id, task, LOG_TAIL_LINES) if index < _MAX_LOGS else ())
-        for index, ((run_id, _), (label, task)) in enumerate(tasks.items())
+        ReportedFailure(task, read_log_tail(client, run.id, task, LOG_TAIL_LINES) if index < _MAX_LOGS else ())
+        for index, task in enumerate(tasks)
     ][:_MAX_FAILURES]
 
 

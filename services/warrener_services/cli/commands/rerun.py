@@ -162,8 +162,9 @@ def _check_embedded_files(client: Client, run: str, *, is_skipped: bool) -> None
     """Raise `ConflictError` if a file that a run's definition embeds has changed, which a remote gateway cannot see."""
     from warrener.workflows.embedded_files import check_embedded_files
 
-    if is_skipped or client.is_embedded or (current := client.get_status(run, max_tasks=0)).parent:
+    if is_skipped or client.is_embedded:
         return
+    current = client.get_status(run, max_tasks=0)
     workflow = client.get_workflow(current.workflow, project=current.project, source_run=current.id)
     if not (current.logical_time and workflow.deployment):  # A deployment is meant to keep its files.
         check_embedded_files(workflow.definition or {}, current.id, missing_ok=True)  # It may be on another host.

@@ -106,7 +106,6 @@ def list_runs(
     owner: Annotated[str | None, typer.Option(help="Only runs of this owner.")] = None,
     project: ProjectOption = None,
     workflow: Annotated[str | None, typer.Option(help="Only runs of this workflow.")] = None,
-    parent: Annotated[str | None, typer.Option(metavar="RUN", help="Only the child runs of this run.")] = None,
     tag: Annotated[list[str] | None, typer.Option(help="Only runs with this tag. Repeatable.")] = None,
     param: Annotated[
         list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Only runs with this parameter.")
@@ -135,7 +134,6 @@ def list_runs(
             ).id  # Like every other command, this one accepts a prefix of an id.
         page = client.list_runs(
             state=states, owner=owner, workflow=workflow, tags=tag or (),
-            parent=parent and client.get_status(parent, max_tasks=0).id,
             params=_parse_filter_pairs("--param", param), outputs=_parse_filter_pairs("--output", output),
             since=begin, until=end, before=before, limit=limit, progress=not only_failed,
         )  # fmt: skip
@@ -143,7 +141,7 @@ def list_runs(
         print_json(page)
         return
     if not page.runs:
-        is_filtered = any((owner, workflow, parent, before, tag, param, output, states and not only_failed))
+        is_filtered = any((owner, workflow, before, tag, param, output, states and not only_failed))
         kind = "matching " if is_filtered else "failed " if only_failed else ""
         bounds = (("since", begin), ("before", end))
         period = " and".join(f" {word} {at.astimezone():%Y-%m-%d %H:%M %Z}" for word, at in bounds if at)

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Literal
 from warrener.client.requests import LONG_POLL_S
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import LAST_RUN_NAME
-from warrener.core.task_kinds import TaskKind
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_stderr
 from warrener_services.cli.run_reader import RunReader
 
@@ -73,8 +72,6 @@ def _explain_empty_log(task: TaskDetailView, attempt: int | None) -> str:
         return (
             f"{name} is a map: each item has its own log. `warrener tasks list {task.run} --group {name}` lists them."
         )
-    if task.kind == TaskKind.WORKFLOW:
-        return f"{name} runs a workflow: each task of that child run has its own log."
     return f"{name} has printed nothing{'' if attempt is None else f' in attempt {attempt}'}."
 
 

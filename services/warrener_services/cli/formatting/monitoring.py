@@ -38,7 +38,7 @@ def print_failed_runs(runs: Sequence[RunView]) -> None:
         "WORKFLOW": [run.workflow for run in runs],
         "LOGICAL DATE": [_format_logical_date(run.logical_time) for run in runs],
         "ENDED": [format_age(run.finished_at) for run in runs],
-        "FAILED TASK": [run.failure.label if run.failure else "" for run in runs],
+        "FAILED TASK": [run.failure.task if run.failure else "" for run in runs],
     }
     if not any(columns["LOGICAL DATE"]):
         del columns["LOGICAL DATE"]
@@ -50,9 +50,10 @@ def print_failed_runs(runs: Sequence[RunView]) -> None:
         for row, error in zip(rows, errors, strict=True):
             lines += [row, _GAP + _shorten(error, width - len(_GAP))] if error else [row]
     print_line("\n".join(lines))
-    failure = next((run.failure for run in runs if run.superseded_by is None), None)
-    if failure and failure.task:
-        print_stderr(f"\nDetails: warrener status {shlex.quote(format_one_line(f'{failure.run}/{failure.task}', 400))}")
+    first = next((run for run in runs if run.superseded_by is None), None)
+    if first and first.failure and first.failure.task:
+        task = format_one_line(f"{first.id}/{first.failure.task}", 400)
+        print_stderr(f"\nDetails: warrener status {shlex.quote(task)}")
 
 
 def _format_error(run: RunView) -> str:

@@ -221,8 +221,6 @@ def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None
         print_line(f"target   {format_one_line(display_names.get(run.target, run.target), 400)}")
     if run.site not in (None, "local"):
         print_line(f"site     {run.site}")
-    if run.parent is not None:
-        print_line(f"parent   {run.parent}")
     if run.continues is not None:
         print_line(f"linked   continues run {run.continues}")
 
@@ -285,7 +283,7 @@ def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:
 def _suggest_log_command(run: RunDetailView, failed: Sequence[TaskView]) -> str:
     """Suggest the `logs` command for the first failed task that can have a log.
 
-    A map, the task that reads its items, a task that runs a child workflow, and a rejected job have no logs.
+    A map, the task that reads its items, and a rejected job have no logs.
     """
     for task in failed:
         if task.worker and task.cause != FailureCause.REJECTED and not task.name.endswith("[]"):

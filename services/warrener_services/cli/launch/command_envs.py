@@ -1,8 +1,8 @@
 """Keeps the environment variables of the commands that have started runs on a local server, in memory only.
 
 A command sends its variables over the control socket, which only the same user can reach, under a random ID. It puts
-that ID into its submissions, and the database stores nothing else (`RunRow.env_id`). Child runs use the ID of their
-top-level run. The job workers are in the server's process, and look the variables up here.
+that ID into its submissions, and the database stores nothing else (`RunRow.env_id`). The job workers are in the
+server's process, and look the variables up here.
 
 A new server has no variables. It therefore pauses the runs that need them, so that their jobs do not occupy slots while
 they wait. Such a run continues when its command reconnects, or when another command acts on it and so supplies its own.
@@ -22,7 +22,6 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunRow
-from warrener_services.gateway.queries.runs import get_root_run
 
 _MAX_CACHED_RUNS = 10_000
 _MIN_PRUNED_ENVS = 100
@@ -45,12 +44,9 @@ class CommandEnvStore:
         def write(tx: Transaction) -> None:
             for run in tx.runs.list_needing_env():
                 tx.runs.set_env(run.id, run.env_id, is_waiting=True)
-                pending = [run.id]
-                while pending:
-                    # With this, `resume` is accepted even before the scheduler has processed the command.
-                    tx.runs.set_paused(current := pending.pop(), datetime.now(UTC))
-                    _add_command(tx, current, "pause", "the server has restarted, and lacks the run's variables")
-                    pending += tx.runs.list_active_children(current)
+                # With this, `resume` is accepted even before the scheduler has processed the command.
+                tx.runs.set_paused(run.id, datetime.now(UTC))
+                _add_command(tx, run.id, "pause", "the server has restarted, and lacks the run's variables")
 
         await self._store.transact(write)
 
@@ -90,7 +86,7 @@ class CommandEnvStore:
             runs = []
             for reference in references:
                 with suppress(NotFoundError, ConflictError):  # The gateway reports this.
-                    runs.append(get_root_run(tx, find_run(tx, reference)))
+                    runs.append(find_run(tx, reference))
             return [
                 run
                 for run in runs
@@ -156,7 +152,7 @@ async def start_command_envs(store: Store) -> CommandEnvStore:
 
 def _read_env_id(run: RunId, tx: Transaction) -> str | None:
     row = tx.runs.load([run]).get(run)
-    return None if row is None else get_root_run(tx, row).env_id
+    return None if row is None else row.env_id
 
 
 def _assign(tx: Transaction, run: RunRow, env_id: str | None, *, resume: bool) -> None:

@@ -56,7 +56,7 @@ class IncomingEvent(NamedTuple):
     id: str | None
     headers: Mapping[str, str]
     root: RunId | None = None
-    """The top-level run whose job has sent the event, if any."""
+    """The run whose job has sent the event, if any."""
 
 
 async def store_events(

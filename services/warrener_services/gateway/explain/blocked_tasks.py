@@ -6,7 +6,6 @@ The possible reasons include dependencies, concurrency limits, delays, approvals
 
 from __future__ import annotations
 
-import json
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -15,7 +14,7 @@ from datetime import datetime, timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.pools import DEFAULT_POOL, get_pool_queue
-from warrener.core.task_kinds import MAP_GROUP_SUFFIX, TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition
 from warrener.db.base import Transaction
 from warrener.db.rows.events import TaskWaitRow
@@ -269,12 +268,7 @@ def _explain_repeat(task: TaskRow, last: EndedAttemptRow) -> str:
     policy = task.policy
     if policy.continue_exit and last.exit_code == policy.continue_exit:
         return "to resume from its checkpoint"
-    if not policy.repeats or last.cause is not None:
-        return f"to start another attempt, which does not count as a retry: {format_one_line(last.message or '')}"
-    unresolved_spec = json.loads(task.spec)
-    return (
-        f"to start iteration {unresolved_spec['item']['iteration']:,} of at most {unresolved_spec['repeat']['max']:,}"
-    )
+    return f"to start another attempt, which does not count as a retry: {format_one_line(last.message or '')}"
 
 
 def _explain_last_failure(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:
@@ -292,28 +286,25 @@ def _explain_last_failure(task: TaskRow, attempts: Sequence[EndedAttemptRow]) ->
 def _explain_throttle(task: TaskRow, run: RunRow, context: RunExplanationContext) -> Explanation | None:
     if task.due_at is not None or not task.policy.groups:
         return None
-    full = _describe_full_group(task, run, context) or "its run or its group limits the number of parallel tasks"
+    full = _describe_full_group(task, run, context) or "its run or its map limits the number of parallel tasks"
     return Explanation("Too many tasks are running in parallel", f"It is blocked by a concurrency limit: {full}.")
 
 
 def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationContext) -> str:
     """Describe a concurrency limit that the task has reached, and the tasks that occupy it.
 
-    A limit of the task's group takes precedence over the run's limit.
+    A limit of the task's map takes precedence over the run's limit.
     """
     group = context.find_full_group(task)
     if group is None:
         return ""
     maximum = run.group_limits[group]
-    bound = (
-        f"its group {format_one_line(group)} has `max: {maximum}`"
-        if group
-        else f"its run has `max_parallel: {maximum}`"
-    )
-    if not group and maximum == run.max_parallel:
-        bound = f"its run was started with `--jobs {maximum}`"
-    if group.endswith(MAP_GROUP_SUFFIX):
+    if group:
         bound = f"its `for_each` has `max_parallel: {maximum}`"
+    elif maximum == run.max_parallel:
+        bound = f"its run was started with `--jobs {maximum}`"
+    else:
+        bound = f"its run has `max_parallel: {maximum}`"
     return f"{bound}, in use by {_format_task_states(context.full_groups[group])}"
 
 
@@ -361,14 +352,9 @@ def _name_awaited(task: TaskRow, condition: BaseWaitCondition | None) -> str:
 
 
 def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext, now: datetime) -> Explanation:
-    """Explain a deferred task that is waiting for its items, for a child run, or for a person's approval."""
+    """Explain a deferred task that is waiting for its items or for a person's approval."""
     if task.cause == FailureCause.CANCELLED and task.for_each:
         return Explanation("Being cancelled", "It is being cancelled and is waiting for its items to stop.")
-    if task.child_run is not None:
-        return Explanation(
-            "Waiting for its child run",
-            f"It is waiting for its child run {task.child_run}; see `warrener why {task.child_run}`.",
-        )
     command = f"warrener tasks approve {shlex.quote(f'{task.run}/{task.name}')}"
     if task.kind == TaskKind.APPROVE or task.wait_type is DeferredWaitType.APPROVAL:
         awaited = "approval"

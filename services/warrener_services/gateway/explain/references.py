@@ -46,9 +46,7 @@ def iter_references(
 
 
 def _iter_awaited(task: TaskRow, context: RunExplanationContext, project: str) -> Iterator[ReferenceView]:
-    """Yield the child run, the datasets and the other runs for which a deferred task is waiting."""
-    if task.child_run is not None:
-        yield ReferenceView(type="run", name=task.child_run)
+    """Yield the datasets and the other runs for which a deferred task is waiting."""
     wait = context.get_wait(task, task.wait_type)
     for condition in load_conditions(wait) if wait is not None and wait.is_open else ():
         if condition.progress.met is not None:

@@ -33,8 +33,8 @@ from warrener_services.gateway.queries.runs import get_latest_progress, is_resum
 
 _SAMPLE_SIZE = 10
 """How many of a run's ready, in-flight and delayed tasks each are considered for its main reason."""
-_MAX_EXAMINED_RUNS, _MAX_EXAMINED_TASKS = 1_000, 200
-"""How many child runs at any depth, and how many of their started tasks, are read to decide whether a run is idle."""
+_MAX_EXAMINED_TASKS = 200
+"""How many of a run's started tasks are read to decide whether it is idle."""
 _MAX_FAILED_TASKS = 200
 _STARTED_STATES = (TaskState.DISPATCHED, TaskState.RUNNING, TaskState.CANCELLING)
 
@@ -105,12 +105,8 @@ def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonVi
     task = _choose_blocking_task(explainer, run, sample)
     if task is None:
         return None
-    if task.child_run is not None and (child := tx.runs.load([task.child_run]).get(task.child_run)) is not None:
-        reason = find_wait_reason(explainer, child)
-    else:
-        (view,) = explain_tasks(explainer, run, [_load_visible(tx, task)], is_brief=True)
-        reason = WaitReasonView.from_row(view, run=run.id)
-    return reason and reason.model_copy(update={"is_run_idle": _is_idle(explainer, run, sample)})
+    (view,) = explain_tasks(explainer, run, [_load_visible(tx, task)], is_brief=True)
+    return WaitReasonView.from_row(view, run=run.id, is_run_idle=_is_idle(explainer, run, sample))
 
 
 def _load_visible(tx: Transaction, task: TaskRow) -> TaskRow:
@@ -162,23 +158,15 @@ def _load_sample(explainer: PlacementExplainer, run: RunRow) -> _TaskSample:
 
 
 def _is_idle(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) -> bool:
-    """Return whether nothing executes in a run or in its child runs.
-
-    If the sample does not decide this, it takes one query for each level of child runs, and two for all their tasks.
-    """
+    """Return whether nothing executes in a run. If the sample does not decide this, it takes three queries."""
     tx, now = explainer.tx, explainer.now
     if sample.has_executing_task(now):
         return False
-    if sample.is_complete and not any(task.child_run for task in sample.tasks):
+    if sample.is_complete:
         return True
-    run_ids, level = [run.id], [run.id]
-    while level:
-        delegating = tx.tasks.list_delegating(level, _MAX_EXAMINED_RUNS)
-        level = [task.child_run for task in delegating if task.child_run]
-        run_ids += level
-        if len(level) < len(delegating) or len(run_ids) > _MAX_EXAMINED_RUNS:
-            return False  # An external system is working, or there are too many runs to rule anything out.
-    started = tx.tasks.list_possibly_started(run_ids, now - START_OVERDUE_AFTER, _MAX_EXAMINED_TASKS)
+    if tx.tasks.has_external_work(run.id):
+        return False
+    started = tx.tasks.list_possibly_started([run.id], now - START_OVERDUE_AFTER, _MAX_EXAMINED_TASKS)
     return not _TaskSample(started, get_latest_progress(tx, started)).has_executing_task(now)
 
 
@@ -191,8 +179,7 @@ def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _T
             task.wait_type is DeferredWaitType.APPROVAL,
             task.state in (TaskState.READY, TaskState.CANCELLING),
             sample.is_waiting_at_target(task) or is_start_overdue(task, explainer.now),
-            task.state in (TaskState.WAITING, TaskState.DEFERRED) and task.child_run is None,
-            task.child_run is not None,
+            task.state in (TaskState.WAITING, TaskState.DEFERRED),
         )
         if task.wait_type is DeferredWaitType.CALLS:  # One of its calls is the reason.
             return None

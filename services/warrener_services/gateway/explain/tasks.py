@@ -78,7 +78,7 @@ def add_task_wait_reasons(explainer: PlacementExplainer, run: RunRow, page: Task
 
 
 def _is_waiting(task: TaskView) -> bool:
-    """Return whether a task is waiting for something other than its own work, its items or its child run."""
+    """Return whether a task is waiting for something other than its own work or its items."""
     if task.state is TaskState.RUNNING:
         return task.progress is not None and task.progress.is_waiting
     return task.wait_type is not None if task.state is TaskState.DEFERRED else task.state not in FINAL_TASK_STATES

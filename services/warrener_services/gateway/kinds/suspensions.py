@@ -110,12 +110,12 @@ def _describe_unknown_name(tx: Transaction, scope: SuspensionScope, name: str) -
                 known += [
                     row.deployed.workflow for row in tx.schedules.list_by_project(project.name, "", MAX_PAGE_SIZE)
                 ]
-        case "owner" if not tx.users.get(name) and not tx.runs.get_latest_top_level(owner=name):
+        case "owner" if not tx.users.get(name) and not tx.runs.get_latest(owner=name):
             known = [
                 *tx.runs.count_unfinished_by("owner"),
                 *(user.name for user in tx.users.list_page("", MAX_PAGE_SIZE)),
             ]
-        case "project" if not tx.runs.get_latest_top_level(project=name):
+        case "project" if not tx.runs.get_latest(project=name):
             known = [project.name for project in tx.projects.list_all()]
         case _:
             return ""

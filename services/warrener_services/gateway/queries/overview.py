@@ -50,7 +50,7 @@ def build_overview(tx: Transaction, since: datetime, now: datetime, broker_error
         open_alerts[severity or get_alert_kind_info(kind).severity] += number
     return OverviewView(
         unfinished=tx.runs.count_unfinished_by_state(),
-        failures=_group_failures(build_listed_run_views(tx, [run for run in failed if run.parent is None])),
+        failures=_group_failures(build_listed_run_views(tx, failed)),
         has_more_failures=cursor is not None,
         hourly=[*_iter_hourly_runs(tx, now)][::-1],
         open_alerts=open_alerts,
@@ -69,8 +69,8 @@ def _group_failures(runs: Sequence[RunView]) -> list[FailureGroupView]:
     """Group failed runs, which are given latest first, by workflow, task and error."""
     groups = defaultdict[tuple[str, ...], list[RunView]](list)
     for run in runs:
-        label, error = (run.failure.label, run.failure.error) if run.failure else ("", "")
-        groups[run.workflow, _ITEM_KEY.sub("", label), _VARIABLE_PART.sub("#", error)].append(run)
+        task, error = (run.failure.task, run.failure.error) if run.failure else ("", "")
+        groups[run.workflow, _ITEM_KEY.sub("", task), _VARIABLE_PART.sub("#", error)].append(run)
     return [
         FailureGroupView(
             workflow=group[0].workflow,

@@ -85,7 +85,7 @@ _task_numbers_lock = threading.Lock()  # SQLite's transactions run in threads.
 def find_run(tx: Transaction, name: str) -> RunRow:
     """Return the run that a name refers to: an ID, a unique prefix of an ID, or `last`.
 
-    `last` is the caller's most recently submitted top-level run, in the selected project if there is one. For the
+    `last` is the caller's most recently submitted run, in the selected project if there is one. For the
     built-in administrator and for service accounts, who submit under other names, it is that of any owner.
 
     Raises:
@@ -96,7 +96,7 @@ def find_run(tx: Transaction, name: str) -> RunRow:
         access = current_access.get()
         caller, project = access.caller, access.selected_project
         owner = None if caller.is_built_in or caller.is_service_account else caller.user
-        if (latest := tx.runs.get_latest_top_level(owner, project)) is None:
+        if (latest := tx.runs.get_latest(owner, project)) is None:
             holder = "the database" if caller.is_built_in else caller.user
             where = f" in the project {project}" if project else ""
             raise NotFoundError(f"there is no last run, because {holder} has no runs{where}")
@@ -244,8 +244,7 @@ def build_listed_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[RunV
         view = _build_listed_run_view(run, failure)
         if run.state != RunState.FAILED:
             return view
-        # A child run is superseded together with its top-level run.
-        return view.model_copy(update={"superseded_by": tx.monitoring.find_later_success(get_root_run(tx, run))})
+        return view.model_copy(update={"superseded_by": tx.monitoring.find_later_success(run)})
 
     return build_views(rows, build)
 
@@ -301,7 +300,6 @@ def build_run_detail(
         params=_parse_stored_json(run.params),
         tags=[annotation.text for annotation in annotations if annotation.n],
         note="".join(annotation.text for annotation in annotations if not annotation.n),
-        has_children=tx.runs.has_children(run.id),
         audit_log=build_views(audit_entries, _build_audit_entry_view),
         interruption=_describe_interruption(run, audit_entries, has_scheduler=has_scheduler),
     )
@@ -396,12 +394,7 @@ def build_task_views(tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int
     }
 
     def build(row: TaskRow) -> TaskView:
-        view = build_task_view(row, maps.get(row.n), usage_by_attempt.get(row.attempt_ref))
-        # A task's row refers to its child run only while it waits for that run.
-        if row.kind == TaskKind.WORKFLOW and row.dispatched_at and not row.child_run:
-            child = tx.runs.get_child(row.ref)
-            return view.model_copy(update={"child_run": child and child.id})
-        return view
+        return build_task_view(row, maps.get(row.n), usage_by_attempt.get(row.attempt_ref))
 
     return build_views(rows, build)
 
@@ -630,14 +623,7 @@ def _build_unsuccessful_result(tx: Transaction, run: RunId, state: str) -> RunRe
     return RunResult.from_row(tasks[0], state=state) if tasks else RunResult(run=run, state=state)
 
 
-def get_root_run(tx: Transaction, run: RunRow) -> RunRow:
-    """Return the top-level run to which a run belongs, which may be the run itself."""
-    while run.parent is not None and (parent := tx.runs.load([run.parent]).get(run.parent)):
-        run = parent
-    return run
-
-
-def find_root_run(tx: Transaction, project: str, run_id: RunId | None) -> RunId | None:
-    """Return the top-level run of a run, or `None` if the project has no such run."""
+def find_project_run(tx: Transaction, project: str, run_id: RunId | None) -> RunId | None:
+    """Return the ID of a run, or `None` if the project has no such run."""
     run = tx.runs.load([run_id]).get(run_id) if run_id else None
-    return get_root_run(tx, run).id if run and run.project == project else None
+    return run.id if run and run.project == project else None

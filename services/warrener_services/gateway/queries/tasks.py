@@ -116,7 +116,7 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
     attempts = tx.tasks.list_attempts(task.ref)
     later = sum(row.transition == TaskTransition.RETRY and row.attempt >= attempt for row in attempts)
-    if any(row.transition == TaskTransition.REPEAT and row.attempt >= attempt for row in attempts):
+    if task.name.endswith("[]") and attempt < task.attempt:  # Each attempt reads the next page of a map's items.
         raise NotFoundError(
             f"the task spec of attempt {attempt} can no longer be reconstructed, "
             "because it depended on the previous attempt's output"
@@ -129,10 +129,7 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         try:
             budget = TemplateCostBudget()
             ends = load_task_results(tx, task.run, spec, eval_budget=budget)
-            overrides = retry.get_param_overrides(failed)
-            return resolve_spec(
-                spec, ends, attempt=attempt, param_overrides=overrides, granted=granted, eval_budget=budget
-            )
+            return resolve_spec(spec, ends, attempt=attempt, granted=granted, eval_budget=budget)
         except TaskFailedError as error:  # The upstream outputs have changed since then.
             raise NotFoundError(
                 f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"

@@ -27,7 +27,7 @@ async def clean(request: CleanupRequest, project: ProjectDep, gateway: GatewayDe
 
 @router.post("/runs/{run}/delete", summary="Delete a run with its logs and files")
 async def delete_run(run: RunIdParam, gateway: GatewayDep) -> CleanupView:
-    """Delete a finished run and its child runs. Files and code that other runs or deployments use are kept.
+    """Delete a finished run. Files and code that other runs or deployments use are kept.
 
     The run is deleted even if some files cannot be reached. The next cleanup then deletes those.
     """

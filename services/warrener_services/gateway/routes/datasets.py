@@ -29,7 +29,7 @@ from warrener_services.gateway.queries.datasets import (
     list_dataset_views,
     list_waiting_tasks,
 )
-from warrener_services.gateway.queries.runs import find_root_run
+from warrener_services.gateway.queries.runs import find_project_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
 router = create_router(tags=["datasets"])
@@ -42,7 +42,7 @@ async def announce(
     """Record new versions of data sets. The response is sent once they are committed."""
 
     def write(journal: EventJournal) -> list[DatasetVersionRow]:
-        root = find_root_run(journal.tx, project, request.run)
+        root = find_project_run(journal.tx, project, request.run)
         items = [versions.DatasetAnnouncement(by=request.by, root=root, **dict(item)) for item in request.announcements]
         return versions.announce(journal, project, items)
 

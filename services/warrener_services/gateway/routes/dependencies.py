@@ -149,7 +149,7 @@ CallerDep = Annotated[ApiCaller, Depends(get_caller)]
 GatewayDep = Annotated[GatewayContext, Depends(_get_gateway)]
 RunIdParam = Annotated[
     str,
-    Path(description="The run's ID, a unique prefix of it, or `last` for the caller's latest top-level run."),
+    Path(description="The run's ID, a unique prefix of it, or `last` for the caller's latest run."),
 ]
 TaskNameParam = Annotated[str, Path(description="The task's name.")]
 

@@ -38,8 +38,8 @@ async def dry_run(request: DryRunRequest, gateway: GatewayDep) -> DryRunView:
 
     Nothing is run or stored. A job worker reads the input files, which can take a while if large ones have changed.
     """
-    submission, definition, planned = await _plan_submission(request, current_access.get().project, gateway)
-    tasks = await predict_tasks(gateway, definition, planned, submission.rows[0])
+    submission, planned = await _plan_submission(request, current_access.get().project, gateway)
+    tasks = await predict_tasks(gateway, planned, submission.rows[0])
     return DryRunView(workflow=planned.name, tasks=tasks)
 
 

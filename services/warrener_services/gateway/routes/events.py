@@ -22,7 +22,7 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.events.journal import publish_event
 from warrener.messages.base import NameText, ProjectText
 from warrener_services.gateway.events import deferred_task_callbacks, ingestion
-from warrener_services.gateway.queries.runs import find_root_run
+from warrener_services.gateway.queries.runs import find_project_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
 router = create_router(tags=["events"])
@@ -81,7 +81,7 @@ async def ingest(
     source: NameText, request: IngestEventBatchRequest, project: ProjectDep, gateway: GatewayDep
 ) -> StoredEventsResponse:
     """Store a batch of events atomically: either all of them are stored, or none."""
-    root = await gateway.read(lambda tx: find_root_run(tx, project, request.run)) if request.run else None
+    root = await gateway.read(lambda tx: find_project_run(tx, project, request.run)) if request.run else None
     return await ingestion.store_events(
         gateway,
         project,

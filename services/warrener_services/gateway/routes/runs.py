@@ -104,9 +104,6 @@ class ListRunsRequest(RequestModel):
     state: list[RunState] = Field(default=[], description="Only runs in one of these states.")
     owner: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only runs of this owner.")
     workflow: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only runs of this workflow.")
-    parent: Annotated[str, SanitizeForStorage] | None = Field(
-        default=None, description="Only the child runs of the run with this full ID."
-    )
     tag: list[TagText] = Field(default=[], max_length=MAX_TAGS, description="Only runs with all of these tags.")
     param: list[NamedValue] = Field(
         default=[], max_length=MAX_TAGS, description="Only runs that were given this parameter, as NAME=VALUE."
@@ -149,7 +146,7 @@ async def list_runs(request: Annotated[ListRunsRequest, Query()], gateway: Gatew
     filters = RunFilter(
         tuple(request.state), request.owner, request.workflow, request.before, request.limit,
         tags=tuple(request.tag), params=tuple(request.param), outputs=tuple(request.output),
-        since=request.since, until=request.until, parent=request.parent,
+        since=request.since, until=request.until,
     )  # fmt: skip
     create_explainer = await gateway.get_explainer_factory() if request.wait_reason else None
 
@@ -228,7 +225,7 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
 async def get_archived_run(
     run: Annotated[str, Path(description="The run's full ID.")], gateway: GatewayDep
 ) -> ArchivedRunView:
-    """Return the workflow and the final state of a top-level run that has been archived or purged.
+    """Return the workflow and the final state of a run that has been archived or purged.
 
     They are kept for the latest runs of each workflow.
     """

@@ -162,8 +162,7 @@ async def attach_param_files(
     await register_manifest(digest, project, gateway)
     # With a directory in `code`, the paths of parameters stay relative, and jobs look for them in the upload.
     code = {"directory": definition.get("directory") or f"/{PARAM_FILES_DIR}", **code, "digest": digest}
-    for body in (definition, *(definition.get("workflows") or {}).values()):
-        body["code"] = code
+    definition["code"] = code
     return await asyncio.to_thread(json.dumps, definition), params
 
 

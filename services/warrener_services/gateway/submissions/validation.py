@@ -39,7 +39,6 @@ from warrener.workflows.targets_config import (
     EMPTY_TARGETS_CONFIG,
     TargetsConfig,
     apply_targets,
-    validate_sub_workflow_jobs,
 )
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
@@ -109,10 +108,7 @@ def parse_submission(
     rows: list[RunRow] = []
     annotations: list[RunTagOrNoteRow] = []
     problems: list[str] = []
-    first_target = run_requests[0].target or files.default_target
-    violations = format_problems(
-        [*validate_sub_workflow_jobs(definition, files.targets, first_target), *find_uses_without_directory(definition)]
-    )
+    violations = format_problems(find_uses_without_directory(definition))
     constrained_tasks: list[TaskPlan] = []
     priorities: dict[str, int] = {}
     for n, run_request in enumerate(run_requests):

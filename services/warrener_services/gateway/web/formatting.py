@@ -143,7 +143,7 @@ def get_task_state(task: TaskView) -> tuple[str, str]:
     if task.kind == TaskKind.WAIT and task.state is TaskState.DEFERRED:
         return TaskState.WAITING, "Waiting"
     display_state = get_display_state(task)
-    # A map or a child run is deferred in the scheduler's terms, but its work is in progress.
+    # A map is deferred in the scheduler's terms, but its work is in progress.
     is_working = task.state is TaskState.DEFERRED and display_state in MONITORED_STATES
     state = display_state if is_working or display_state == "cached" else task.state
     return state, format_label(state)

@@ -36,9 +36,8 @@ _RESUME_TAG = re.compile(r"(dir|work):[0-9a-f]{16}")
 
 @dataclass(frozen=True, slots=True)
 class ReportedFailure:
-    """A failed task. `label` is its name, after those of the tasks that started its child run."""
+    """A failed task."""
 
-    label: str
     task: TaskView
     log_tail: Sequence[str] = ()
 

@@ -62,7 +62,7 @@ class ParsedEventJournalEntry(NamedTuple):
         key: The entry's key, for deduplication and for matching announcements of different data sets.
         outcome: The final outcome if the entry is not processed further, and otherwise None.
         detail: An explanation of the outcome.
-        root: The top-level run whose job has sent the event, if any. An announcement has it in its version instead.
+        root: The run whose job has sent the event, if any. An announcement has it in its version instead.
     """
 
     entry: EventJournalEntryRow
@@ -338,7 +338,7 @@ class EventConsumerActions:
             raise TaskFailedError(
                 FailureCause.REJECTED,
                 f"the workflows trigger each other in a loop ({' → '.join([*chains[0], workflow])}), so it was "
-                "stopped; remove one of these links, or use `repeat` within one workflow",
+                "stopped; remove one of these links, or write the loop in a Python workflow",
             )
         return " ".join([*dict.fromkeys(name for chain in acyclic for name in chain), workflow])
 

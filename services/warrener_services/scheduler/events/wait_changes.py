@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 from collections import defaultdict
 from collections.abc import Iterable
-from itertools import islice
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import DeferredWaitType
@@ -24,7 +23,6 @@ from warrener.scheduling.alerts import Alert, AlertKind
 
 _MAX_TASKS_PER_WAIT = 100
 _COPY_COST, _CHARACTER_COST = 100_000, 10
-_MAX_DESCENDANT_RUNS = 50
 
 
 class WaitChangeSet:
@@ -89,15 +87,6 @@ class WaitChangeSet:
                 self._journal.add_alert(
                     Alert(AlertKind.WAIT_STUCK, run, "The task is no longer waiting.", resolved=True)
                 )
-
-
-def list_open_waits(journal: EventJournal, run: str, limit: int) -> list[TaskWaitRow]:
-    """Return up to `limit` open waits of a run and of its first active descendant runs."""
-    runs, found = [RunId(run)], list[TaskWaitRow]()
-    for run_id in islice(runs, _MAX_DESCENDANT_RUNS):
-        found += journal.rows.waits.find(limit - len(found), run=run_id, is_open=True)
-        runs.extend(journal.tx.runs.list_active_children(run_id))
-    return found
 
 
 def _collect_interests(waits: Iterable[TaskWaitRow]) -> set[TaskWaitTopicRow]:

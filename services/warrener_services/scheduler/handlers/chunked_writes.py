@@ -70,7 +70,6 @@ class RunReopenPlanningJob:
         run.paused_at, tick.can_add_tasks = self.now, False
         execute_command(tick, run, self.command)
         is_open = run.state not in FINAL_RUN_STATES
-        run.parent = None  # This scratch tick must not update the parent run.
         propagate_task_results(tick)
         return _split_into_chunks(tick.finalize(), run if is_open else None)
 

@@ -10,7 +10,6 @@ from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import WorkerName, get_run_shard, qualify_workflow
 from warrener.core.json_utils import Json
 from warrener.core.pools import get_worker_pool
-from warrener.core.run_states import RunState
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.logs_and_messages import LogChunkRow, StaleReportRow
@@ -27,7 +26,6 @@ from warrener_services.scheduler.dispatch.circuits import handle_target_down, re
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
 from warrener_services.scheduler.handlers.token_verification import has_known_token, verify_attempt_token, was_granted
 from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, record_silence
-from warrener_services.scheduler.lifecycle.append import append_generated_tasks
 from warrener_services.scheduler.lifecycle.attempt_specs import (
     check_growth_limit,
     count_memory_retries,
@@ -38,9 +36,8 @@ from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.deferral import defer_if_requested
 from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
 from warrener_services.scheduler.lifecycle.file_requests import handle_missing_files, set_files
-from warrener_services.scheduler.lifecycle.loops import continue_if_requested, repeat_if_needed
+from warrener_services.scheduler.lifecycle.map_item_readers import is_reader, save_page
 from warrener_services.scheduler.lifecycle.requeue import requeue
-from warrener_services.scheduler.lifecycle.run_completion import request_halt
 from warrener_services.scheduler.lifecycle.turns import apply_turn
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
@@ -51,6 +48,12 @@ from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_PILOT_NAME_CHARS = 100
 """The ID of a pilot is part of a primary key, whose size PostgreSQL limits."""
+
+_CONTINUE_DELAY = timedelta(seconds=1)
+"""The delay before a job that exited with `continue_exit` is started again.
+
+It keeps a job that exits immediately from overloading the scheduler.
+"""
 
 
 def handle_reports(tick: Tick, message: ReportBatch) -> None:
@@ -67,7 +70,7 @@ def handle_reports(tick: Tick, message: ReportBatch) -> None:
         row = tick.state.attempts.get(report.task, report.attempt)
         if row is None or not verify_attempt_token(tick, row, message.worker, report):
             unmatched.append(report)
-        elif not (row.templated or row.policy.generates_tasks or row.policy.is_driver):
+        elif not (row.templated or row.policy.is_driver):
             _accept(tick, message, row, report)
         elif tick.cpu.allows(row):
             with tick.cpu.step(row):
@@ -134,7 +137,6 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         apply_turn(tick, row, report)
         return
     _keep_exception(tick, row, report)
-    aborts = _abort_run_if_requested(tick, row, report)
     if report.outcome is AttemptOutcome.SUCCEEDED:
         output = _serialize_output(report.output)
         size_bytes = 0 if output is None else len(output.encode())
@@ -168,9 +170,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
     record_attempt_failure(tick, row, reporter, report)
     # A retry clears these fields, because the next attempt removes the directory.
     row.partial_output_dir, row.partial_output_host = report.partial_output_dir, report.partial_output_host
-    fail_attempt(
-        tick, row, report.cause or FailureCause.ERROR, report.message, report.exit_code, worker=worker, no_retry=aborts
-    )
+    fail_attempt(tick, row, report.cause or FailureCause.ERROR, report.message, report.exit_code, worker=worker)
 
 
 def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
@@ -190,19 +190,15 @@ def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -
 def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     tick: Tick, row: TaskRow, report: AttemptReport, output: str, started_at: datetime, worker: WorkerName | None
 ) -> None:
-    """Mark a task as succeeded, unless it repeats, defers, or generates tasks that cannot be added."""
+    """Mark a task as succeeded, unless it defers, or has read one page of a map's items."""
     if report.files is not None and row.kind in (TaskKind.JOB, TaskKind.STAGE):
         set_files(tick, row, report.files.text)
     if report.is_uncacheable and row.wait_state.leader_ticket is not None:
         tick.update_wait_state(row, is_uncacheable=True)
-    if repeat_if_needed(tick, row, output) or (row.templated and defer_if_requested(tick, row, report.output)):
+    if is_reader(row):
+        save_page(tick, row, output)
         return
-    if row.policy.generates_tasks and row.state is TaskState.CANCELLING:
-        # Its generated tasks are not added, so it must not count as succeeded. A retry would then omit them.
-        tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
-        return
-    if row.policy.generates_tasks and (problem := append_generated_tasks(tick, row, output)):
-        fail_attempt(tick, row, FailureCause.ERROR, problem)
+    if row.templated and defer_if_requested(tick, row, report.output):
         return
     code = 0 if row.kind == TaskKind.JOB else report.exit_code
     if report.has_warning:
@@ -211,21 +207,6 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
         tick, row, TaskTransition.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
         message=report.message or None, worker=worker,
     )  # fmt: skip
-
-
-def _abort_run_if_requested(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
-    """Abort the run if the task's exit code matches its `abort_on`, and return whether it did."""
-    abort_on = row.policy.abort_on
-    code = 0 if report.outcome is AttemptOutcome.SUCCEEDED else report.exit_code
-    run = None if abort_on is None or abort_on.exit != code else tick.runs.get_for_update(row.run)
-    if abort_on is None or run is None:
-        return False
-    # If two tasks abort the run, a `failed` outcome wins.
-    if run.outcome != RunState.FAILED or row.policy.is_finally:
-        run.outcome = abort_on.outcome
-    tick.tasks.set_flag(row, TaskFlag.ABORTED_RUN)
-    request_halt(tick, run, f"{row.name} aborted the run with exit code {code}", include_running=True)
-    return True
 
 
 def _serialize_output(output: Json) -> str | None:
@@ -244,11 +225,11 @@ def _serialize_output(output: Json) -> str | None:
 
 def fail_attempt(
     tick: Tick, row: TaskRow, cause: FailureCause, message: str, exit_code: int | None = None, *,
-    worker: WorkerName | None = None, no_retry: bool = False,
+    worker: WorkerName | None = None,
 ) -> None:  # fmt: skip
     """Record a failed attempt, and either schedule a retry or fail the task.
 
-    `worker` names the worker that ran the attempt if the row does not. If `no_retry` is set, the task is not retried.
+    `worker` names the worker that ran the attempt if the row does not.
     """
     worker = row.worker or worker
     if row.state is TaskState.CANCELLING:
@@ -260,13 +241,15 @@ def fail_attempt(
             exit_code=exit_code,
         )
         return
-    if continue_if_requested(tick, row, exit_code):
+    if exit_code and exit_code == row.policy.continue_exit:
+        tick.record_attempt(row, TaskTransition.REPEAT, None, "it saved a checkpoint and will resume", exit_code)
+        tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now + _CONTINUE_DELAY)
         return
     retry = row.policy.retries
     delay: timedelta | None
     if cause is FailureCause.OOM and row.policy.auto_memory is not None and cause not in retry.not_on:
         delay, growth_problem = timedelta(0), grow_auto_memory(tick, row)
-    elif cause is FailureCause.ENV and not no_retry and rebuild_missing_environment(tick, row):
+    elif cause is FailureCause.ENV and rebuild_missing_environment(tick, row):
         delay, growth_problem = timedelta(0), None
     else:
         tries = row.tries + 1 - count_memory_retries(tick, row)
@@ -275,7 +258,7 @@ def fail_attempt(
     if growth_problem is not None:
         first, line_end, rest = message.partition("\n")
         delay, message = None, f"{first}; {growth_problem}{line_end}{rest}"
-    if delay is None or no_retry:
+    if delay is None:
         tick.fail(row, cause, message, exit_code=exit_code, tries=row.tries + 1, worker=worker)
     else:
         tick.retry(row, delay, cause, message, exit_code, worker=worker)
@@ -341,7 +324,7 @@ def _was_applied(row: TaskRow, report: AttemptReport) -> bool:
     if row.attempt != report.attempt:
         return False
     if report.outcome is AttemptOutcome.SUCCEEDED:
-        return row.state is TaskState.SUCCEEDED or row.state is TaskState.DEFERRED or row.policy.repeats
+        return row.state is TaskState.SUCCEEDED or row.state is TaskState.DEFERRED or is_reader(row)
     return row.state in (TaskState.FAILED, TaskState.CANCELLED, TaskState.WAITING) and row.cause not in (
         None,
         FailureCause.LOST,

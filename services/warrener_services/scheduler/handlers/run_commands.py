@@ -34,16 +34,13 @@ from warrener.db.rows.run_commands import (
     get_operator_cancel_detail,
 )
 from warrener.db.rows.runs import RunRow
-from warrener.db.rows.tasks import TaskRow, has_active_child_run
+from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import CancelRunsMessage
-from warrener.workflows.planning.generated_tasks import has_tasks
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import list_switch_cases
 from warrener.workflows.scheduling_policy import describe_max_priority
 from warrener_services.scheduler.lifecycle import admission
-from warrener_services.scheduler.lifecycle.append import plan_run
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
-from warrener_services.scheduler.lifecycle.child_runs import PARENT_RERUN_REASON, halt_child, resume_child
 from warrener_services.scheduler.lifecycle.drivers import check_driver_command, handle_drive
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.file_requests import IRREPRODUCIBLE_FIELD
@@ -62,7 +59,6 @@ from warrener_services.scheduler.lifecycle.rerun import (
     add_parent_maps,
     load_run_graph,
     reject_active_tasks,
-    reject_generators,
     reject_removed_items,
     reopen_tasks,
     select_fresh_maps,
@@ -200,8 +196,8 @@ def _start_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 def _must_wait_for_commit(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Return whether a command must wait until this tick's new or reopened tasks of the run are committed."""
     if command.action == "cancel":
-        return run.id in tick.runs.extended or run.id in tick.changes.workers.cleared_crash_counts
-    return run.id in tick.runs.extended or run.id in tick.runs.expanded
+        return run.id in tick.changes.workers.cleared_crash_counts
+    return run.id in tick.runs.expanded
 
 
 def _needs_chunked_reopen(run: RunRow, command: RunCommand) -> bool:
@@ -219,8 +215,6 @@ def execute_command(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         problem = sanitize_for_storage(str(error))  # The message may quote user input.
     if command.action == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
-        if problem and run.parent is not None and run.is_finished and command.reason == PARENT_RERUN_REASON:
-            tick.runs.ended_children.append(run)  # Its parent task would otherwise wait for it forever.
     if command.action not in ("release", "rekey", "admit", "drive"):
         tick.audit_command(command, problem)
     return True
@@ -259,8 +253,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     cancel_all, by_operator = bool(options.get("everything")), bool(options.get("by_operator"))
     if by_operator:
         run.cancelled_by_operator = True
-    # Cancelling ends a pause, so that `finally` tasks can start. A pause of the parent run still applies.
-    if run.paused_at is not None and (by_operator or cancel_all or run.parent not in tick.state.runs.paused):
+    if run.paused_at is not None:  # Cancelling ends a pause, so that `finally` tasks can start.
         end_pause(tick, run)
     is_expanded = run.state != RunState.ACCEPTED
     if is_expanded:
@@ -274,8 +267,6 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
             release_task(tick, row)  # The pause may have held this task.
         else:
             cancel_task(tick, row, reason, include_teardown=cancel_all)
-        if has_active_child_run(row) and run.paused_at is None:
-            resume_child(tick, row)
     return is_expanded and is_complete
 
 
@@ -297,19 +288,11 @@ def _handle_halt(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     cancel_all = json.loads(command.detail or "{}").get("everything")
     # In-flight tasks stay unfinished, so enlarge the batch to keep them from crowding out other tasks.
     busy = sum(row.run == run.id for row in tick.state.attempts.in_flight.values())
-    rows, is_complete = _list_cancellable_tasks(
-        tick, run, CANCEL_BATCH_SIZE + busy + len(tick.tx.runs.list_active_children(run.id))
-    )
+    rows, is_complete = _list_cancellable_tasks(tick, run, CANCEL_BATCH_SIZE + busy)
     rows = [row for row in rows if not row.policy.is_teardown]
     if not cancel_all:
-        for row in filter(has_active_child_run, rows):
-            halt_child(tick, row, command.reason)
         rows = [
-            row
-            for row in rows
-            if row.state not in IN_FLIGHT_STATES
-            and not has_active_child_run(row)
-            and row.wait_type is not DeferredWaitType.CALLBACK
+            row for row in rows if row.state not in IN_FLIGHT_STATES and row.wait_type is not DeferredWaitType.CALLBACK
         ]
         cut_short = {row.parent for row in rows}
         rows = [row for row in rows if not is_complete or row.n in cut_short or not _has_all_items(tick, row)]
@@ -386,7 +369,7 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         return _rerun_irreproducible(tick, run, graph)
     reject_removed_items(tick, graph, named)
     skip_downstream = bool(detail.get("skip_downstream"))
-    roots = named or graph.retry_roots or (graph.result_setters if has_failed else set())
+    roots = named or graph.retry_roots
     rerun = named if skip_downstream else graph.collect_downstream(roots)
     rerun, partial_maps = (
         add_parent_maps(graph, rerun, skip_downstream=skip_downstream) if named else (rerun, set[int]())
@@ -404,7 +387,6 @@ def _handle_rerun(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         raise InvalidStateError("the run has no failed tasks; name the tasks to rerun, for example with `--from TASK`")
     if skip_downstream:
         rerun = forced = _expand_isolated_rerun(graph, rerun, named)
-    reject_generators(tick, run, graph, rerun)
     busy = graph.list_active(rerun)
     if not detail.get("cancel"):
         reject_active_tasks(busy, "wait for it to finish, or stop it first with `--cancel`")
@@ -433,11 +415,6 @@ def _rerun_irreproducible(tick: Tick, run: RunRow, graph: RunGraph) -> bool:
     if not (named := graph.irreproducible):
         return True  # Another command has already rerun them.
     rerun, partial_maps = add_parent_maps(graph, graph.collect_downstream(named))
-    try:
-        reject_generators(tick, run, graph, rerun)
-    except InvalidStateError as error:
-        _fail_run(tick, run, str(error))
-        raise
     if not _stop_for_rerun(tick, run, graph, rerun, graph.list_active(rerun)):
         return False
     for n in named:
@@ -474,7 +451,7 @@ def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     # The tasks of a queued run will be planned with the maximum of its owner, whoever changes it.
     user = run.owner if is_queued else command.actor or run.owner
     maximum = tick.config_files.get_user_max_priority(user, run.project)
-    if detail.get("priority", 0) > maximum and not detail.get("is_inherited"):
+    if detail.get("priority", 0) > maximum:
         raise InvalidStateError(describe_max_priority(run.project, maximum))
     if is_queued:
         _change_queued_run(tick, run, detail)
@@ -494,7 +471,7 @@ def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         if task.state in IN_FLIGHT_STATES or task.state in FINAL_TASK_STATES:
             raise InvalidStateError(f"{task.name} is {task.state}, so its priority no longer matters")
         rows = [row for row in rows if task.n in (row.n, row.parent)]
-    for row in () if detail.get("is_inherited") else rows:
+    for row in rows:
         if priority > (maximum := get_max_priority(tick, row)):
             raise InvalidStateError(f"{priority} exceeds the maximum priority of the class of {row.name}: {maximum}")
     if not detail.get("tasks"):
@@ -515,7 +492,8 @@ def _change_queued_run(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> No
     changed = replace(run, params=dump_json(params), priority=detail.get("priority", run.priority))
     try:
         definition = tick.runs.load_definition(run.digest, text)
-        tick.prepare_plan(plan_run(tick, changed, definition))
+        budget = tick.cost.new_evaluation_budget()
+        tick.prepare_plan(definition.plan(json.loads(changed.params), run=get_run_context(changed), eval_budget=budget))
         if run.concurrency is not None and "params" in detail:
             key = definition.get_concurrency_key(params, get_run_context(run), tick.cost.new_evaluation_budget())
             if f"{run.project}/{key}" != run.concurrency:
@@ -553,13 +531,10 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if row.kind == TaskKind.SWITCH and detail.get("succeeded"):
         _validate_switch_case(row, detail.get("output"))
     as_succeeded = {"output": json.dumps(detail.get("output"))} if detail.get("succeeded") else None
-    if as_succeeded and row.policy.generates_tasks and has_tasks(detail.get("output")):
-        raise InvalidStateError(f"only {row.name} itself can add tasks; omit `tasks` from the output, or rerun it")
     if row.state in FINAL_TASK_STATES:
         graph = _load_complete_graph(tick, run)
         reject_removed_items(tick, graph, [row.n])
         ended, (rerun, partial_maps) = graph.rows[row.n], add_parent_maps(graph, graph.collect_downstream({row.n}))
-        reject_generators(tick, run, graph, rerun)
         reject_active_tasks(graph.list_active(rerun))
         if graph.depends_on_cancelling(rerun):
             return False

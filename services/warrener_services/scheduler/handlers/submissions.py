@@ -33,7 +33,7 @@ from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.lifecycle.admission import (
     cancel_waiting_run,
     check_admission,
-    check_installation_support,
+    check_limits,
     is_admitted,
     release_deferred_commands,
 )
@@ -114,7 +114,7 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
         return [SubmissionResult(key=run.key, problems=[_TOO_COSTLY_MESSAGE]) for run in requests]
     try:
         definition = WorkflowDefinition.parse_json(text)
-        problems = check_installation_support(tick, definition)
+        problems = check_limits(tick, definition)
     except InvalidWorkflowError as error:
         tick.cost.planning += _COST_PER_CHARACTER * len(text)
         # Only the first result lists all problems. Repeating them for every run would make the reply too large.

@@ -13,7 +13,7 @@ from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import MONITORED_STATES, TaskFlag, TaskState, TaskTransition
-from warrener.db.rows.tasks import TaskRow, has_active_child_run
+from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params, resolve_params
@@ -22,7 +22,6 @@ from warrener_services.scheduler.handlers.claims import can_be_claimed
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
 from warrener_services.scheduler.lifecycle.attempt_specs import check_next_spec
-from warrener_services.scheduler.lifecycle.child_runs import on_parent_due
 from warrener_services.scheduler.lifecycle.drivers import expire_driver
 from warrener_services.scheduler.lifecycle.environments import is_builder
 from warrener_services.scheduler.lifecycle.requeue import requeue
@@ -55,8 +54,6 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
     match row.state:
         case TaskState.WAITING:
             start_task(tick, row)
-        case TaskState.DEFERRED if has_active_child_run(row):
-            on_parent_due(tick, row)
         case TaskState.DEFERRED if row.kind == TaskKind.DRIVER:
             expire_driver(tick, row)
         case TaskState.DEFERRED:

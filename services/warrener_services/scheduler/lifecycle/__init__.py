@@ -1,1 +1,1 @@
-"""The lifecycle of runs and tasks: admission, expansion, dependencies, maps, child runs, reruns and appended tasks."""
+"""The lifecycle of runs and tasks: admission, expansion, dependencies, maps, reruns and appended tasks."""

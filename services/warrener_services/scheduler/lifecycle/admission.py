@@ -18,9 +18,6 @@ order of the checks is fixed, two runs cannot deadlock on each other's slots.
 A waiting run is `accepted` and `blocked`. A waiting restart keeps its finished tasks and remembers its previous final
 state. Its command stays in the database, marked as deferred, and is executed after admission.
 
-A child run normally uses the slots of its top-level run. If a user restarts the child on its own, it inherits the
-limits of that run.
-
 There is one exception to the limits. An active run that is only waiting for a queued run does not count against that
 queued run, because neither could ever finish otherwise.
 """
@@ -33,7 +30,6 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
-from itertools import islice
 from operator import attrgetter
 
 from warrener.core.ids import RunId, get_creation_key
@@ -41,7 +37,6 @@ from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
 from warrener.db.rows.run_commands import REOPENING_ACTIONS, RunAuditEntry, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import RunOrigin, ScheduleRow
-from warrener.db.rows.tasks import has_active_child_run
 from warrener.events.wait_conditions import (
     DatasetCondition,
     RunWindowCondition,
@@ -56,7 +51,6 @@ from warrener.workflows.planning.run_admission import format_concurrency_full, g
 from warrener.workflows.spec.schedule import try_load_schedule
 from warrener.workflows.spec.triggers import find_data_references
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
-from warrener_services.scheduler.lifecycle.waits import list_run_ancestry
 from warrener_services.scheduler.tick.tick import Tick
 
 SUPERSEDED = "superseded"
@@ -64,7 +58,7 @@ _MAX_READ_PER_KEY = 1_100
 """The maximum number of runs read for one concurrency key. It exceeds the largest allowed `concurrency.max`."""
 _PAGE_SIZE = 100
 """The number of waiting runs checked at a time, both per origin and per periodic check."""
-_MAX_HOLDERS_CHECKED, _MAX_INNER_RUNS, _MAX_WAITS = 10, 50, 200
+_MAX_HOLDERS_CHECKED, _MAX_WAITS = 10, 200
 """Limits on the search for active runs that are waiting for a queued run."""
 
 _by_arrival = attrgetter("accepted_at", "id")
@@ -100,9 +94,7 @@ def is_admitted(tick: Tick, run: RunRow) -> bool:
 
 def queue_restart(tick: Tick, run: RunRow) -> None:
     """Put a finished run that is to restart in the admission queue, if a quota or run limit applies to it."""
-    if run.parent is not None:
-        _inherit_bounds(tick, run)
-    has_quota = run.parent is None and tick.state.scheduling.has_run_quota(run.owner, run.project)
+    has_quota = tick.state.scheduling.has_run_quota(run.owner, run.project)
     if has_quota or run.origin is not None or run.concurrency is not None:
         tick.runs.queue(run)
         run.waits_for, run.blocked = "quota", None
@@ -201,12 +193,8 @@ def get_queue_priority(tick: Tick, run: RunRow) -> int:
 
 def _run_admission_checks(tick: Tick, run: RunRow) -> None:
     """Run the admission checks that a run has not passed yet."""
-    if run.parent is not None and _shares_slots(tick, run):
-        run.waits_for, run.blocked = None, False
-        tick.runs.mark_dirty(run)
-        tick.state.schedule_poll(tick.now)
-    elif run.waits_for == "quota":
-        if run.parent is None and check_quota(tick, run.owner, run.project) is not None:
+    if run.waits_for == "quota":
+        if check_quota(tick, run.owner, run.project) is not None:
             _block(tick, run)
         elif run.origin is None:
             _check_key(tick, run)
@@ -406,34 +394,6 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
     return [other for other in waiting if other.state not in FINAL_RUN_STATES]
 
 
-# ── Child runs ───────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _inherit_bounds(tick: Tick, run: RunRow) -> None:
-    """Make a restarting child run subject to the run limits of its top-level run, unless its parent task awaits it."""
-    if _is_awaited_by_task(tick, run):
-        run.concurrency = run.max_runs = run.origin = run.origin_max = run.origin_workflow = None
-        return
-    root = list_run_ancestry(tick, run.id)[-1]
-    run.concurrency, run.max_runs = root.concurrency, root.max_runs
-    run.origin, run.origin_max = root.origin, root.origin_max
-    run.origin_workflow = None if root.origin is None else root.workflow
-
-
-def _shares_slots(tick: Tick, run: RunRow) -> bool:
-    """Return whether any ancestor of a child run is active, in which case the child is admitted immediately.
-
-    The child still holds its own slots, because it may outlive that ancestor.
-    """
-    return any(other.state in (RunState.RUNNING, RunState.CANCELLING) for other in list_run_ancestry(tick, run.id)[1:])
-
-
-def _is_awaited_by_task(tick: Tick, run: RunRow) -> bool:
-    ref = run.parent_task
-    row = None if ref is None else tick.tasks.load([ref]).get(ref)
-    return row is not None and has_active_child_run(row)
-
-
 # ── Active runs that await a queued run ──────────────────────────────────────────────────────────────────────────────
 
 
@@ -474,8 +434,7 @@ class _AwaitingRunFinder:
 
     def count(self, run: RunRow) -> int:
         """Return how many of the idle active runs are waiting for a queued run, directly or through each other."""
-        outermost = run if run.parent is None else list_run_ancestry(self._tick, run.id)[-1]
-        runs: dict[str, RunRow] = {run.id: outermost, **{other.waiter.id: other.waiter for other in self.idle}}
+        runs: dict[str, RunRow] = {run.id: run, **{other.waiter.id: other.waiter for other in self.idle}}
         found = find_downstream(
             {str(run.id)}, lambda name: [other.waiter.id for other in self.idle if self._awaits(other, runs[name])]
         )
@@ -502,23 +461,19 @@ class _AwaitingRunFinder:
         return self._produced[run.digest]
 
     def _read_awaited(self, run: RunRow) -> _AwaitedRunsAndDatasets | None:
-        """Return what a run and its child runs are waiting for, or None if any of their tasks has other work."""
-        tick, awaited, family = self._tick, _AwaitedRunsAndDatasets(run), [run.id]
-        for run_id in islice(family, _MAX_INNER_RUNS):
-            for wait in tick.tx.events.waits.find(_MAX_WAITS, run=run_id, is_open=True):
-                for condition in load_conditions(wait) if wait.has_progress else ():
-                    if isinstance(condition, DatasetCondition):
-                        awaited.datasets.update(path.partition("/")[0] for path in condition.paths)
-                    elif isinstance(condition, RunWindowCondition) and condition.progress.met is None:
-                        members = condition.progress.members or RunWindowMembers()
-                        awaited.runs.update(members.runs)
-                        awaited.times.update((condition.workflow, time) for time in members.times)
-            family.extend(tick.tx.runs.list_active_children(run_id))
+        """Return what a run is waiting for, or None if any of its tasks has other work."""
+        tick, awaited = self._tick, _AwaitedRunsAndDatasets(run)
+        for wait in tick.tx.events.waits.find(_MAX_WAITS, run=run.id, is_open=True):
+            for condition in load_conditions(wait) if wait.has_progress else ():
+                if isinstance(condition, DatasetCondition):
+                    awaited.datasets.update(path.partition("/")[0] for path in condition.paths)
+                elif isinstance(condition, RunWindowCondition) and condition.progress.met is None:
+                    members = condition.progress.members or RunWindowMembers()
+                    awaited.runs.update(members.runs)
+                    awaited.times.update((condition.workflow, time) for time in members.times)
         if not (awaited.runs or awaited.times or awaited.datasets):
             return None
-        is_working = any(tick.tasks.list_changed_in_run(run_id) for run_id in family) or tick.tx.runs.is_any_working(
-            family
-        )
+        is_working = tick.tasks.list_changed_in_run(run.id) or tick.tx.runs.is_working(run.id)
         return None if is_working else awaited
 
 
@@ -526,12 +481,7 @@ def _get_logical_time(run: RunRow) -> datetime:
     return run.logical_time or run.accepted_at
 
 
-def check_installation_support(tick: Tick, definition: WorkflowDefinition) -> list[str]:
-    """Return why this installation cannot run a valid definition, checking its limits and sub-workflow targets."""
-    return [*tick.config_files.check_child_jobs(definition), *_check_limits(tick, definition)]
-
-
-def _check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
+def check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:
     """Return an error for each limit in a definition that is undefined or too small, according to the database."""
     uses = definition.limits
     if not uses or not check_limit_uses(uses, tick.state.limits.maximums):

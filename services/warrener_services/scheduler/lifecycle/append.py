@@ -1,26 +1,18 @@
-"""Appends tasks to a running run, for a driver or for a task with `generates_tasks`.
+"""Appends the tasks of a driver to its run.
 
-This is the only way in which the tasks of a started run change. Nothing is removed, and no task is redefined. An
-existing task can only gain dependencies on new ones, through `with_generated` or through files. Because a spec lists
-the task's dependencies, the spec of such a task is derived again, unless the task has already started.
-
-A task that has added tasks cannot run again in the same run (`rerun.reject_generators`), so tasks are never replaced.
+This is the only way in which the tasks of a started run change. Nothing is removed, and no task is redefined.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
-from operator import itemgetter
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import RunState
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.core.validation_messages import find_non_json, format_path
@@ -28,27 +20,19 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
 from warrener.events.workflow_links import list_run_windows, validate_run_windows
 from warrener.messages.turns import SHARED_FIELDS
-from warrener.scheduling.critical_paths import build_successor_lists, find_downstream
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.generated_tasks import add_generated_tasks
 from warrener.workflows.planning.plan import RunPlan, TaskPlan, get_spec_size_error
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
-from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener_services.scheduler.lifecycle.admission import check_installation_support
-from warrener_services.scheduler.lifecycle.expansion import build_item_rows, build_task_row, get_parent_deadline
+from warrener_services.scheduler.lifecycle.admission import check_limits
+from warrener_services.scheduler.lifecycle.expansion import build_task_row
 from warrener_services.scheduler.lifecycle.helper_tasks import load_task
 from warrener_services.scheduler.lifecycle.history import get_driver_state, update_driver
-from warrener_services.scheduler.lifecycle.rerun import InvalidStateError, RunGraph, load_run_graph, reopen_tasks
-from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
-from warrener_services.scheduler.lifecycle.successors import is_joining
 from warrener_services.scheduler.state.run_times import get_planned_duration_s
 from warrener_services.scheduler.tick.tick import Tick
 
-_CONTROL_FIELDS = frozenset(
-    {"needs", "for_each", "repeat", "generates_tasks", "abort_on", "switch", "workflow", "driver", "is_driver"}
-)
+_CONTROL_FIELDS = frozenset({"needs", "for_each", "switch", "driver", "is_driver"})
 _CALL_NAME = "call"
 _CALL_PREFIX = re.compile(rf"^tasks\.{_CALL_NAME}(?:\.|: )")
 
@@ -128,7 +112,7 @@ class CallAppender:
             definition = _parse_call(json.dumps(document))
             windows = list_run_windows(document) if "awaits" in fields else ()
             if problems := [
-                *check_installation_support(tick, definition),
+                *check_limits(tick, definition),
                 *(validate_run_windows(tick.tx, run, windows) if windows else ()),
             ]:
                 raise InvalidWorkflowError(problems)  # noqa: TRY301 - it gets the same treatment
@@ -157,7 +141,11 @@ class CallAppender:
         task = replace(
             task, n=self._next, needs=(), policy=task.policy.model_copy(update={**changes, "is_call": is_call})
         )
-        row = self._rows[task.n] = _insert_task(self._tick, self._run, task, get_planned_duration_s(task, None))
+        row = build_task_row(self._run, task, 0, get_planned_duration_s(task, None), self._tick.now)
+        self._rows[task.n] = row
+        self._tick.tasks.insert(row)
+        self._run.tasks += 1
+        self._run.unfinished += 1
         self._next += 1
         return row
 
@@ -187,162 +175,3 @@ def _add_arguments(plan: RunPlan, arguments: Json) -> RunPlan:
     if problem := get_spec_size_error(text := dump_json(spec)):
         raise InvalidWorkflowError([problem])
     return replace(plan, tasks=(replace(task, spec=spec, spec_json=text), *builders))
-
-
-def append_tasks(tick: Tick, run: RunRow, plan: RunPlan, paths_s: Sequence[float], dependents: Collection[str]) -> None:
-    """Add those tasks of a plan that a run does not have yet, with their edges, and start the ones that can start.
-
-    Args:
-        tick: The current tick.
-        run: The run to extend.
-        plan: The new tasks and all existing ones.
-        paths_s: The critical path of each task of the plan.
-        dependents: The names of the existing tasks whose dependencies the new tasks extend.
-
-    Raises:
-        InvalidStateError: If the run would have too many tasks, or has a corrupt one. Nothing is changed in that case.
-        InvalidWorkflowError: If the targets file or the scheduling policy rejects the plan.
-    """
-    plan, graph = tick.prepare_plan(plan), _load_current_graph(tick, run)
-    numbers = {row.name: row.n for row in graph.rows.values() if row.parent is None}
-    names = [task.name for task in plan.tasks if task.name not in numbers]
-    if run.tasks + len(names) > MAX_TASKS:
-        raise InvalidStateError(f"a run can have at most {MAX_TASKS:,} tasks; continue in a new run")
-    added = {name: n for n, name in enumerate(names, tick.get_last_task_number(run.id) + 1)}
-    tasks = plan.renumber(numbers | added).tasks
-    new = ((task, path_s) for task, path_s in zip(tasks, paths_s, strict=True) if task.name in added)
-    rows = [_insert_task(tick, run, task, path_s) for task, path_s in new]
-    _connect_tasks(tick, run, graph, rows, [task for task in tasks if task.name in added or task.name in dependents])
-
-
-def _insert_task(tick: Tick, run: RunRow, task: TaskPlan, path_s: float) -> TaskRow:
-    row = build_task_row(run, task, 0, path_s, tick.now, latest_deadline=get_parent_deadline(tick, run))
-    tick.tasks.insert(row)
-    tick.changes.maps.new_items.extend(build_item_rows(run, task))
-    run.tasks += 1
-    run.unfinished += 1
-    return row
-
-
-def _load_current_graph(tick: Tick, run: RunRow) -> RunGraph:
-    """Load a run's graph, including the tasks and edges that this tick has added."""
-    tick.runs.extended.add(run.id)
-    try:
-        graph = load_run_graph(tick, run)
-    except ValueError as error:
-        raise InvalidStateError(str(error)) from error
-    return RunGraph(
-        graph.rows, [*graph.needs, *(edge[1:] for edge in tick.changes.tasks.new_needs if edge[0] == run.id)]
-    )
-
-
-def _connect_tasks(tick: Tick, run: RunRow, graph: RunGraph, new: Sequence[TaskRow], tasks: Sequence[TaskPlan]) -> None:
-    """Add the missing edges that lead to `tasks`, and make those that have not started wait for them."""
-    rows, known = {**graph.rows, **{row.n: row for row in new}}, {edge[:2] for edge in graph.needs}
-    edges = [(n, task.n, task.conditions.get(n)) for task in tasks for n in task.needs if (n, task.n) not in known]
-    for upstream, n, condition in edges:
-        tick.changes.tasks.new_needs.append((run.id, upstream, n, condition))
-        if run.id not in tick.runs.expanded:  # Otherwise its uncommitted edges are already taken from `new_needs`.
-            tick.maps.following_items[TaskRef(run.id, upstream)].append((condition, rows[n]))
-    tick.state.runs.dependency_graphs.pop(run.id, None)
-    for upstream, count in Counter(edge[0] for edge in edges).items():
-        row = rows[upstream]
-        row.fanout += count
-        tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The fan-out is written with the spec.
-    waiting = {row.n for row in new}
-    for task in (task for task in tasks if task.n in graph.rows):
-        row = rows[task.n]
-        if is_joining(row):
-            waiting.add(row.n)
-        if is_joining(row) or (row.state in FINAL_TASK_STATES and row.state is not TaskState.SUCCEEDED):
-            tick.tasks.replace_spec(row, task.spec_json, templated=task.is_unresolved)
-            row.policy = task.policy
-    extended = RunGraph(rows, sorted([*graph.needs, *edges], key=itemgetter(0, 1)))
-    reopen_tasks(tick, run, extended, waiting, keeps_outcome=True)
-
-
-def append_generated_tasks(tick: Tick, row: TaskRow, output: str) -> str:
-    """Add the tasks defined in a task's output to its run, before the task is marked as succeeded.
-
-    Returns:
-        An error message if the tasks cannot be added, otherwise an empty string.
-    """
-    propagate_task_results(tick)  # The graph must reflect the tasks that finished earlier in this tick.
-    run = tick.runs.get_for_update(row.run)
-    text = None if run is None else tick.runs.get_definition(run.digest)
-    if run is None or text is None:
-        return "the definition of its run is missing from the database"
-    if run.state == RunState.ACCEPTED:
-        return (
-            "its large run was still being written to the database, and could not accept more tasks yet; rerun the task"
-        )
-    digest = run.digest
-    try:
-        definition = _extend_definition(tick, run, text, row.name, json.loads(output))
-        if definition is None:
-            return ""
-        before, after = (plan_run(tick, run, one) for one in (tick.runs.load_definition(run.digest, text), definition))
-        paths_s = tick.state.history.get_critical_paths(tick.tx, after)
-        dependents = _find_dependents(before, after)
-        tick.runs.save_definition(definition)
-        # A new task may start at once, and then reads its sub-workflow from the run's definition.
-        run.digest, run.revised = definition.digest, True
-        append_tasks(tick, run, after, paths_s, dependents)
-    except (InvalidWorkflowError, InvalidStateError) as error:
-        run.digest = digest
-        is_invalid = isinstance(error, InvalidWorkflowError)
-        return f"{'the tasks in its output are invalid' if is_invalid else 'cannot add tasks to its run'}: {error}"
-    return ""
-
-
-def plan_run(tick: Tick, run: RunRow, definition: WorkflowDefinition) -> RunPlan:
-    """Plan a definition with a run's parameters and attributes. Raise `InvalidWorkflowError` if that fails."""
-    return definition.plan(
-        json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget()
-    )
-
-
-def _find_dependents(before: RunPlan, after: RunPlan) -> set[str]:
-    """Return the names of the existing tasks whose plan refers to the generated tasks.
-
-    Raises:
-        InvalidWorkflowError: If the generated tasks contradict the order of the existing ones.
-    """
-    numbers = {task.name: task.n for task in after.tasks}
-    successors, found = build_successor_lists([task.needs for task in after.tasks]), set[str]()
-    for old in before.renumber(numbers).tasks:
-        new = after.tasks[old.n]
-        if ({*old.needs}, old.spec_json, old.policy) != ({*new.needs}, new.spec_json, new.policy):
-            found.add(old.name)
-        for n in {*old.needs} - {*new.needs}:
-            if old.n not in find_downstream([n], successors.__getitem__):
-                message = f"with the new tasks, it would no longer run after {after.tasks[n].name}; rename their files"
-                raise InvalidWorkflowError([f"tasks.{old.name}: {message}"])
-    return found
-
-
-def _extend_definition(tick: Tick, run: RunRow, text: str, parent: str, output: Json) -> WorkflowDefinition | None:
-    """Return a run's definition extended by the tasks in an output, or None if there are none.
-
-    The tasks are validated like a submission.
-
-    Raises:
-        InvalidWorkflowError: If the generated tasks are invalid. Problems that the run already had are ignored.
-    """
-    extended = add_generated_tasks(json.loads(text), parent, output)
-    if not output["tasks"]:
-        return None
-    definition = WorkflowDefinition.parse(extended)
-    if problems := check_installation_support(tick, definition):
-        known = set(check_installation_support(tick, WorkflowDefinition.load_stored(text)))
-        problems = [problem for problem in problems if problem not in known]
-    grown = definition.definition
-    added = {
-        "workflow": grown["workflow"],
-        "schedule": grown.get("schedule"),
-        "tasks": {name: grown["tasks"][name] for name in output["tasks"]},
-        "workflows": output.get("workflows"),
-    }
-    if problems := [*problems, *validate_run_windows(tick.tx, run, list_run_windows(added))]:
-        raise InvalidWorkflowError(problems)
-    return definition

@@ -62,15 +62,9 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Js
     """
     unresolved_spec = parse_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
-    retry = row.policy.retries
-    overrides = retry.get_param_overrides(_list_failures(tick, row)) if retry.change and row.tries else {}
     budget = tick.cost.new_evaluation_budget()
-    return _check_size(
-        row,
-        resolve_spec_once(
-            unresolved_spec, results, attempt=attempt, param_overrides=overrides, granted=granted, eval_budget=budget
-        ),
-    )
+    text = resolve_spec_once(unresolved_spec, results, attempt=attempt, granted=granted, eval_budget=budget)
+    return _check_size(row, text)
 
 
 def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:

@@ -5,11 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_queue_app
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
-from warrener_services.scheduler.lifecycle.child_runs import stop_child
 from warrener_services.scheduler.lifecycle.deferral import stop_external_job
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
@@ -24,8 +22,7 @@ Such an attempt is an unclaimed function call, or has lost its worker with `on_l
 def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown: bool = False) -> None:
     """Cancel an unfinished task, and store the reason as its message.
 
-    A task with a child run finishes when that run does, and a map finishes when its items do. With `include_teardown`,
-    the child run's `finally` tasks are cancelled too.
+    A map finishes when its items do. With `include_teardown`, the task does not wait for its external job to stop.
     """
     old_state = row.state
     open_map = tick.state.maps.get(row.ref)
@@ -38,12 +35,6 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
         tick.tasks.mark_dirty(row)
         row.cause, row.message, open_map.is_cancelling = FailureCause.CANCELLED, reason, True
         tick.state.maps.mark_pending(row.ref)
-        return
-    if (
-        old_state is TaskState.DEFERRED
-        and row.kind == TaskKind.WORKFLOW
-        and stop_child(tick, row, reason, include_teardown=include_teardown)
-    ):
         return
     if (
         old_state is TaskState.DEFERRED

@@ -25,7 +25,7 @@ from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line
 from warrener_services.scheduler.lifecycle.file_requests import set_files
-from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged, list_run_ancestry
+from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -97,14 +97,12 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             "output": json.loads(output),
             "attempt": row.attempt,
         }
-        root, budget = (
-            list_run_ancestry(tick, row.run)[-1],
-            TemplateOutputBudget(eval_budget=tick.cost.new_evaluation_budget()),
-        )
+        run = tick.runs.read(row.run)
+        budget = TemplateOutputBudget(eval_budget=tick.cost.new_evaluation_budget())
         producer = {
-            "by": f"workflow {root.workflow}",
+            "by": f"workflow {run.workflow}",
             "run": row.run,
-            "root": root.id,
+            "root": run.id,
             "task": row.name,
             "attempt": row.attempt,
         }

@@ -167,7 +167,7 @@ def _keeps_work(row: TaskRow, *, is_rerun: bool) -> bool:
     """Return whether a job keeps its result, or may continue from where it has stopped."""
     if row.state is TaskState.SUCCEEDED:
         return not is_rerun
-    return row.has_executed and (row.policy.repeats or '"checkpoint"' in row.spec)
+    return row.has_executed and '"checkpoint"' in row.spec
 
 
 def _build_spec(builder: TaskRow, *, is_pinned: bool) -> dict[str, Json]:

@@ -24,7 +24,6 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import (
     build_successor_lists,
     compute_upward_ranks,
-    find_downstream,
     iter_reverse_topological,
 )
 from warrener.scheduling.ordering import NEVER, get_initial_level
@@ -86,17 +85,13 @@ class NewRunPlanningJob:
             return ()
         existing = tx.tasks.list_numbers(run.id) if run.tasks else frozenset[int]()
         means_s = tx.run_times.get_means(qualify_workflow(run.project, run.workflow), MAX_TASKS_PER_WORKFLOW)
-        parent_tasks = tx.tasks.load([run.parent_task] if run.parent_task else [])
-        latest_deadline = min((row.deadline_at for row in parent_tasks.values()), default=NEVER)
         targets, active = (
             load_active_targets(tx, NO_ACTIVE_TARGETS).config,
             load_active_policy(tx, ActiveSchedulingPolicy()),
         )
         plan, maximum = tx.runs.get_plan(run.digest), active.get_user_max_priority(tx, run.owner, run.project)
         return _plan_or_reject(
-            RunExpansionInput(
-                run, definition, means_s, existing, self.now, targets, latest_deadline, active.policy, plan, maximum
-            )
+            RunExpansionInput(run, definition, means_s, existing, self.now, targets, active.policy, plan, maximum)
         )
 
 
@@ -114,8 +109,6 @@ class RunExpansionInput:
     existing: Collection[int]
     now: datetime
     targets: TargetsConfig = EMPTY_TARGETS_CONFIG
-    parent_deadline: datetime = NEVER
-    """The deadline of the parent task, if this is a child run."""
     scheduling: SchedulingPolicy = DEFAULT_POLICY
     stored_plan: str | None = None
     max_priority: int = HIGHEST_PRIORITY
@@ -143,10 +136,8 @@ def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
         needs, [get_planned_duration_s(task, inputs.means_s.get(task.name)) for task in plan.tasks]
     )
     missing = [n for n in iter_reverse_topological(needs) if n not in inputs.existing]
-    # Write `finally` tasks first, because they must exist when all other tasks have finished. Write tasks that generate
-    # tasks, and their upstream tasks, last, because the run must be complete before it can be extended.
-    late = find_downstream((task.n for task in plan.tasks if task.policy.generates_tasks), needs.__getitem__)
-    missing.sort(key=lambda n: (not plan.tasks[n].policy.is_finally, n in late))
+    # Write `finally` tasks first, because they must exist when all other tasks have finished.
+    missing.sort(key=lambda n: not plan.tasks[n].policy.is_finally)
     end = 0
     while True:
         start, rows, size = end, 0, 0
@@ -158,17 +149,7 @@ def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
         batch = missing[start:end]
         yield RunPlanChunk(
             len(plan.tasks),
-            [
-                build_task_row(
-                    run,
-                    plan.tasks[n],
-                    len(followers[n]),
-                    paths_s[n],
-                    inputs.now,
-                    latest_deadline=inputs.parent_deadline,
-                )
-                for n in batch
-            ],
+            [build_task_row(run, plan.tasks[n], len(followers[n]), paths_s[n], inputs.now) for n in batch],
             [(run.id, n, follower, plan.tasks[follower].conditions.get(n)) for n in batch for follower in followers[n]],
             [item for n in batch for item in build_item_rows(run, plan.tasks[n])],
             is_last=end == len(missing),
@@ -195,16 +176,17 @@ def _build_grouping_row(run: RunRow, plan: RunPlan) -> TaskGroupingRow:
     return TaskGroupingRow(run.id, get_revision(run), group_tasks(tasks).to_json())
 
 
-def build_task_row(
-    run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime, *, latest_deadline: datetime
-) -> TaskRow:
+def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime) -> TaskRow:
     """Build the database row of a planned task.
 
-    `fanout` is the number of its successors, `path_s` is its critical path, and `latest_deadline` caps its deadline.
+    `fanout` is the number of its successors, and `path_s` is its critical path.
     """
-    deadline_s = task.policy.deadline_s
+    base_at = run.deadline_base_at or now
+    deadline_at = NEVER
     if task.policy.deadline_at is not None:
-        latest_deadline = min(latest_deadline, get_next_wall_time(task.policy.deadline_at, run.deadline_base_at or now))
+        deadline_at = get_next_wall_time(task.policy.deadline_at, base_at)
+    if task.policy.deadline_s is not None:
+        deadline_at = min(deadline_at, base_at + timedelta(seconds=task.policy.deadline_s))
     # Give all tasks the same path length. With `lifo`, a later run gets a slightly longer one, so it sorts first.
     if task.policy.queue_order != "path":
         path_s = DEFAULT_DURATION_S + (task.policy.queue_order == "lifo") * run.accepted_at.timestamp() * 1e-11
@@ -221,9 +203,7 @@ def build_task_row(
         policy=parse_policy(task.policy.text),  # Share one object with the rows that are read later.
         priority=task.priority,
         slots=task.slots,
-        deadline_at=latest_deadline
-        if deadline_s is None
-        else min(latest_deadline, (run.deadline_base_at or now) + timedelta(seconds=deadline_s)),
+        deadline_at=deadline_at,
         fanout=fanout,
         state=TaskState.WAITING,
         unmet_needs=len(task.needs) + task.policy.is_finally,
@@ -255,17 +235,7 @@ def expand_run(tick: Tick, run: RunRow, plan: RunPlan) -> None:
     needs = [(run.id, need, task.n, task.conditions.get(need)) for task in plan.tasks for need in task.needs]
     for _, upstream, _, _ in needs:
         fanout[upstream] += 1
-    paths_s, latest_deadline = tick.state.history.get_critical_paths(tick.tx, plan), get_parent_deadline(tick, run)
-    rows = [
-        build_task_row(run, task, fanout[task.n], paths_s[task.n], tick.now, latest_deadline=latest_deadline)
-        for task in plan.tasks
-    ]
+    paths_s = tick.state.history.get_critical_paths(tick.tx, plan)
+    rows = [build_task_row(run, task, fanout[task.n], paths_s[task.n], tick.now) for task in plan.tasks]
     tick.changes.maps.new_items.extend(item for task in plan.tasks if task.items for item in build_item_rows(run, task))
     tick.expand(run, rows, needs)
-
-
-def get_parent_deadline(tick: Tick, run: RunRow) -> datetime:
-    """Return the deadline of a child run's parent task, or `NEVER` if there is none."""
-    ref = run.parent_task
-    row = None if ref is None else tick.tasks.load([ref]).get(ref)
-    return NEVER if row is None else row.deadline_at

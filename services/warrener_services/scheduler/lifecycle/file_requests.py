@@ -63,8 +63,7 @@ _MAX_REASON_LENGTH = 500
 _RECHECK_DELAY = timedelta(seconds=1)
 _RECREATE_POLICY = {
     "allow_failure": True, "has_temporary_outputs": False, "uses_events": False, "handles_failure": False,
-    "is_call": False, "is_finally": False, "sets_result": False, "abort_on": None, "generates_tasks": False,
-    "approve": None, "delay_s": None, "start_timeout_s": None,
+    "is_call": False, "is_finally": False, "approve": None, "delay_s": None, "start_timeout_s": None,
 }  # fmt: skip
 """What distinguishes the policy of a recreating helper from that of its producer."""
 _ANSWERS: TypeAdapter[list[InputDigests]] = TypeAdapter(list[InputDigests], config={"defer_build": True})
@@ -359,7 +358,7 @@ def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow 
         if helper.state is TaskState.SUCCEEDED and _get_output_digest(helper) != _get_output_digest(producer):
             tick.tasks.set_flag(producer, TaskFlag.IRREPRODUCIBLE)
     is_cacheable = "cache" in producer.parse_spec().get("data", ()) or producer.policy.has_temporary_outputs
-    if producer.kind != TaskKind.JOB or not is_cacheable or producer.policy.repeats or find_row_fault(producer):
+    if producer.kind != TaskKind.JOB or not is_cacheable or find_row_fault(producer):
         raise _build_lost_error(row, producer, missing, "is missing or damaged, and that task is not cached")
     if producer.wait_state.recreations >= _MAX_RECREATIONS:
         raise _build_lost_error(row, producer, missing, "keeps disappearing from its store")

@@ -17,7 +17,7 @@ from warrener.scheduling.task_policy import TaskPolicy
 from warrener_services.scheduler.tick.tick import Tick
 
 _INHERITED_FIELDS = (
-    "requires", "on_site_lost", "run_site", "allows_cross_site", "is_confinable", "outer_workflows", "task_class",
+    "requires", "on_site_lost", "run_site", "allows_cross_site", "is_confinable", "task_class",
     "start_timeout_s", "start_timeout_from",
 )  # fmt: skip
 

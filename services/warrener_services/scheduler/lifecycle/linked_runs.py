@@ -7,8 +7,6 @@ that is not reused goes on to the result cache as usual.
 
 The calls of a workflow function are matched by their signatures instead, because their names depend on their order. The
 driver says which of them follow a call that has run again.
-
-A sub-workflow task always gets a new child run. That continues the earlier child run if nothing upstream ran again.
 """
 
 from __future__ import annotations
@@ -42,7 +40,7 @@ from warrener_services.scheduler.lifecycle.history import get_driver_state
 from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
 from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
-from warrener_services.scheduler.lifecycle.waits import get_result_ticket, is_forced, list_run_ancestry
+from warrener_services.scheduler.lifecycle.waits import get_result_ticket, is_forced
 from warrener_services.scheduler.tick.tick import Tick
 
 _REUSABLE_KINDS = (TaskKind.JOB, TaskKind.CALL, TaskKind.STAGE, TaskKind.APPROVE, TaskKind.WAIT)
@@ -84,18 +82,10 @@ def inherit_awaited_values(tick: Tick, row: TaskRow) -> None:
         tick.update_wait_state(row, last_await=state.last_await, awaited=state.awaited)
 
 
-def find_continued_child(tick: Tick, row: TaskRow) -> RunId | None:
-    """Return the earlier child run whose results the child run of a sub-workflow task may reuse."""
-    if (earlier := _find_earlier_task(tick, row)) is None or (child := tick.tx.runs.get_child(earlier.ref)) is None:
-        return None
-    is_same = _list_upstream(tick, row) == _list_upstream(tick, earlier, until=child.accepted_at)
-    return child.id if is_same and row.wait_state.awaited == earlier.wait_state.awaited else None
-
-
 def _find_earlier_task(tick: Tick, row: TaskRow) -> TaskRow | None:
     """Return the task of the same name in the continued run, unless this one must run in any case."""
     run, call = tick.runs.read_many({row.run})[row.run], row.wait_state.call
-    if run.continues is None or row.attempt or row.policy.repeats or row.policy.is_finally or is_helper(row):
+    if run.continues is None or row.attempt or row.policy.is_finally or is_helper(row):
         return None
     repeated: list[str] = json.loads(run.repeated_tasks or "[]")
     if row.name in repeated or row.policy.group in repeated:
@@ -105,7 +95,7 @@ def _find_earlier_task(tick: Tick, row: TaskRow) -> TaskRow | None:
     if row.run not in (known := tick.state.runs.continued_tasks):
         known[row.run] = run.continues, _list_continued_tasks(tick, run.continues, repeated)
     earlier = load_task(tick, run.continues, known[row.run][1].get(row.name if call is None else call.signature))
-    is_comparable = earlier is not None and earlier.kind == row.kind and not (earlier.policy.repeats or earlier.fault)
+    is_comparable = earlier is not None and earlier.kind == row.kind and not earlier.fault
     if call is not None and earlier is not None and hides_shared_files(json.loads(earlier.output or "null")):
         return None  # Nothing could check that the files which it has returned are unchanged.
     # A run with `force` that is resumed keeps its own results, and bypasses only the cache.
@@ -129,9 +119,6 @@ def _list_continued_tasks(tick: Tick, run: RunId, repeated: Collection[str]) -> 
 
 def _is_reusable(row: TaskRow, earlier: TaskRow, body: Mapping[str, Json]) -> bool:
     """Return whether a succeeded task has really run, and its result can stand for it in another run."""
-    policies = (row.policy, earlier.policy)
-    if any(policy.generates_tasks or policy.abort_on is not None or policy.retries.change for policy in policies):
-        return False
     if "publish" in body or find_attempt_variable(body) or row.wait_state.is_uncacheable or earlier.for_each:
         return False
     if row.kind == TaskKind.WAIT and (body.get("state") or row.wait_state.last_await):
@@ -173,8 +160,7 @@ def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | 
         {**spec, "data": {"cache": cache}},
         _render(tick, row),
         tick.get_upstream_results(row.run, spec) if row.templated else {},
-        list_run_ancestry(tick, row.run)[-1],
-        callers=(),
+        tick.runs.read(row.run),
         input_digest=input_digest,
         input_parts={},
         upstream={} if row.policy.is_call else _list_upstream(tick, row, until),
@@ -230,16 +216,13 @@ def _get_ticket(tick: Tick, row: TaskRow) -> tuple[str, datetime | None]:
 
 
 def _iter_results(tick: Tick, rows: Iterable[TaskRow]) -> Iterator[tuple[TaskRow, str]]:
-    """Yield these tasks, their items and the tasks of their child runs, each with a ticket for its own work."""
+    """Yield these tasks and their items, each with a ticket for its own work."""
     for row in rows:
         if row.state is TaskState.SKIPPED or row.kind in (TaskKind.SWITCH, TaskKind.ENV):
             yield row, ""
         elif row.for_each:
             yield row, row.state
             yield from _iter_results(tick, load_tasks(tick, row.run, _list_item_numbers(tick, row.ref)))
-        elif row.kind == TaskKind.WORKFLOW and (child := tick.tx.runs.get_child(row.ref)) is not None:
-            yield row, row.state
-            yield from _iter_results(tick, map(tick.tasks.get_current, tick.tx.tasks.list_top_level(child.id)))
         elif row.kind == TaskKind.STAGE and row.files and is_incoming_stage(row.parse_spec()):
             yield row, parse_task_files(row.files).output_digest
         else:

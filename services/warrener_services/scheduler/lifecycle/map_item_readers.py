@@ -63,7 +63,6 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
     request = build_listing(template.unresolved_spec, context, map_task.task_queue)
     policy = TaskPolicy(
         allow_failure=True,
-        repeats=True,
         is_finally=item_policy.is_finally,
         on_site_lost=item_policy.on_site_lost,
         is_confinable=item_policy.is_confinable or map_task.run in tick.state.runs.sites,

@@ -21,7 +21,6 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskState, TaskTransition
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.runs import RunRow
@@ -56,7 +55,6 @@ from warrener.workflows.planning.unresolved_spec import (
 from warrener.workflows.templates.filters import TemplateError
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
-from warrener_services.scheduler.lifecycle.child_runs import start_child_run
 from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.helper_tasks import build_child_row
 from warrener_services.scheduler.lifecycle.linked_items import load_linked_items
@@ -66,7 +64,7 @@ from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_shor
 from warrener_services.scheduler.tick.tick import Tick
 
 _EXPANSION_WAIT = timedelta(seconds=1)
-"""How long a map waits before it tries to open again, if its run is still being written or has just got more tasks.
+"""How long a map waits before it tries to open again, if its run is still being written.
 
 Until then, the database has neither the run's task numbers nor the map's successors.
 """
@@ -92,7 +90,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
         TaskFailedError: With cause `TEMPLATE`, if the items cannot be computed.
     """
     run = tick.runs.get_for_update(row.run)
-    if run is None or run.state == RunState.ACCEPTED or run.id in tick.runs.extended:
+    if run is None or run.state == RunState.ACCEPTED:
         tick.set_timer(row, tick.now + _EXPANSION_WAIT)
         return
     fields = unresolved_spec["for_each"]
@@ -303,9 +301,7 @@ def advance_maps(tick: Tick) -> None:
             or (run.paused_at is not None and not active_map.is_cancelling)
         ):
             continue
-        if run.id in tick.runs.extended:
-            tick.maps.postponed.add(active_map.row.ref)  # Wait until the appended tasks are committed.
-        elif tick.cpu.allows(run):
+        if tick.cpu.allows(run):
             with tick.cpu.step(run):
                 _advance_map(tick, active_map, run)
         else:
@@ -380,7 +376,6 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     number = min(count_startable_items(row, active_map.policy, is_queue_short=is_short), capacity)
     started = 0
     while started < number and (items := _list_next_items(tick, active_map, 1)):
-        # Check the budget for every item, because an item may be a whole sub-workflow.
         if tick.is_full or tick.cost.is_over_budget or (started and not tick.cpu.allows(run)):
             tick.maps.postponed.add(row.ref)
             break
@@ -538,9 +533,6 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
         )
         if unresolved_spec.get("attempt"):  # The spec is rendered again for each attempt.
             _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
-        if row.kind == TaskKind.WORKFLOW:
-            start_child_run(tick, row)
-            return
     except (TaskFailedError, TemplateError) as error:
         row.spec, row.templated = EMPTY_SPEC, False
         tick.fail(row, FailureCause.TEMPLATE, str(error))

@@ -5,14 +5,11 @@ A task is *held* if its dependencies are met but a pause or a `max_parallel` thr
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
 
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState, TaskTransition
-from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.tick.tick import Tick
@@ -21,29 +18,21 @@ _BATCH_SIZE = 2_000
 """The maximum number of a run's tasks that one tick pauses or resumes."""
 
 
-def release_throttled_tasks(tick: Tick, start_task: Callable[[Tick, TaskRow], None]) -> None:
-    """Make ready the tasks that `max_parallel` was holding back, in the runs that now have room for more tasks.
-
-    `start_task` is called instead for sub-workflow tasks.
-    """
+def release_throttled_tasks(tick: Tick) -> None:
+    """Make ready the tasks that `max_parallel` was holding back, in the runs that now have room for more tasks."""
     while tick.throttles.freed_runs:
-        # Release child runs before their parents.
-        freed, tick.throttles.freed_runs = sorted(tick.throttles.freed_runs, key=get_creation_key, reverse=True), set()
+        freed = sorted(tick.throttles.freed_runs, key=get_creation_key)
+        tick.throttles.freed_runs = set()
         for run in freed:
-            _release_run(tick, run, start_task)
+            _release_run(tick, run)
 
 
-def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], None]) -> None:
+def _release_run(tick: Tick, run: RunId) -> None:
     throttle = tick.state.runs.throttles.get(run)
     tick.state.maps.mark_all_pending(run)
-    if throttle is None or tick.throttles.get_run_capacity(run) < 1:
+    if throttle is None or throttle.get_capacity([""]) < 1:
         return
-    for inner in [*throttle.borrowers]:
-        if tick.throttles.get_run_capacity(run) < 1:
-            return
-        del throttle.borrowers[inner]
-        _release_run(tick, inner, start_task)
-    if run in tick.state.runs.paused or not (throttle.may_hold_tasks or throttle.parent):
+    if run in tick.state.runs.paused or not throttle.may_hold_tasks:
         return
     # The rows that this tick has changed are still in the page, so it must be longer by their number.
     free = max((limit - throttle.active[group] for group, limit in throttle.limits.items()), default=_BATCH_SIZE)
@@ -54,7 +43,7 @@ def _release_run(tick: Tick, run: RunId, start_task: Callable[[Tick, TaskRow], N
         if not _is_held(row):
             continue
         if not tick.fail_if_corrupt(row) and tick.throttles.get_capacity(row) >= 1:
-            (start_task if row.kind == TaskKind.WORKFLOW else release_task)(tick, row)
+            release_task(tick, row)
         has_progressed |= not _is_held(row)
     if has_progressed and len(stored) == limit:  # Other groups may have room for tasks beyond this page.
         tick.throttles.freed_runs.add(run)
@@ -65,15 +54,8 @@ def _is_held(row: TaskRow) -> bool:
 
 
 def release_task(tick: Tick, row: TaskRow) -> None:
-    """Make a task ready if only a pause or `max_parallel` was holding it back.
-
-    A sub-workflow task has no ready queue, so its timer is set to start it instead.
-    """
-    if not _is_held(row) or tick.fail_if_corrupt(row):
-        return
-    if row.kind == TaskKind.WORKFLOW:
-        tick.set_timer(row, tick.now)
-    else:
+    """Make a task ready if only a pause or `max_parallel` was holding it back."""
+    if _is_held(row) and not tick.fail_if_corrupt(row):
         tick.make_ready(row, TaskTransition.NEEDS_MET)
 
 
@@ -84,7 +66,6 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
     if run.paused_at is None:
         start_pause(tick, run)
         _emit_pause_event(tick, run)
-        _forward_to_children(tick, run, "pause")
     read = partial(tick.tx.tasks.list_ready_by_run, run.id, _BATCH_SIZE)
     stored, is_complete = tick.state.runs.cursors.read_next(run.id, _BATCH_SIZE, read)
     known = [row for row in tick.state.ready_queues.rows.values() if row.run == run.id]
@@ -101,7 +82,6 @@ def resume_run(tick: Tick, run: RunRow) -> bool:
     if run.paused_at is not None:
         end_pause(tick, run)
         _emit_pause_event(tick, run)
-        _forward_to_children(tick, run, "resume")
     return release_held_tasks(tick, run)
 
 
@@ -135,18 +115,6 @@ def _emit_pause_event(tick: Tick, run: RunRow) -> None:
     """Emit an event for a pause or a resume. A run that is still `accepted` reports its pause in its first event."""
     if run.state == RunState.RUNNING:
         tick.outbox.add_run_event(run)
-
-
-def _forward_to_children(tick: Tick, run: RunRow, action: CommandAction) -> None:
-    """Send the same pause or resume command to a run's child runs."""
-    # Runs with a pending command may be about to restart.
-    commanded = tick.runs.read_many({command.run for command in tick.changes.commands.new})
-    new = [child.id for child in (*tick.runs.new.values(), *commanded.values()) if child.parent == run.id]
-    children = dict.fromkeys((*tick.tx.runs.list_active_children(run.id), *new))
-    reason = f"its parent run was {action}d"
-    for child in children:
-        tick.add_command(child, action, reason)
-    tick.state.schedule_poll(tick.now)
 
 
 def start_pause(tick: Tick, run: RunRow) -> None:

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import get_aged_level, get_initial_level
 from warrener.workflows.scheduling_policy import DEFAULT_CLASS
-from warrener_services.scheduler.lifecycle.child_runs import propagate_priority_to_child
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -31,8 +29,6 @@ def set_priority(tick: Tick, row: TaskRow, priority: int) -> None:
     if state is TaskState.READY:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
         restore_queue_time(tick, row, ready_at, queued_at)
-    elif state is TaskState.DEFERRED and row.kind == TaskKind.WORKFLOW:
-        propagate_priority_to_child(tick, row)
 
 
 def restore_queue_time(tick: Tick, row: TaskRow, ready_at: datetime | None, queued_at: datetime | None) -> None:

@@ -13,7 +13,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL_RUN_STATES, RunTransition
-from warrener.core.task_kinds import DELETE_SUFFIX, TaskKind
+from warrener.core.task_kinds import DELETE_SUFFIX
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
@@ -27,14 +27,12 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_EACH, ON_FINISHED, DependencyVerdict, EdgeCondition, JoinMode, evaluate_edge
-from warrener.workflows.planning.generated_tasks import find_generators
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.planning.unresolved_spec import build_item_spec, parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets
 from warrener_services.scheduler.lifecycle.environments import is_builder, prepare_environments_for_rerun
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
-from warrener_services.scheduler.lifecycle.loops import reset_iterations
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.maps import (
     EMPTY_SPEC,
@@ -45,7 +43,7 @@ from warrener_services.scheduler.lifecycle.maps import (
     reopen_map,
 )
 from warrener_services.scheduler.lifecycle.priorities import set_priority
-from warrener_services.scheduler.lifecycle.run_completion import recompute_run_outcome, reset_run_outcome
+from warrener_services.scheduler.lifecycle.run_completion import recompute_run_outcome
 from warrener_services.scheduler.lifecycle.site_pinning import unpin_if_site_lost
 from warrener_services.scheduler.lifecycle.successors import (
     apply_upstream_result,
@@ -111,15 +109,6 @@ class RunGraph:
     def irreproducible(self) -> set[int]:
         """The tasks whose missing outputs were created again with other contents."""
         return {n for n, row in self.rows.items() if TaskFlag.IRREPRODUCIBLE in row.flags}
-
-    @property
-    def result_setters(self) -> set[int]:
-        """The tasks with `sets_result` or `abort_on`, which can set the run's result even if no task failed."""
-        return {
-            n
-            for n, row in self.rows.items()
-            if row.parent is None and (row.policy.sets_result or row.policy.abort_on is not None)
-        }
 
     @property
     def final_tasks(self) -> set[int]:
@@ -195,19 +184,6 @@ def reject_active_tasks(busy: Sequence[TaskRow], advice: str = "wait for it to f
         raise InvalidStateError(f"{busy[0].name} is {busy[0].state}, and would run twice; {advice}")
 
 
-def reject_generators(tick: Tick, run: RunRow, graph: RunGraph, rerun: Iterable[int]) -> None:
-    """Raise `InvalidStateError` if a task that has added tasks would run again. It might return different ones."""
-    names = {graph.rows[n].name for n in rerun if graph.rows[n].policy.generates_tasks}
-    text = tick.runs.get_definition(run.digest) if names else None
-    if text is not None and (found := names & find_generators(json.loads(text))):
-        advice = (
-            f"start a linked run with `warrener rerun {run.id} --with FILE`"
-            if run.parent is None
-            else f"rerun the task that started this run with `warrener rerun {run.parent} --from TASK`"
-        )
-        raise InvalidStateError(f"{min(found)} has added tasks to the run, so it cannot run again in it; {advice}")
-
-
 def reject_removed_items(tick: Tick, graph: RunGraph, named: Iterable[int]) -> None:
     """Raise `InvalidStateError` if a named item is no longer in its map's list."""
     for row in map(graph.rows.__getitem__, named):
@@ -235,8 +211,6 @@ def load_run_graph(tick: Tick, run: RunRow) -> RunGraph:
         ValueError: If a row is corrupt. It cannot be left out, because other tasks depend on its contents.
     """
     rows = {row.n: row for row in tick.tasks.list_by_run(run.id)}
-    if run.id in tick.runs.extended:  # The appended tasks are not committed yet.
-        rows |= {row.n: row for row in tick.tasks.list_changed_in_run(run.id)}
     rows |= {row.n: row for row in tick.tasks.new_helpers.get(run.id, ())}
     for row in rows.values():
         if (fault := find_row_fault(row)) is not None:
@@ -315,7 +289,6 @@ def reopen_tasks(
     fresh_maps: Collection[int] = (),
     partial_maps: Collection[int] = (),
     named: Collection[int] = (),
-    keeps_outcome: bool = False,
     forced: Collection[int] = (),
 ) -> None:
     """Reopen some tasks of a run, and leave the other tasks as they are.
@@ -329,8 +302,7 @@ def reopen_tasks(
         fresh_maps: The maps whose item list must be recomputed.
         partial_maps: The maps in which only the named items are rerun.
         named: The tasks that an operator named explicitly for the rerun.
-        keeps_outcome: Whether the tasks are merely new or have new dependencies, so that the run keeps its outcome.
-        forced: The tasks that must run even if their results are cached. This includes their items and child runs.
+        forced: The tasks that must run even if their results are cached. This includes their items.
     """
     rows, needs = graph.rows, graph.needs
     for n in rerun:
@@ -361,17 +333,16 @@ def reopen_tasks(
     rerun |= builders | {n for need, n, _ in needs if need in builders and is_joining(rows[n])}
     _remove_from_run_counts(run, rows, rerun)
     _reactivate_run(tick, run)
-    if not keeps_outcome:
-        reset_run_outcome(tick, run, rows.values(), rerun)
+    run.outcome = None
     final_tasks = [rows[n] for n in sorted(rerun)] if graph.are_all_final_tasks(rerun) else []
     recompute_run_outcome(tick, rows.values(), final_tasks)
     unmet = Counter(n for _, n, _ in needs) + Counter(_block_final_tasks(run, graph, rerun))
     for n in sorted(rerun):
         _reset_task(tick, rows[n], unmet[n])
-        if run.priority is not None and not keeps_outcome:  # It may have been set after the task had started.
+        if run.priority is not None:  # It may have been set after the task had started.
             maximum = tick.config_files.get_user_max_priority(run.owner, run.project)
             set_priority(tick, rows[n], min(run.priority, maximum))
-        if n in forced and (rows[n].policy.uses_events or rows[n].kind == TaskKind.WORKFLOW or run.continues):
+        if n in forced and (rows[n].policy.uses_events or run.continues):
             tick.tasks.set_flag(rows[n], TaskFlag.FORCED)
     for n, items in graph.group_items_by_map(rerun - dropped_items).items():
         if rows[n].for_each and not (n in relisted and n in rerun):
@@ -583,8 +554,6 @@ def _reset_task(tick: Tick, row: TaskRow, unmet: int) -> None:
     tick.tasks.set_flag(row, TaskFlag.TEMPORARY_DELETED | TaskFlag.IRREPRODUCIBLE, value=False)
     clear_wait_state(tick, row)
     announce_expected_datasets(tick, row)
-    if row.policy.repeats and not is_reader(row):
-        reset_iterations(tick, row)
 
 
 _END_TRANSITIONS = {

@@ -23,7 +23,7 @@ from warrener.scheduling.wait_state import CacheHit
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
-from warrener_services.scheduler.lifecycle.waits import compute_task_key, is_forced, list_run_ancestry, start_wait
+from warrener_services.scheduler.lifecycle.waits import compute_task_key, is_forced, start_wait
 from warrener_services.scheduler.tick.tasks import CacheLookup
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -119,7 +119,7 @@ def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) ->
     if any(use.keep != KEEP_FOR_ATTEMPT for use in row.limits):
         # The task may already hold the limit that others are waiting for, so it is unlike any other.
         return format_task_key(row.ref)
-    run, policy = list_run_ancestry(tick, row.run)[0], row.policy
+    run, policy = tick.runs.read(row.run), row.policy
     placement = policy.model_dump_json(include={"task_class", "requires", "spread", "together"})
     constraints = [
         row.task_queue,

@@ -8,16 +8,15 @@ the other `finally` tasks end.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import COUNTS_AS_CANCELLED, RunResultBeforeFinally, compute_interim_result
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
+from warrener.core.task_states import FINAL_TASK_STATES
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener_services.scheduler.lifecycle.child_runs import finish_parent_task
 from warrener_services.scheduler.lifecycle.successors import (
     can_handle_failure,
     is_joining,
@@ -52,37 +51,10 @@ def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[T
     outcome = compute_interim_result(
         failed=sum(row.has_failed and not row.excused for row in work),
         cancelled=sum(row.state in COUNTS_AS_CANCELLED for row in work),
-        outcome=_get_abort_outcome(work),
+        outcome=None,
     )
     for row in rerun:
         store_run_outcome(tick, row, outcome)
-
-
-def reset_run_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], rerun: Collection[int]) -> None:
-    """Clear the outcome that `abort_on` or `sets_result` set for a run, because these tasks are being rerun.
-
-    If only `finally` tasks are rerun, aborts by other tasks remain in effect. The outcome also remains if a
-    `sets_result` task is not rerun.
-    """
-    final_tasks = [row for row in rows if row.policy.is_finally]
-    is_only_final = {row.n for row in final_tasks}.issuperset(rerun)
-    for row in filter(_get_task_abort_outcome, rows):
-        if row.n in rerun or not is_only_final:
-            tick.tasks.set_flag(row, TaskFlag.ABORTED_RUN, value=False)
-    if not any(row.policy.sets_result and row.n not in rerun for row in rows):
-        run.outcome = _get_abort_outcome(final_tasks) or _get_abort_outcome(rows)
-
-
-def _get_abort_outcome(rows: Iterable[TaskRow]) -> str | None:
-    """Return the outcome that these tasks have set through `abort_on`, if any. If they disagree, `failed` wins."""
-    outcomes = {*filter(None, map(_get_task_abort_outcome, rows))}
-    return "failed" if "failed" in outcomes else next(iter(outcomes), None)
-
-
-def _get_task_abort_outcome(row: TaskRow) -> str | None:
-    """Return the outcome with which a task aborted its run, or None if no such abort is in effect."""
-    abort_on = row.policy.abort_on
-    return abort_on.outcome if abort_on is not None and TaskFlag.ABORTED_RUN in row.flags else None
 
 
 _MAX_FAILURES_CHECKED = 1_000
@@ -90,20 +62,17 @@ _MAX_FAILURES_CHECKED = 1_000
 
 
 def propagate_task_results(tick: Tick) -> None:
-    """Propagate finished tasks to their successors, runs and parent tasks until nothing changes any more."""
+    """Propagate finished tasks to their successors and runs until nothing changes any more."""
     while True:
         propagate_to_successors(tick)
         finalizing, failing = tick.runs.count_finished(tick.tasks.take_uncounted())
         for run in failing:
             if _has_unrecoverable_failure(tick, run):
                 request_halt(tick, run, "another task failed", include_running=run.on_failure == "fail_fast")
-        ended, tick.runs.ended_children = tick.runs.ended_children, []
-        if not finalizing and not ended:
+        if not finalizing:
             return
         for run in finalizing:
             _start_final_tasks(tick, run)
-        for child in ended:
-            finish_parent_task(tick, child)
 
 
 def request_halt(tick: Tick, run: RunRow, reason: str, *, include_running: bool) -> None:

@@ -40,7 +40,6 @@ from warrener.workflows.planning.unresolved_spec import (
 )
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
-from warrener_services.scheduler.lifecycle.child_runs import cancel_child, start_child_run
 from warrener_services.scheduler.lifecycle.environments import check_environment, list_unfinished_builders, skip_build
 from warrener_services.scheduler.lifecycle.file_requests import (
     apply_helper_result,
@@ -74,7 +73,7 @@ def propagate_to_successors(tick: Tick) -> None:
     """Apply the result of each task that finished in this tick to its successors, until no more tasks change."""
     not_run: list[TaskRow] = []
     while True:
-        release_throttled_tasks(tick, start_task)
+        release_throttled_tasks(tick)
         advance_maps(tick)
         unstarted, tick.maps.unstarted_items = tick.maps.unstarted_items, []
         for row in unstarted:
@@ -213,7 +212,7 @@ def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
 
 
 def _record_task_end(tick: Tick, row: TaskRow) -> None:
-    """Apply the effects of a finished task on its map, its child run, handled failures and the tasks that it helps."""
+    """Apply the effects of a finished task on its map, handled failures and the tasks that it helps."""
     if row.parent is not None:
         record_item_end(tick, row)
     if row.state is TaskState.SUCCEEDED and row.policy.handles_failure:
@@ -225,8 +224,6 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         row.state in (TaskState.SKIPPED, TaskState.UPSTREAM_FAILED) and not active_map.ended_by_items
     ):
         discard_items(tick, row)
-    if row.kind == TaskKind.WORKFLOW and row.state is TaskState.CANCELLED:
-        cancel_child(tick, row)
     if row.wait_state.call is not None and (driver := record_call_end(tick, row)) is not None:
         start_task(tick, driver)
     if row.wait_state.call is None and (exception := tick.attempts.exceptions.get(row.ref)):
@@ -350,7 +347,7 @@ def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
 
 def start_task(tick: Tick, row: TaskRow) -> None:
     """Start a task whose dependencies are met: evaluate its conditions and templates, and make it ready."""
-    if not row.templated and row.kind != TaskKind.WORKFLOW:
+    if not row.templated:
         _evaluate_and_start(tick, row)
     elif tick.cost.is_over_budget or not tick.cpu.allows(row):
         tick.set_timer(row, tick.now)
@@ -449,21 +446,10 @@ def _enqueue_task(tick: Tick, row: TaskRow) -> None:
         tick.transition(
             row, TaskTransition.DEFER, wait_type=DeferredWaitType.DRIVER, started_at=tick.now, due_at=due_at
         )
-        return
-    if row.kind == TaskKind.WAIT:
+    elif row.kind == TaskKind.WAIT:
         finish_wait(tick, row)
-        return
-    if row.kind != TaskKind.WORKFLOW:
+    else:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
-        return
-    if row.run in tick.state.runs.paused or tick.throttles.get_capacity(row) < 1:
-        tick.set_timer(row, None)
-        tick.throttles.held[row.run].append(row)
-        return
-    try:
-        start_child_run(tick, row)
-    except TaskFailedError as error:
-        tick.fail(row, FailureCause.TEMPLATE, str(error))
 
 
 def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:

@@ -92,8 +92,6 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
             page = layers[merged.count : merged.count + _PAGE_SIZE]
             merges = [PendingMerge(row, "merged_inputs", [*done, *page], merged.count + len(page))]
         layers = [Layer(NO_TASK, UNKNOWN_MANIFEST)] if merges else done
-    if row.policy.repeats and (previous := parse_task_files(row.files).outputs):
-        layers.append(Layer(row.n, previous, is_direct=True))
     return layers, merges
 
 

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import json
 from collections import ChainMap
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -17,11 +16,10 @@ from warrener.cache.cache_keys import (
     render_cached_spec,
 )
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import RunId, TaskRef, new_token
+from warrener.core.ids import TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.events import EventProcessorInboxType
-from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import compute_short_digest, format_task_key, format_wait_name
 from warrener.events.wait_conditions import Condition, dump_conditions
@@ -73,14 +71,6 @@ def reset_wait_clock(tick: Tick, row: TaskRow) -> None:
         tick.update_wait_state(row, last_await=None)
 
 
-def list_run_ancestry(tick: Tick, run: RunId) -> list[RunRow]:
-    """Return a run followed by its ancestors, ending with the top-level run."""
-    found = [tick.runs.read_many({run})[run]]
-    while (parent := found[-1].parent) is not None and (row := tick.runs.read_many({parent}).get(parent)) is not None:
-        found.append(row)
-    return found
-
-
 def start_wait(
     tick: Tick, row: TaskRow, wait_type: DeferredWaitType, conditions: Sequence[Condition], *, ticket: str | None = None
 ) -> None:
@@ -89,7 +79,7 @@ def start_wait(
     fields = {
         "run": row.run,
         "n": row.n,
-        "root": list_run_ancestry(tick, row.run)[-1].id,
+        "root": row.run,
         "project": row.project,
         "ticket": ticket,
         "conditions": dump_conditions(conditions),
@@ -113,12 +103,10 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
     """
     if "awaits" not in unresolved_spec.get("data", ()) or row.wait_state.conditions_met:
         return True
-    root, awaits = list_run_ancestry(tick, row.run)[-1], unresolved_spec["data"]["awaits"]
-    if root.id != row.run and any(condition.keys() & {"runs", "days", "times"} for condition in awaits):
-        zone = _get_run_zone(tick, root)
-        awaits = [{"zone": zone, **condition} for condition in awaits]
+    run = tick.runs.read(row.run)
+    awaits = unresolved_spec["data"]["awaits"]
     conditions = render_conditions(
-        awaits, build_context(unresolved_spec, results), root, tick.cost.new_evaluation_budget()
+        awaits, build_context(unresolved_spec, results), run, tick.cost.new_evaluation_budget()
     )
     last, digest = row.wait_state.last_await, compute_short_digest(dump_conditions(conditions))
     if last is None or last.digest != digest:
@@ -133,13 +121,6 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
         tick.state.maps.mark_pending(TaskRef(row.run, row.parent))
         tick.state.schedule_poll(tick.now)
     return False
-
-
-def _get_run_zone(tick: Tick, run: RunRow) -> Json:
-    text = tick.runs.get_definition(run.digest) or "{}"
-    tick.cost.evaluation += len(text)
-    schedule = json.loads(text).get("schedule")
-    return (isinstance(schedule, dict) and schedule.get("zone")) or "UTC"
 
 
 def assign_defer_token(tick: Tick, row: TaskRow) -> None:
@@ -185,8 +166,7 @@ def compute_task_key(
         unresolved_spec,
         body,
         results,
-        list_run_ancestry(tick, row.run)[-1],
-        callers=_list_callers(tick, row.run),
+        tick.runs.read(row.run),
         input_digest=state.input_digest or "",
         input_parts=state.input_parts or {},
         upstream=_load_upstream_tickets(tick, row, unresolved_spec),
@@ -223,40 +203,6 @@ def get_result_ticket(row: TaskRow) -> str:
     state = row.wait_state
     ticket = state.cache_hit.ticket if state.cache_hit else state.leader_ticket
     return ticket if ticket and row.state is TaskState.SUCCEEDED else str(row.attempt_ref)
-
-
-def _list_callers(tick: Tick, run: RunId) -> list[Json]:
-    """Return the name, sub-workflow and map item of each task that encloses a child run, for use in a cache key.
-
-    These values are the same in every top-level run, unlike run IDs.
-    """
-    found: list[Json] = []
-    for inner in list_run_ancestry(tick, run):
-        if (ref := inner.parent_task) is not None:
-            caller = _load_task(tick, ref)
-            found.append([caller.name.partition("[")[0], inner.workflow, _get_item_value(tick, caller)])
-    return found
-
-
-def _get_item_value(tick: Tick, row: TaskRow) -> Json:
-    """Return the variables of a map item or the iteration of a `repeat` task, or None for any other task.
-
-    An item's position cannot identify it, because the next run may have a different list.
-    """
-    unresolved_spec = json.loads(row.spec) if row.templated else {}
-    if "repeat" in unresolved_spec:
-        return unresolved_spec["item"]["iteration"]
-    if "item" in unresolved_spec:
-        return unresolved_spec["item"]
-    if row.parent is None:
-        return None
-    ref = TaskRef(row.run, row.parent)
-    position = row.n - (tick.maps.get_changed(ref) or tick.tx.maps.load([ref])[ref]).first
-    if position < 0:
-        # The item's list was replaced, so return a unique value that matches no other task.
-        return format_task_key(row.ref)
-    first, values = tick.maps.get_item_chunk(ref, position)
-    return values[position - first].variables
 
 
 def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> bool:

@@ -22,7 +22,7 @@ MAX_QUEUE_LABELS = 50
 RUNS_STARTED = Metric(
     "warrener_runs_started_total",
     "counter",
-    "Runs that have started, including child runs and finished runs that were restarted.",
+    "Runs that have started, including finished runs that were restarted.",
     ("workflow",),
 )
 RUNS_FINISHED = Metric(

@@ -15,7 +15,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime
 from importlib.metadata import version
 
@@ -27,7 +27,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.id_generator import IdGenerator
 from opentelemetry.sdk.trace.sampling import Decision
-from opentelemetry.trace import Link, NonRecordingSpan, Span, SpanContext, StatusCode, TraceFlags, set_span_in_context
+from opentelemetry.trace import NonRecordingSpan, Span, SpanContext, StatusCode, TraceFlags, set_span_in_context
 
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.redaction import redact_for_sharing
@@ -123,13 +123,9 @@ class RunSpanExporter:
             "cicd.pipeline.result": _RUN_RESULTS[state],
             "warrener.project": run.project,
             "warrener.run.state": state.value,
-            "warrener.run.parent": run.parent,
         }
-        links = []
-        if run.parent is not None and run.parent in activity.run_started_at:
-            links.append(Link(_build_run_context(run.parent, activity.run_started_at[run.parent])))
         self._ids.trace_id, self._ids.span_id = compute_trace_id(run.id), compute_run_span_id(run.id, started_at)
-        span = self._start_span(run.workflow, Context(), attributes, min(started_at, activity.now), links)
+        span = self._start_span(run.workflow, Context(), attributes, min(started_at, activity.now))
         if state is RunState.FAILED:
             span.set_status(StatusCode.ERROR)
         span.end(_to_nanoseconds(activity.now))
@@ -172,10 +168,9 @@ class RunSpanExporter:
         parent: Context,
         attributes: Mapping[str, str | int | float | None],
         at: datetime,
-        links: Sequence[Link] = (),
     ) -> Span:
         known = {key: value for key, value in attributes.items() if value is not None}
-        return self._tracer.start_span(name, parent, attributes=known, links=links, start_time=_to_nanoseconds(at))
+        return self._tracer.start_span(name, parent, attributes=known, start_time=_to_nanoseconds(at))
 
 
 def _build_run_context(run: RunId, started_at: datetime) -> SpanContext:

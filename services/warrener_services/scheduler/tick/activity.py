@@ -24,7 +24,7 @@ from warrener.db.rows.tasks import TaskRow
 class AttemptEnding(StrEnum):
     """How an attempt ended, from the scheduler's point of view."""
 
-    SUCCEEDED = "succeeded"  # This includes an iteration of a loop, and an attempt that deferred its result.
+    SUCCEEDED = "succeeded"  # This includes an attempt that saved a checkpoint, or deferred its result.
     FAILED = "failed"
     CANCELLED = "cancelled"
     LOST = "lost"  # Its worker died or stopped responding after it had started.

@@ -193,9 +193,7 @@ class TickOutbox:
             self.send_to_inboxes(f"pool.{pool}", HeartbeatRequest(describe=names[:MAX_REPLY_ITEMS]))
 
     def add_run_event(self, run: RunRow) -> None:
-        extra_fields = "" if run.parent is None else f',"parent":"{run.parent}","parent_n":{json.dumps(run.parent_n)}'
-        if run.paused_at is not None:
-            extra_fields += ',"paused":true'
+        extra_fields = "" if run.paused_at is None else ',"paused":true'
         rest = f'"state":"{run.state}","at":"{self._timestamp}"{extra_fields}}}'
         self._run_events.append((run.id, format_event_prefix(run.id, run) + rest))
         self.changed_runs.add((run.project, run.workflow, run.logical_time))

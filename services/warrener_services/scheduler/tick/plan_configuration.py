@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.task_kinds import TaskKind
-from warrener.core.validation_messages import format_problems
 from warrener.db.base import Transaction
-from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan
 from warrener.workflows.scheduling_policy import apply_task_classes, limit_priorities
 from warrener.workflows.targets_config import (
     TargetsConfig,
     apply_targets,
     load_active_targets,
-    validate_sub_workflow_jobs,
 )
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
@@ -55,12 +50,6 @@ class TickConfigFiles:
         if all(task.kind is not TaskKind.JOB for task in plan.tasks):
             return plan
         return apply_targets(plan, self._get_targets(is_accepted=is_accepted), defer_errors=late)
-
-    def check_child_jobs(self, definition: WorkflowDefinition) -> Sequence[str]:
-        """Return the problems with the jobs of a definition's sub-workflows, which are not planned until later."""
-        return (
-            format_problems(validate_sub_workflow_jobs(definition, self._get_targets())) if definition.children else ()
-        )
 
     def _apply_classes(self, plan: RunPlan) -> RunPlan:
         """Apply the task classes from the cached policy. If that fails, reload the policy before rejecting the plan."""

@@ -62,8 +62,6 @@ class TickRuns:
         """The runs to plan in the background."""
         self.crash_points: list[str] = []
         """The crash points to trigger after the commit, because this tick leaves work on a run for later ticks."""
-        self.ended_children: list[RunRow] = []
-        """The finished child runs whose parent tasks have not been updated yet."""
         self._released: dict[RunId, RunRow] = {}
         """The runs whose `rerun_pending` was cleared since the last call to `count_finished`."""
         self.ended: list[RunRow] = []
@@ -74,8 +72,6 @@ class TickRuns:
         """The `concurrency` keys for which this tick has already decided admission."""
         self.expanded: set[RunId] = set()
         """The runs that this tick has expanded, so that some or all of their tasks are not committed yet."""
-        self.extended: set[RunId] = set()
-        """The runs to which this tick has appended generated tasks, which are not committed yet."""
         self.deferred_commands: dict[int, bool] = {}
         """The IDs of the commands that this tick defers until their run is admitted (True) or releases (False)."""
         self._keys: dict[RunIdempotencyKey, RunRow | None] = {}
@@ -118,6 +114,10 @@ class TickRuns:
         run = self._keys[key]
         return None if run is None else self.get_current(run)
 
+    def read(self, run: RunId) -> RunRow:
+        """Return a run that is known to exist. The caller must not change it."""
+        return self.read_many({run})[run]
+
     def read_many(self, runs: AbstractSet[RunId]) -> dict[RunId, RunRow]:
         """Return those of the runs that exist, for reading only. Most are served from memory."""
         found: dict[RunId, RunRow] = {}
@@ -136,10 +136,6 @@ class TickRuns:
         begins_at = ready_at
         if policy.start_timeout_from != "ready":
             run = self.read_many({row.run})[row.run]
-            while policy.start_timeout_from == "logical" and run.parent is not None:
-                if (outer := self.read_many({run.parent}).get(run.parent)) is None:
-                    break
-                run = outer  # A child run uses the logical time of its top-level run.
             begins_at = run.deadline_base_at or run.accepted_at
             begins_at = max(begins_at, run.accepted_at) if policy.start_timeout_from == "run" else begins_at
         return begins_at + timedelta(seconds=policy.start_timeout_s)
@@ -196,8 +192,6 @@ class TickRuns:
             self._activity.ended_runs.append((run, run.state, get_run_start(run)))
             if run.notify_to is not None:
                 self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run))
-            if run.parent is not None:
-                self.ended_children.append(run)
         if run.state in _EVENT_STATES:
             self._outbox.add_run_event(run)
 
@@ -223,8 +217,6 @@ class TickRuns:
         self._state.runs.paused.discard(run.id)
         self.ended.append(run)
         self._outbox.add_run_event(run)
-        if run.parent is not None:  # The parent task may have started to wait for this run in the meantime.
-            self.ended_children.append(run)
 
     def set_rerun_pending(self, run: RunRow, *, is_pending: bool) -> None:
         """Set or clear `rerun_pending`, which keeps a run from finishing while its tasks are stopped for a rerun.
@@ -250,8 +242,6 @@ class TickRuns:
                 self._changes.alerts.extend((alert, self._now) for alert in build_task_end_alerts(row, run))
             run.unfinished -= 1
             run.failed += row.has_failed and not row.excused
-            if row.policy.sets_result and row.state is not TaskState.SKIPPED:
-                run.outcome = RunState.SUCCEEDED if row.state is TaskState.SUCCEEDED else RunState.FAILED
             run.cancelled += row.state in COUNTS_AS_CANCELLED and row.wait_state.call is None  # Its driver decides.
         for run in [*counted.values()]:
             if run.rerun_pending:

@@ -14,7 +14,6 @@ from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.resources import ResourceVector, get_required_resources
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
-from warrener.workflows.worker_matching import list_enclosing_workflows
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 
@@ -27,15 +26,12 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     ):
         return key
     is_site_bound = key.task_queue in SITE_BOUND_QUEUES or key.allows_cross_site
-    paused_workflows = (
-        (name for name in list_enclosing_workflows(row) if ("workflow", name) in pauses) if pauses else ()
-    )
     return key._replace(
         need=get_required_resources(row.slots, json.loads(spec or row.spec)) if row.kind == TaskKind.JOB else key.need,
         run_location=state.runs.sites.get(row.run) if is_site_bound else None,
         run=key.run and row.run,
         owner=row.owner if "owner" in state.ready_queues.partition_keys or ("owner", row.owner) in pauses else "",
-        workflow=next(iter(paused_workflows), ""),
+        workflow=row.workflow if ("workflow", row.workflow) in pauses else "",
         project=row.project
         if "project" in state.ready_queues.partition_keys or ("project", row.project) in pauses
         else "",

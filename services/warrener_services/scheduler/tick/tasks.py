@@ -146,7 +146,7 @@ class TickTasks:
         row.flags = row.flags | flag if value else row.flags & ~flag
 
     def reset_resume_point(self, row: TaskRow) -> None:
-        """Make a task's next attempt start from scratch, without an earlier checkpoint, child run or progress."""
+        """Make a task's next attempt start from scratch, without an earlier checkpoint or progress."""
         if row.can_resume:
             self.mark_dirty(row)
             row.first_attempt = row.attempt + 1
@@ -157,7 +157,8 @@ class TickTasks:
         Unlike `Tick.transition`, this leaves the run's counts alone, because they still count the task as finished.
         """
         self.mark_dirty(row)
-        row.state, row.wait_type, row.child_run = apply_transition(row.state, TaskTransition.CANCEL), None, None
+        row.state = apply_transition(row.state, TaskTransition.CANCEL)
+        row.wait_type = None
 
     def add_finished(self, row: TaskRow) -> None:
         self.finished.append(row)

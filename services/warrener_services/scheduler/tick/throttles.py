@@ -1,11 +1,11 @@
-"""Enforces the `max_parallel` of runs and groups during one tick. A run's `RunThrottle` is kept between ticks."""
+"""Enforces the `max_parallel` of runs and maps during one tick. A run's `RunThrottle` is kept between ticks."""
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
 
-from warrener.core.ids import RunId, get_creation_key
+from warrener.core.ids import RunId
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow, is_active
@@ -33,36 +33,19 @@ class TickThrottles:
             maximums = {} if row is None else row.group_limits
             active = (task.policy.groups for task in self._tasks.list_by_run(run) if is_active(task))
             throttle = self._state.runs.throttles[run] = RunThrottle.from_active(maximums, active)
-            if row is not None and "" in maximums:
-                self._link_throttle(row, throttle)
         return throttle
 
     def get_capacity(self, row: TaskRow) -> float:
-        """Return how many more tasks like this one may become active under the `max_parallel` of its run and groups."""
+        """Return how many more tasks like this one may become active under the `max_parallel` of its run and map."""
         if not row.policy.groups:
             return math.inf
-        return min(self.get(row.run).get_capacity(row.policy.groups), self.get_run_capacity(row.run))
-
-    def get_run_capacity(self, run: RunId) -> float:
-        """Return how many more tasks a run may start under its own `max_parallel` and that of its ancestor runs.
-
-        If an ancestor is full, it records this run so that it can offer it the next free slot.
-        """
-        throttle = self.get(run)
-        capacity = throttle.limits.get("", math.inf) - throttle.active[""]
-        if throttle.parent is None:
-            return capacity
-        available = (throttle.active[""] == 0) + max(0, self.get_run_capacity(throttle.parent))
-        if available < 1 <= capacity:
-            self.get(throttle.parent).borrowers[run] = None
-        return min(capacity, available)
+        return self.get(row.run).get_capacity(row.policy.groups)
 
     def add_active(self, row: TaskRow, throttle: RunThrottle, change: int) -> None:
-        """Count a task that became active (1) or inactive (-1) in its run's throttle and in those of its ancestors."""
+        """Count a task that became active (1) or inactive (-1) in its run's throttle."""
         throttle.add_active(row.policy.groups, change)
         if change < 0:
             self.freed_runs.add(row.run)
-        self._update_outer_throttles(row.run, throttle)
 
     def update_limits(self, run: RunRow) -> None:
         """Apply a run's changed limits, and let it start more tasks if they now allow that."""
@@ -75,27 +58,3 @@ class TickThrottles:
         self._state.runs.throttles.pop(run, None)
         self.get(run)
         self.freed_runs.add(run)
-
-    def _update_outer_throttles(self, run: RunId, throttle: RunThrottle) -> None:
-        while throttle.parent is not None:
-            outer = self.get(throttle.parent)
-            if outer.update_lent(run, throttle) < 0:
-                self.freed_runs.add(throttle.parent)
-            else:
-                outer.borrowers[run] = None  # A map in the child run may have more items than it found slots for.
-            run, throttle = throttle.parent, outer
-
-    def _link_throttle(self, run: RunRow, throttle: RunThrottle) -> None:
-        """Connect a run's new `max_parallel` counter to those of its parent run and child runs that share it."""
-        parent = None if run.parent is None else self._runs.read_many({run.parent}).get(run.parent)
-        if parent is not None and parent.finished_at is None and "" in parent.group_limits:
-            throttle.parent = parent.id
-        new = [entry.id for entry in self._runs.new.values() if entry.parent == run.id]
-        stored = () if run.id in self._runs.new else self._tx.runs.list_active_children(run.id)
-        for name, inner in sorted(
-            self._runs.read_many({*stored, *new}).items(), key=lambda item: get_creation_key(item[0])
-        ):
-            if inner.finished_at is None and inner.group_limits:
-                self.get(name).parent = run.id if "" in inner.group_limits else None
-                throttle.update_lent(name, self.get(name))
-                throttle.borrowers[name] = None

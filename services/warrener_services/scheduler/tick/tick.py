@@ -93,7 +93,7 @@ class TickCostEstimate:
     planning: int = 0
     """The cost of planning runs."""
     evaluation: int = 0
-    """The cost of evaluating templates, map items and child runs."""
+    """The cost of evaluating templates and map items."""
     _budget: TemplateCostBudget = field(default_factory=TemplateCostBudget)
 
     @property
@@ -172,7 +172,8 @@ class Tick:
         if new_state in _LAST_ATTEMPT_STATES and row.state in IN_FLIGHT_STATES:
             started_at, worker = fields.get("started_at") or row.started_at, fields.get("worker") or row.worker
             self.activity.add_attempt(row, transition, started_at, fields.get("cause"), worker, fields.get("exit_code"))
-        row.state, row.wait_type, row.child_run = new_state, None, None
+        row.state = new_state
+        row.wait_type = None
         for name, value in fields.items():
             setattr(row, name, value)
         if throttle is not None and (change := is_active(row) - was_active):
@@ -399,7 +400,7 @@ class Tick:
     def get_last_task_number(self, run: RunId) -> int:
         """Return the highest number that a run's tasks use or its maps have reserved, including uncommitted ones."""
         numbers = [row.first + (row.size or row.created) - 1 for row in self.maps.new.values() if row.run == run]
-        if run in self.runs.extended or run in self.runs.expanded:
+        if run in self.runs.expanded:
             numbers += [ref.n for ref in self.tasks.new if ref.run == run]
         numbers += [row.n for row in self.tasks.new_helpers.get(run, ())[-1:]]
         return max([self.tx.maps.get_last_task_number(run), *numbers])
@@ -497,7 +498,6 @@ class Tick:
     def _add_run_start_times(self) -> None:
         """Look up the times from which the IDs of the runs' spans are derived, for the spans that refer to them."""
         run_ids = {row.run for row, *_ in self.activity.ended_attempts}
-        run_ids.update(run.parent for run, *_ in self.activity.ended_runs if run.parent is not None)
         self.activity.run_started_at = {run.id: get_run_start(run) for run in self.runs.read_many(run_ids).values()}
 
     def _collect_epochs(self) -> dict[int, int]:

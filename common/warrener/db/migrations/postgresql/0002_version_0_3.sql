@@ -95,3 +95,53 @@ ALTER TABLE subscriptions DROP COLUMN holder;
 ALTER TABLE subscriptions DROP COLUMN due_at;
 ALTER TABLE subscriptions DROP COLUMN faults;
 ALTER TABLE subscriptions DROP COLUMN message;
+-- Sub-workflows and some other fields of workflows are gone. An unfinished run that uses one fails, because it would
+-- otherwise go on without it. A run without tasks is rejected when it is planned. Child runs become ordinary runs.
+CREATE TEMPORARY TABLE unsupported_runs AS
+SELECT runs.id AS run, CAST(extract(epoch FROM now()) * 1000000 AS BIGINT) AS at,
+    (SELECT MIN(n) FROM tasks WHERE tasks.run = runs.id AND tasks.finished_at IS NULL) AS failed_n,
+    CASE WHEN runs.parent IS NULL
+        THEN 'its workflow uses a field that Warrener 0.3 has removed; `warrener validate FILE` says what to write '
+            || 'instead, and `warrener rerun ' || runs.id || ' --with FILE` then continues the run'
+        ELSE 'Warrener 0.3 has removed sub-workflows; to continue, see `warrener status ' || runs.parent || '`'
+    END AS message
+FROM runs JOIN workflows ON workflows.digest = runs.digest
+WHERE runs.finished_at IS NULL AND runs.tasks > 0 AND (
+    runs.parent IS NOT NULL
+    OR definition LIKE '%run.aborted%'
+    OR definition LIKE '%"with_generated":%'
+    OR CAST(definition AS JSONB) ?| ARRAY['workflows', 'groups']
+    OR (CAST(definition AS JSONB) #> '{defaults,retries}') ?| ARRAY['change', 'child']
+    OR EXISTS (
+        SELECT 1 FROM jsonb_each(CAST(definition AS JSONB) -> 'tasks') AS task
+        WHERE task.value ?| ARRAY['repeat', 'generates_tasks', 'abort_on', 'sets_result']
+            OR (task.value -> 'retries') ?| ARRAY['change', 'child']
+    )
+);
+INSERT INTO inbox_items (type, subject, body, at)
+SELECT 'task_ended', tasks.run || '/' || tasks.n, '{}', unsupported_runs.at
+FROM tasks JOIN unsupported_runs ON unsupported_runs.run = tasks.run
+WHERE tasks.finished_at IS NULL AND tasks.policy LIKE '%"uses_events":true%';
+UPDATE tasks SET
+    state = CASE WHEN n = failed_n THEN 'failed' ELSE 'cancelled' END,
+    cause = CASE WHEN n = failed_n THEN 'rejected' ELSE 'cancelled' END,
+    message = unsupported_runs.message, finished_at = unsupported_runs.at, due_at = NULL, wait_type = NULL
+FROM unsupported_runs WHERE unsupported_runs.run = tasks.run AND tasks.finished_at IS NULL;
+UPDATE runs SET
+    state = 'failed', finished_at = unsupported_runs.at, failed = failed + 1, unfinished = 0,
+    cancelled = cancelled + CASE WHEN unfinished > 0 THEN unfinished - 1 ELSE 0 END,
+    paused_at = NULL, waits_for_env = NULL, not_before = NULL, expires_at = NULL, waits_for = NULL
+FROM unsupported_runs WHERE unsupported_runs.run = runs.id;
+UPDATE maps SET is_open = FALSE WHERE run IN (SELECT run FROM unsupported_runs);
+DELETE FROM retained_limits WHERE run IN (SELECT run FROM unsupported_runs);
+DELETE FROM run_commands WHERE run IN (SELECT run FROM unsupported_runs);
+DROP TABLE unsupported_runs;
+UPDATE tasks SET policy = CAST(CAST(policy AS JSONB) #- '{retries,change}' #- '{retries,child}' AS TEXT)
+WHERE policy LIKE '%"change":%' OR policy LIKE '%"child":%';
+DROP INDEX runs_children;
+DROP INDEX runs_inheriting;
+ALTER TABLE runs DROP COLUMN parent;
+ALTER TABLE runs DROP COLUMN parent_n;
+ALTER TABLE runs DROP COLUMN origin_workflow;
+ALTER TABLE runs DROP COLUMN retry_class;
+ALTER TABLE tasks DROP COLUMN child_run;

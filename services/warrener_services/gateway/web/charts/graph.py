@@ -42,7 +42,6 @@ _CONDITION_LABELS = {
 }
 """The labels of conditional edges. All other edges need the upstream task to succeed, or at least not to fail."""
 _KIND_LABELS = {
-    TaskKind.WORKFLOW: "sub-workflow",
     TaskKind.SWITCH: "switch",
     TaskKind.APPROVE: "approval",
     TaskKind.DRIVER: "driver",

@@ -23,10 +23,10 @@ async def show_overview(request: Request, caller: CallerDep, gateway: GatewayDep
     """Show the overview or, if there are no runs at all, the deployed workflows or how to write one."""
     overview = await monitoring.get_overview(gateway)
     query = runs.ListRunsRequest(state=_UNFINISHED_STATES, progress=True, wait_reason=True, limit=_EXAMINED_RUNS)
-    unfinished = _omit_children((await runs.list_runs(query, gateway)).runs)
+    unfinished = (await runs.list_runs(query, gateway)).runs
     # With `until`, runs are sorted by their end, and unfinished ones are left out.
     query = runs.ListRunsRequest(until=gateway.clock.now(), limit=_EXAMINED_RUNS)
-    finished = _omit_children((await runs.list_runs(query, gateway)).runs)
+    finished = (await runs.list_runs(query, gateway)).runs
     open_alerts = await alerts.list_alerts(alerts.ListAlertsRequest(open_only=True), gateway)
     failed = {run for group in overview.failures for run in group.runs}  # These have a section of their own.
     open_alerts = [
@@ -51,12 +51,6 @@ async def show_overview(request: Request, caller: CallerDep, gateway: GatewayDep
         unfinished_states=_UNFINISHED_STATES,
         has_scheduler=gateway.has_scheduler,
     )
-
-
-def _omit_children(listed: list[RunView]) -> list[RunView]:
-    """Leave out the child runs whose parents are listed, because a parent's row covers them."""
-    ids = {run.id for run in listed}
-    return [run for run in listed if run.parent not in ids]
 
 
 def _is_stuck(run: RunView) -> bool:

@@ -49,9 +49,7 @@ from warrener_services.gateway.web.sources import load_source
 
 router = APIRouter()
 
-ViewName = Literal[
-    "graph", "timeline", "tasks", "grid", "results", "files", "log", "source", "resources", "children", "details"
-]
+ViewName = Literal["graph", "timeline", "tasks", "grid", "results", "files", "log", "source", "resources", "details"]
 
 TASKS_PER_PAGE = 50
 MAX_AWAITED_TIMELINE_TASKS = 20_000
@@ -85,13 +83,11 @@ class Failure:
     """The failure that a run's page shows.
 
     Attributes:
-        task: The task, which may belong to a child run.
-        label: The task's name, after those of the tasks that started its child run.
+        task: The task.
         log_tail: The last lines of its log.
     """
 
     task: TaskDetailView
-    label: str
     log_tail: str
 
 
@@ -214,22 +210,21 @@ async def _load_failure(
 ) -> Failure | None:
     """Return the failure that made a run fail or, if it has not, a failure that has not been tolerated so far."""
     if run.failure is not None:
-        run_id, name, label = run.failure.run, run.failure.task, run.failure.label
+        name = run.failure.task
     elif run.state != RunState.SUCCEEDED and any(graph.counts.get(state) for state in FAILED_STATES):
         query = tasks.ListTasksRequest(state=FAILED_STATES, sort="state", limit=10)
         failed = [task for task in (await tasks.list_tasks(run.id, query, gateway)).tasks if not is_tolerated(task)]
         # A map has no log of its own.
         name = next((task.name for task in sorted(failed, key=lambda task: task.items is not None)), "")
-        run_id, label = run.id, name
     else:
         return None
     if name:
         with suppress(NotFoundError):  # A rerun can remove a map item at any moment.
-            task = await tasks.get_task(run_id, name, gateway, item_outputs=False)
-            tail = await load_log_tail(request, gateway, run_id, name, None)
+            task = await tasks.get_task(run.id, name, gateway, item_outputs=False)
+            tail = await load_log_tail(request, gateway, run.id, name, None)
             # A deep library would otherwise push the user's own frames out of the box.
             lines = _LIBRARY_FRAMES.sub("  … frames in libraries …\n", tail).split("\n")
-            return Failure(task, label, "\n".join(lines[-_FAILURE_LOG_LINES:]))
+            return Failure(task, "\n".join(lines[-_FAILURE_LOG_LINES:]))
     return None
 
 
@@ -277,9 +272,6 @@ async def _load_view(  # noqa: PLR0911 - one case for each view
             return await _load_files(gateway, run, selection.path, selection.start)
         case "log":
             return {"log": await load_run_log(gateway, run, selection.level, (selection.start, selection.line))}
-        case "children":
-            query = runs.ListRunsRequest(parent=run, progress=True, wait_reason=True)
-            return {"children": await runs.list_runs(query, gateway)}
         case _:
             params = await runs.get_params(run, gateway)
             return {"default_params": {name: value for name, value in params.items() if name not in detail.params}}

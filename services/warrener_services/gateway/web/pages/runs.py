@@ -37,7 +37,7 @@ _BULK_STATES = {"cancel": [RunState.ACCEPTED, RunState.RUNNING], "rerun": [RunSt
 """The states of the runs that a bulk action takes from the results of a filter."""
 _MAX_BULK_RUNS = 500
 _LIST_FILTERS = ("state", "tag", "param", "output")
-_SINGLE_FILTERS = ("workflow", "owner", "parent", "since", "until")
+_SINGLE_FILTERS = ("workflow", "owner", "since", "until")
 
 
 @dataclass(frozen=True)
@@ -120,8 +120,7 @@ async def _show_preview(request: Request, gateway: GatewayContext, action: Liter
     if not is_selection and (states := [state for state in _BULK_STATES[action] if state in chosen_states]):
         query = filters.build_request(gateway.clock.now(), state=states, limit=_MAX_BULK_RUNS)
         page = await runs.list_runs(query, gateway)
-        # A command for a run also reaches its child runs.
-        ids, has_more = [run.id for run in page.runs if not run.parent or query.parent], page.next is not None
+        ids, has_more = [run.id for run in page.runs], page.next is not None
     results: list[BulkCommandResult] = []
     if ids:
         submit = runs.cancel_many if action == "cancel" else runs.rerun_many

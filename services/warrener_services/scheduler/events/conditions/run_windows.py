@@ -49,7 +49,6 @@ from warrener_services.scheduler.events.conditions.base import (
     WaitConditionResult,
     format_names,
 )
-from warrener_services.scheduler.events.wait_changes import list_open_waits
 
 _STATE_LABELS: dict[str, str] = {
     RunWindowMemberState.BEFORE_FIRST: "before the first run",
@@ -102,7 +101,7 @@ def check_run_window(
 
 def _get_awaited_runs(check_context: WaitCheckContext, run: str) -> set[str]:
     def load_stored() -> set[str]:
-        waits = list_open_waits(check_context.journal, run, MAX_INTEREST_KEYS)
+        waits = check_context.journal.rows.waits.find(MAX_INTEREST_KEYS, run=run, is_open=True)
         return {
             other
             for wait in waits
