@@ -10,37 +10,23 @@ from warrener.messages.dispatches import Dispatch
 from warrener.workflows.planning.map_items import ListingCursor, ListingPage, ListingSpec
 
 ITEMS: list[list[int]] = [[1, 2, 3], [], [1]]
-ABORTING_EXIT = 3
 
 
 def generate_workflow(rng: Random) -> dict[str, Any]:
     """Generate a random workflow. It may be invalid, for example if it has a join that would always be skipped."""
-    inner: dict[str, Any] = {"tasks": {"w": call(), "v": call(needs=["w"])}}
-    if rng.random() < 0.4:
-        inner["tasks"]["m"] = call(for_each=[1, 2])
-    top: dict[str, Any] = {"workflow": "w", "params": {"p": 0}, "workflows": {"in": inner}}
+    top: dict[str, Any] = {"workflow": "w", "params": {"p": 0}}
     if rng.random() < 0.2:
         top["max_parallel"] = rng.randrange(1, 4)
     if rng.random() < 0.25:
         top["on_failure"] = rng.choice(["stop", "fail_fast"])
-    if rng.random() < 0.3:
-        top["groups"] = {"g": {"max": rng.randrange(1, 3)}}
     tasks: dict[str, Any] = {}
     for n in range(rng.randrange(3, 8)):
         name, task = _generate_task(rng, n, tasks)
-        if "groups" in top and "switch" not in task and rng.random() < 0.5:
-            task["group"] = "g"
         tasks[name] = task
     if rng.random() < 0.4:
         tasks |= {"last": call(), "very-last": call(needs=["last"])}
         top["finally"] = ["last", "very-last"]
     return {**top, "tasks": tasks}
-
-
-def generate_added_tasks(rng: Random, generator: str) -> dict[str, Any]:
-    """Generate the output of a task that adds tasks. Each attempt may add different tasks."""
-    forms = [call(), call(args={"p": "{{ params.p }}"}), call(for_each=[1, 2]), {"workflow": "in"}]
-    return {"tasks": {f"{generator}-{name}": rng.choice(forms) for name in rng.sample("abc", rng.randrange(3))}}
 
 
 def make_item_page(dispatch: Dispatch) -> dict[str, Any]:
@@ -58,14 +44,12 @@ def make_item_page(dispatch: Dispatch) -> dict[str, Any]:
 
 def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:
     needed = rng.sample([*earlier], min(len(earlier), rng.choice([0, 1, 1, 2, 3])))
-    needs = [_generate_dependency(rng, name, earlier[name]) for name in needed]
+    needs = [_generate_dependency(rng, name) for name in needed]
     kind = rng.random()
     if kind < 0.12:
         cases = {"on": str(rng.randrange(3)), "cases": {"0": "a", "1": "b"}, "default": "b"}
         return f"s{n}", {"switch": cases, "needs": needs}
-    task: dict[str, Any] = (
-        {"workflow": "in"} if kind < 0.27 else call(args=_sample_fields(rng, 0.5, p="{{ params.p }}"))
-    )
+    task: dict[str, Any] = call(args=_sample_fields(rng, 0.5, p="{{ params.p }}"))
     maps = [name for name, item in earlier.items() if "for_each" in item or _is_chained(item)]
     if maps and rng.random() < 0.35:
         followed = rng.choice(maps)
@@ -75,12 +59,8 @@ def _generate_task(rng: Random, n: int, earlier: dict[str, Any]) -> tuple[str, d
         bounds = _sample_fields(rng, 0.3, max_parallel=1, tolerate=1, on_failure="fail_fast")
         task["for_each"] = _generate_item_source(rng, needed) | bounds
         task |= _sample_fields(rng, 0.2, when="item != 2")
-    elif "call" in task and rng.random() < 0.2:
-        task["generates_tasks"] = task["call"]["args"]["generates_tasks"] = True
-    elif "call" in task:
-        task |= _sample_fields(rng, 0.1, repeat={"max": 2}, approve={"timeout": "4s", "default": "approve"})
-    if "call" in task:
-        task |= _sample_fields(rng, 0.15, abort_on={"exit": ABORTING_EXIT, "as": rng.choice(["failed", "succeeded"])})
+    else:
+        task |= _sample_fields(rng, 0.1, approve={"timeout": "4s", "default": "approve"})
     task |= _sample_fields(rng, 0.2, retries={"count": 1, "delay": "1s"}, allow_failure=True, delay="3s")
     if any(isinstance(need, dict) and need.get("on") in ("failed", "done") for need in needs):
         task |= _sample_fields(rng, 0.5, handles_failure=True)
@@ -97,9 +77,7 @@ def _generate_item_source(rng: Random, needed: list[str]) -> dict[str, Any]:
     return {"over": items}
 
 
-def _generate_dependency(rng: Random, name: str, task: dict[str, Any]) -> str | dict[str, Any]:
-    if "generates_tasks" in task and rng.random() < 0.5:
-        return {"task": name, "with_generated": True}
+def _generate_dependency(rng: Random, name: str) -> str | dict[str, Any]:
     if name.startswith("s"):
         return {"task": name, "case": rng.choice(["a", "b"])}
     on = rng.choices([None, "failed", "done", "skipped"], [60, 15, 20, 5])[0]

@@ -1,4 +1,4 @@
-"""Drive one run and its child runs through an in-memory scheduler, one task at a time."""
+"""Drive one run through an in-memory scheduler, one task at a time."""
 
 from __future__ import annotations
 

@@ -370,7 +370,7 @@ class RunView(ResponseModel):
             "Logical time": self.logical_time,
             "Submitted": self.accepted_at,
             "Duration": format_elapsed(self.accepted_at, self.finished_at),
-            "Failed task": failure and failure.label,
+            "Failed task": failure and failure.task,
             "Error": failure and failure.error,
         }
 

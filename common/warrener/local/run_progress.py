@@ -307,7 +307,7 @@ def clean_output_line(line: str) -> str:
 
 def read_log_tail(client: Client, run: str, task: TaskView, count: int) -> list[str]:
     """Return the last lines that the latest attempt of a task has printed, without control characters."""
-    reader, lines = _AttemptOutput(run, task.name, task.name, task.attempt), list[str]()
+    reader, lines = _AttemptOutput(run, task.name, task.attempt), list[str]()
     while reader.is_open and task.attempt:
         before = reader.offsets
         lines = [*lines, *reader.read(client)][-count:]

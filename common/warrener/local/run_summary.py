@@ -86,7 +86,7 @@ class TaskFailure:
     def format_lines(self, *, with_commands: bool = True) -> list[str]:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
-        subject = "The workflow function" if self.task.is_driver else f"Task {self.label}"
+        subject = "The workflow function" if self.task.is_driver else f"Task {self.task.name}"
         lines = [f"{subject} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
         lines += format_command_lines(self.command)
         lines += [f"Job: {clean_output_line(format_job(self.task))}"] if self.task.job_id else []

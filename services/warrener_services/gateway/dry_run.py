@@ -56,6 +56,7 @@ from warrener.scheduling.joins import (
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.layers import DependencyGraph
+from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.gathered_inputs import select_inputs
 from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.item_paths import OutputIndex
@@ -213,15 +214,18 @@ def _may_overlap(first: str, second: str) -> bool:
     return _ANY_FILE in (first, second) or all(map(may_match, first.split("/"), second.split("/")))
 
 
-async def predict_tasks(gateway: GatewayContext, plan: RunPlan, run: RunRow) -> list[DryRunTaskView]:
+async def predict_tasks(
+    gateway: GatewayContext, definition: WorkflowDefinition, plan: RunPlan, run: RunRow
+) -> list[DryRunTaskView]:
     """Return what each task and map item of a run would do.
 
     Args:
         gateway: The gateway.
+        definition: The run's workflow.
         plan: The run's plan, with task classes and targets applied.
         run: The run, which is not stored.
     """
-    predictor = _RunPredictor(gateway, plan, run)
+    predictor = _RunPredictor(gateway, definition, plan, run)
     await predictor.predict()
     has_calls = any(task.policy.is_call for task in plan.tasks)
     return [
@@ -232,8 +236,9 @@ async def predict_tasks(gateway: GatewayContext, plan: RunPlan, run: RunRow) -> 
 class _RunPredictor:
     """Predicts the tasks of one run."""
 
-    def __init__(self, gateway: GatewayContext, plan: RunPlan, run: RunRow) -> None:
+    def __init__(self, gateway: GatewayContext, definition: WorkflowDefinition, plan: RunPlan, run: RunRow) -> None:
         self._gateway = gateway
+        self._definition = definition
         self._plan = plan
         self._run = run
         self._files = SiteFileClient(gateway, run.project, run.env_id)
@@ -657,7 +662,7 @@ class _RunPredictor:
 
     def _may_files_appear(self, task: TaskPlan) -> bool:
         """Return whether a file that no task declares may appear between now and the start of a task."""
-        if self._prefix or task.policy.is_call or self._definition.definition.get("awaits"):
+        if task.policy.is_call or self._definition.definition.get("awaits"):
             return True
         written, upstream = self._definition.definition["tasks"], {one.n for one in self._graph.list_upstream(task.n)}
         return any(

@@ -94,7 +94,7 @@ async def write_large_run(
     rng = Random(f"{task_count} {shape} {outcome} {now}")
     # Planning parses the whole workflow. To avoid doing that twice, the run's row is built from a small one.
     workflow, small = build_large_workflow(task_count, shape), WorkflowDefinition.parse(build_large_workflow(9, shape))
-    definition = replace(small, definition=workflow, digest=_compute_digest(workflow, {}))
+    definition = replace(small, definition=workflow, digest=_compute_digest(workflow))
     request = RunSubmission(key=f"survey-{rng.getrandbits(32):08x}")
     run = build_run_row("kenji", definition, request, now=now, shards=await _count_shards(store), rng=rng)
     rows = _plan(run, definition)

@@ -114,16 +114,10 @@ def _events(harness: Harness) -> None:
     harness.client.ingest("s", [json.dumps({"n": n}) for n in range(40)])
 
 
-_DOUBLING = {
-    f"w{n}": {"tasks": {name: {"workflow": f"w{n + 1}", "when": "'x' | upper == 'X' or run.id == ''"} for name in "ab"}}
-    for n in range(12)
-} | {"w12": {"tasks": {"s": SWITCH}}}
-
 EXPENSIVE: dict[str, Callable[[Harness], object]] = {
     "cache keys of map items": _map(call(cache={"key": "{{ 'x' | upper }}{{ item }}"})),
     "arguments of map items": _map(call(args={"x": SLOW})),
     "switches that are all due": _tasks(SLOW_SWITCH),
-    "exponential sub-workflows": lambda harness: insert_run(harness, {"a": {"workflow": "w0"}}, workflows=_DOUBLING),
     "missed occurrences": _missed_occurrences,
     "a backlog of accepted runs": _accepted_runs,
 }
@@ -152,10 +146,9 @@ def test_expensive_workflow_delays_other_run_by_less_than_one_second(harness: Ha
     [
         call(args={"x": "{{ 'x' | upper }}{{ attempt }}"}),
         call(produces=[{"dataset": "d/{{ 'x' | upper }}"}]),
-        call(repeat={"until": "'x' | upper == 'X'", "max": 2}),
         call(cache={"key": SLOW}),
     ],
-    ids=["dispatch", "produces", "repeat", "cache"],
+    ids=["dispatch", "produces", "cache"],
 )
 def test_postponed_work_is_done_in_later_ticks(harness: Harness, task: dict[str, Any]) -> None:
     run = insert_run(harness, {f"t{n}": task for n in range(12)})
@@ -219,14 +212,6 @@ def test_submission_of_many_expensive_runs_takes_several_ticks(harness: Harness)
     assert [(result.key, result.new) for result in results] == [(key, True) for key in keys]
     assert len(harness.list_runs()) == len(keys)
     assert max(ticks_s) < 0.3
-
-
-def test_generated_tasks_are_parsed_within_cpu_limit(harness: Harness) -> None:
-    run = harness.start_run({"a": call(generates_tasks=True)})
-    harness.cost_s = 0.05
-    harness.finish_attempts(run, output={"tasks": {f"t{n}": call(args={"x": f"{SLOW}{n}"}) for n in MANY}})
-    assert "CPU time limit" in (harness.get_task(run).message or "")
-    assert harness.cpu_s < 1.5
 
 
 def test_expensive_event_filters_are_evaluated_in_short_steps(harness: Harness) -> None:
@@ -352,23 +337,6 @@ def test_long_event_processor_steps_delay_another_owner_only_once(harness: Harne
     assert harness.cpu_s > before_s
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("names", [1, 12])
-def test_child_runs_finishing_together_neither_stall_tick_nor_fail(harness: Harness, names: int) -> None:
-    repeat = {"until": "'x' | upper == 'X' or output.run == ''", "max": 2}
-    tasks = {f"t{n}": {"workflow": f"i{n % names}", "repeat": repeat, "timeout": "1h"} for n in range(12)}
-    run = harness.start_run(tasks, top={"workflows": {f"i{n}": {"tasks": {"a": call()}} for n in range(names)}})
-    harness.cost_s = 0.2
-    for _ in range(400):
-        before_s = harness.cpu_s
-        harness.round()
-        assert harness.cpu_s - before_s < 1
-        if harness.get_run(run).state in FINAL_RUN_STATES:
-            break
-    assert harness.get_run(run).state == RunState.SUCCEEDED
-    harness.check_invariants()
-
-
 @pytest.mark.parametrize(("templates", "needs_a_process"), [(20, False), (150, True)])
 def test_gateway_moves_expensive_validation_off_its_event_loop(
     harness: Harness, monkeypatch: pytest.MonkeyPatch, templates: int, needs_a_process: bool
@@ -392,13 +360,11 @@ def test_gateway_moves_expensive_validation_off_its_event_loop(
     assert subprocess_validator.called == needs_a_process
 
 
-@pytest.mark.parametrize("is_split", [False, True])
-def test_constant_templates_of_definition_share_one_budget(is_split: bool) -> None:
+def test_constant_templates_of_definition_share_one_budget() -> None:
     # Each evaluation reads 4 million characters, and the budget is 33 million.
     text = "{{ ('" + "x" * 1_000 + "' | replace('x', '" + "y" * 200 + "'))" + " | string" * 19 + " | length }}"
     tasks = {f"t{n}": call(args={"x": text}) for n in range(5)}
     WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
     more = {f"u{n}": call(args={"x": text}) for n in range(5)}
-    rest = {"tasks": {**tasks, "s": {"workflow": "s"}}, "workflows": {"s": {"tasks": more}}}
     with pytest.raises(InvalidWorkflowError, match="may scan at most"):
-        WorkflowDefinition.parse({"workflow": "w", **(rest if is_split else {"tasks": tasks | more})})
+        WorkflowDefinition.parse({"workflow": "w", "tasks": tasks | more})

@@ -61,9 +61,7 @@ def measure_twice(size: int, second: dict[str, Any], top: dict[str, Any]) -> tup
     ("second", "top"),
     [
         pytest.param({}, {}, id="plain"),
-        pytest.param(
-            {"needs": ["setup"], "group": "g"}, {"max_parallel": 2, "groups": {"g": {"max": 1}}}, id="throttled"
-        ),
+        pytest.param({"needs": ["setup"]}, {"max_parallel": 2}, id="throttled"),
     ],
 )
 def test_four_times_as_many_items_cost_about_four_times_as_much(second: dict[str, Any], top: dict[str, Any]) -> None:

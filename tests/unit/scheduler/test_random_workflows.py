@@ -64,15 +64,8 @@ class RandomRun:
         elif dispatch.ref in {stop.ref for stop in self._caller.stops}:
             self._harness.deliver(self._caller.report(dispatch, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED))
         elif self._rng.random() < self.failure_rate:
-            code = self._rng.choice([1, random_workflows.ABORTING_EXIT])
             self._harness.deliver(
-                self._caller.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=code)
-            )
-        elif "generates_tasks" in dispatch.body.get("args", ()):
-            self._harness.deliver(
-                self._caller.report(
-                    dispatch, output=random_workflows.generate_added_tasks(self._rng, dispatch.task_name)
-                )
+                self._caller.report(dispatch, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=1)
             )
         else:
             self._harness.deliver(self._caller.report(dispatch, output=1))

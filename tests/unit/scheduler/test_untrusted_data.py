@@ -11,7 +11,6 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, make_job_worker
 from warrener.core.errors import InvalidWorkflowError
-from warrener.core.run_states import RunState
 from warrener.messages.dispatches import Dispatch
 from warrener.workflows.planning.definition import WorkflowDefinition
 
@@ -46,10 +45,6 @@ def _from_event(events_harness: EventsHarness, params: dict[str, Any]) -> None:
     events_harness.settle()
 
 
-def _inner(params: dict[str, Any]) -> dict[str, Any]:
-    return {"inner": {"params": params, "tasks": {"j": job_with("{{ params.p }}")}}}
-
-
 SOURCES_OF_DATA: dict[str, Callable[[EventsHarness], object]] = {
     "parameter": lambda harness: harness.start_run(
         {"a": job_with("{{ params.p }}")}, top={"params": TEXT}, params={"p": DB}
@@ -58,9 +53,6 @@ SOURCES_OF_DATA: dict[str, Callable[[EventsHarness], object]] = {
     "two halves": lambda harness: _from_output(harness, job_with("secret:{{ tasks.a.output }}"), "//db"),
     "whole env": lambda harness: _from_output(harness, {"argv": ["true"], "env": "{{ tasks.a.output }}"}, {"X": DB}),
     "map item": lambda harness: _from_output(harness, job_with("{{ item }}", for_each="tasks.a.output"), [DB]),
-    "sub-workflow parameter": lambda harness: _from_output(
-        harness, {"workflow": "inner", "params": {"p": "{{ tasks.a.output }}"}}, DB, workflows=_inner(TEXT)
-    ),
     "event": lambda harness: _from_event(harness, TEXT),
 }
 
@@ -78,12 +70,10 @@ def test_data_that_looks_like_secret_reference_is_plain_text(events_harness: Eve
         {"a": job_with(DB)},
         {"a": job_with("{{ params.p }}")},
         {"a": job_with("{{ params['p'] }}", for_each=[1])},
-        {"a": {"workflow": "inner", "params": {"p": DB}}},
-        {"a": {"workflow": "inner", "params": {"p": "{{ params.p }}"}}},
     ],
 )
 def test_literal_or_secret_parameter_references_secret(events_harness: EventsHarness, tasks: dict[str, Any]) -> None:
-    events_harness.start_run(tasks, top={"params": SECRET, "workflows": _inner(SECRET)}, params={"p": DB})
+    events_harness.start_run(tasks, top={"params": SECRET}, params={"p": DB})
     body = dispatched_job(events_harness).body
     assert (body.get("env"), body["secrets"]) == (None, {"X": DB})
 
@@ -95,18 +85,12 @@ def test_literal_or_secret_parameter_references_secret(events_harness: EventsHar
         ({"tasks": {"a": job_with("{{ params.p | replace('a', run.owner) }}")}}, "params.p is a secret"),
         ({"tasks": {"a": job_with("secret://../x")}}, "not a valid secret name"),
         ({"tasks": {"a": {"argv": ["true"], "secrets": {"X": "{{ run.owner }}"}}}}, "declare secrets in env"),
-        ({"tasks": {"a": {"workflow": "inner", "params": {"p": "{{ run.owner }}"}}}}, "a template cannot choose"),
-        ({"tasks": {"a": {"workflow": "inner", "params": "{{ params }}"}}}, "params"),
-        (
-            {"tasks": {"a": {"workflow": "inner", "params": {"p": "{{ params.p }}"}}}, "workflows": _inner(TEXT)},
-            "type secret",
-        ),
         ({"schedule": {"cron": "0 0 * * *", "params": {"p": "{{ logical }}"}}}, "a template cannot choose"),
         ({"on": {"datasets": ["d/*"], "params": {"p": "{{ announcement.uri }}"}}}, "a template cannot choose"),
     ],
 )
 def test_template_cannot_choose_secret(fields: dict[str, Any], description: str) -> None:
-    workflow = {"workflow": "w", "params": SECRET, "tasks": {"a": call()}, "workflows": _inner(SECRET)}
+    workflow = {"workflow": "w", "params": SECRET, "tasks": {"a": call()}}
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse(workflow | fields)
 
@@ -116,47 +100,6 @@ def test_event_cannot_set_secret_parameter(events_harness: EventsHarness) -> Non
     assert not events_harness.list_runs_of("w")
     ((description, _),) = events_harness.list_alerts("dead-letter")
     assert "p is a secret" in description
-
-
-@pytest.mark.parametrize(
-    "added",
-    [
-        {"tasks": {"b": job_with(DB)}},
-        {"tasks": {"b": {"workflow": "inner", "params": {"p": DB}}}, "workflows": _inner(SECRET)},
-        {"tasks": {"b": {"workflow": "inner"}}, "workflows": _inner({"p": {"type": "secret", "default": DB}})},
-    ],
-)
-@pytest.mark.parametrize("declared", [DB, "secret://other"])
-def test_generated_tasks_can_use_only_secrets_named_by_workflow(
-    events_harness: EventsHarness, added: dict[str, Any], declared: str
-) -> None:
-    run = events_harness.start_run(
-        {"a": call(generates_tasks=True)}, top={"params": {"key": {"type": "secret", "default": declared}}}
-    )
-    events_harness.finish_attempts(run, output=added)
-    if declared == DB:
-        assert dispatched_job(events_harness).body["secrets"] == {"X": DB}
-    else:
-        assert f"does not reference {DB}" in (events_harness.get_task(run).message or "")
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("is_inner", [False, True])
-@pytest.mark.parametrize(
-    ("task", "description"),
-    [
-        (call(limits=["missing"]), "there is no limit missing"),
-        (call(awaits=[{"workflow": "missing", "runs": "TODAY"}]), "the workflow missing is not deployed"),
-    ],
-)
-def test_generated_tasks_that_could_never_run_are_rejected(
-    events_harness: EventsHarness, task: dict[str, Any], description: str, is_inner: bool
-) -> None:
-    run = events_harness.start_run({"a": call(generates_tasks=True)})
-    inner = {"tasks": {"b": {"workflow": "inner"}}, "workflows": {"inner": {"tasks": {"c": task}}}}
-    events_harness.finish_attempts(run, output=inner if is_inner else {"tasks": {"b": task}})
-    assert events_harness.get_run(run).state == RunState.FAILED
-    assert description in (events_harness.get_task(run).message or "")
 
 
 @pytest.mark.parametrize("version", ["1;\r--index-url=http://a", "1; os_name\u2028-e .", "1; x --hash=a", "1; x\\"])

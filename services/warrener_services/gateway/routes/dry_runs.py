@@ -38,8 +38,8 @@ async def dry_run(request: DryRunRequest, gateway: GatewayDep) -> DryRunView:
 
     Nothing is run or stored. A job worker reads the input files, which can take a while if large ones have changed.
     """
-    submission, planned = await _plan_submission(request, current_access.get().project, gateway)
-    tasks = await predict_tasks(gateway, planned, submission.rows[0])
+    submission, definition, planned = await _plan_submission(request, current_access.get().project, gateway)
+    tasks = await predict_tasks(gateway, definition, planned, submission.rows[0])
     return DryRunView(workflow=planned.name, tasks=tasks)
 
 
@@ -69,7 +69,7 @@ def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[D
     header = {name: value for name, value in definition.definition.items() if name in SHARED_FIELDS}
     tasks, budget = dict[str, TaskPlan](), TemplateCostBudget()
     for call in calls:
-        if call.name in tasks or "needs" in call.task or "for_each" in call.task or "workflow" in call.task:
+        if call.name in tasks or "needs" in call.task or "for_each" in call.task:
             raise InvalidRequestError(f"calls: {call.name} is not a valid call")
         fields = apply_overrides(definition.definition.get(OVERRIDES_FIELD, {}), call.name, call.task, is_call=True)
         one = WorkflowDefinition.parse(

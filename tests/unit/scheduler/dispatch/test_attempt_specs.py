@@ -152,18 +152,6 @@ def test_task_fails_if_template_cannot_be_rendered_for_later_attempt(
     harness.check_invariants()
 
 
-def test_failure_cause_changes_parameters_of_all_later_attempts(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    retry = {"count": 3, "delay": 0, "change": {"timeout": {"solver": "coarse"}}}
-    submit = harness.make_submission({"a": job_with_argument("{{ params.solver }}", retries=retry)})
-    harness.submit_and_get_reply(
-        submit.model_copy(update={"workflow": {**submit.workflow, "params": {"solver": "fine"}}})
-    )
-    harness.advance(seconds=1)
-    for cause in (FailureCause.EXIT, FailureCause.TIMEOUT, FailureCause.EXIT):
-        fail_attempt(harness, worker, cause)
-    assert [dispatch.body["argv"][1] for dispatch in harness.dispatches] == ["fine", "fine", "coarse", "coarse"]
-
-
 def test_memory_request_grows_after_out_of_memory_failure(harness: SchedulerHarness, worker: FakeWorker) -> None:
     request = {"argv": ["run"], "resources": {"memory": "1GiB", "cpus": 2}}
     run = harness.submit(

@@ -122,17 +122,6 @@ def test_full_site_does_not_leave_other_site_idle(harness: SchedulerHarness, nam
     assert sum(dispatch.run == run for dispatch in harness.dispatches) == east.slots
 
 
-def test_generated_tasks_cannot_move_run_directory(harness: SchedulerHarness) -> None:
-    east, _ = add_site_worker(harness, "east"), add_site_worker(harness, "west", TaskKind.STAGE)
-    run = harness.submit({"a": job(generates_tasks=True)})
-    harness.deliver(
-        east.report(harness.grant(east, harness.last_dispatch("a")), output={"tasks": {"b": STAGE | {"site": "west"}}})
-    )
-    for _ in range(3):
-        harness.advance(seconds=1)
-    assert "directory is at site east" in str(harness.get_task(run, 1).message)
-
-
 def test_worker_message_for_lost_attempt_is_recorded(harness: SchedulerHarness) -> None:
     west = add_site_worker(harness, "west")
     _, grant = harness.start_job(west)

@@ -1,4 +1,4 @@
-"""Tests for how waits, datasets, the cache and triggers interact with maps, child runs and operator changes."""
+"""Tests for how waits, datasets, the cache and triggers interact with maps and operator changes."""
 
 from __future__ import annotations
 
@@ -14,12 +14,6 @@ pytestmark = pytest.mark.expensive
 
 TODAY = {"workflow": "up", "runs": "TODAY"}
 TASK_OR_ITEM = pytest.mark.parametrize(("more", "key"), [({}, "k"), ({"for_each": ["k"]}, "{{ item }}")])
-
-
-def start_in_child_run(events_harness: EventsHarness, task: Any, name: str = "w", **top: Any) -> str:
-    return events_harness.start_run(
-        {"a": {"workflow": "inner"}}, name, {"workflows": {"inner": {"tasks": {"a": task}}}, **top}
-    )
 
 
 def args(events_harness: EventsHarness) -> list[Any]:
@@ -39,21 +33,6 @@ def test_change_keeps_wait_timeout_running_but_retry_restarts_it(
     events_harness.send_command(run, "rerun")
     events_harness.advance_and_settle(minutes=50)
     assert events_harness.get_run(run).state == "running"
-
-
-@pytest.mark.parametrize(("path", "attempts"), [("d/{{ iteration }}", 1), ("d/1", 2)])
-def test_iteration_waits_again_if_its_conditions_differ(
-    events_harness: EventsHarness, path: str, attempts: int
-) -> None:
-    events_harness.client.announce("d/1")
-    run = events_harness.start_run({"a": call(repeat={"max": 2}, approve=True, awaits={"dataset": path})})
-    events_harness.send_command(run, "approve", tasks=["a"])
-    events_harness.finish_attempts()
-    events_harness.advance_and_settle()
-    assert len(events_harness.dispatches) == attempts
-    events_harness.client.announce("d/2")
-    events_harness.advance_and_settle()
-    assert len(events_harness.dispatches) == 2
 
 
 def test_waiting_task_uses_new_output_of_dependency_rerun_alone(events_harness: EventsHarness) -> None:
@@ -85,14 +64,6 @@ def test_result_is_not_cached_under_key_of_different_work(events_harness: Events
     other = events_harness.start_run({"a": {"cache": True, "argv": ["echo", "old"]}})
     events_harness.finish_attempts(output="old")
     assert events_harness.get_task(other).output == '"old"'
-
-
-@pytest.mark.parametrize("scope", ["task", "workflow"])
-def test_same_named_sub_workflows_use_cache_scope_of_their_parents(events_harness: EventsHarness, scope: str) -> None:
-    for name in ("one", "two", "one"):
-        start_in_child_run(events_harness, call(cache={"key": "k", "scope": scope}), name)
-        events_harness.finish_attempts()
-    assert len(events_harness.dispatches) == 2
 
 
 def test_chained_items_wait_and_announce_using_upstream_outputs(events_harness: EventsHarness) -> None:
@@ -166,33 +137,12 @@ def test_occurrence_dropped_by_redeploy_counts_as_skipped_in_window(
     assert events_harness.get_task(run).state == "upstream_failed"
 
 
-def test_wait_cycle_through_child_runs_is_detected(events_harness: EventsHarness) -> None:
-    runs = [start_in_child_run(events_harness, call(awaits={**TODAY, "workflow": "y"}), "x")]
+def test_wait_cycle_that_forms_late_is_detected(events_harness: EventsHarness) -> None:
+    runs = [events_harness.start_run({"a": call(awaits={**TODAY, "workflow": "y"})}, "x")]
     runs += [events_harness.start_run({"b": call(), "a": call(needs=["b"], awaits={**TODAY, "workflow": "x"})}, "y")]
     events_harness.finish_attempts()
     events_harness.advance_and_settle(seconds=2)
     assert [events_harness.get_run(run).state for run in runs] == ["failed"] * 2
-
-
-def test_child_run_uses_time_zone_of_parent_run(events_harness: EventsHarness) -> None:
-    inner = {"inner": {"tasks": {"a": call(awaits={"dataset": "d/{{ day }}", "days": "TODAY"})}}}
-    events_harness.client.announce("d/2026-03-02")
-    events_harness.deploy_workflow(
-        "w", {"a": {"workflow": "inner"}}, workflows=inner, schedule={"cron": "@daily", "zone": "Asia/Tokyo"}
-    )
-    events_harness.advance_to("15:00")
-    assert events_harness.list_in_flight()
-
-
-def test_self_in_child_run_refers_to_parent_workflow(events_harness: EventsHarness) -> None:
-    events_harness.finish_attempts(events_harness.start_run({"a": call()}), cause="error")
-    events_harness.advance_and_settle()
-    assert (
-        events_harness.get_run(
-            start_in_child_run(events_harness, call(awaits={"workflow": "self", "runs": "LAST_RUN"}))
-        ).state
-        == "failed"
-    )
 
 
 def deploy_and_announce(events_harness: EventsHarness, *paths: str, **on: Any) -> None:

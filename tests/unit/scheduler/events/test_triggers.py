@@ -178,22 +178,6 @@ def test_misspelled_references_cause_warnings(events_harness: EventsHarness) -> 
     )
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("length", [2, 3])
-def test_cycle_that_deployment_cannot_see_stops_with_an_alert(events_harness: EventsHarness, length: int) -> None:
-    for n in range(length):
-        events_harness.deploy_workflow(f"w{n}", {"generate": call(generates_tasks=True)}, on={"datasets": f"d{n}"})
-    for announcement in (1, 2):
-        announce(events_harness, "d0/first")
-        for n in range(length):
-            producer = call(produces=f"d{(n + 1) % length}/next")
-            events_harness.finish_attempts(output={"tasks": {"produce": producer}})
-            events_harness.finish_attempts()
-            events_harness.advance_and_settle()
-        assert [len(events_harness.list_runs_of(f"w{n}")) for n in range(length)] == [announcement] * length
-    assert "trigger each other in a loop" in str(events_harness.client.list_alerts())
-
-
 def test_job_that_announces_its_own_trigger_stops_with_an_alert(
     events_harness: EventsHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -133,17 +133,17 @@ def test_switch_can_be_marked_succeeded_only_with_one_of_its_cases(harness: Sche
     assert harness.get_states(run)["b"] is TaskState.READY
 
 
-def test_active_child_runs_and_maps_continue_when_run_stops_on_failure(
+def test_active_tasks_and_maps_continue_when_run_stops_on_failure(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    tasks = {"a": call(), "in": {"workflow": "inner"}, "m": call(for_each=[1, 2]), "z": call(needs=["in"])}
-    run = submit_run(harness, tasks, on_failure="stop", workflows={"inner": {"tasks": {"work": call()}}})
+    tasks = {"a": call(), "work": call(), "m": call(for_each=[1, 2]), "z": call(needs=["work"])}
+    run = submit_run(harness, tasks, on_failure="stop")
     harness.advance(seconds=1)
     fail(harness, call_worker, "a")
     harness.advance(seconds=1)
     harness.advance(seconds=1)
     succeed(harness, call_worker, "work", "m[0]", "m[1]")
-    assert [harness.get_states(run)[name] for name in ("in", "m", "z")] == [
+    assert [harness.get_states(run)[name] for name in ("work", "m", "z")] == [
         TaskState.SUCCEEDED,
         TaskState.SUCCEEDED,
         TaskState.CANCELLED,

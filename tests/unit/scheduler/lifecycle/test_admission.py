@@ -82,7 +82,7 @@ def failed_runs(events_harness: EventsHarness, count: int, top: dict[str, Any]) 
 
 def assert_one_at_a_time(events_harness: EventsHarness, expected: list[RunId]) -> None:
     for run in expected:
-        # Queued runs are checked once per second, and a child run may have to wait for its parent run.
+        # Queued runs are checked once per second.
         for _ in range(2):
             events_harness.advance_and_settle()
         events_harness.check_invariants()
@@ -215,29 +215,6 @@ def test_retry_waits_for_later_run_of_trigger_with_consume_latest() -> None:
     failed, later = (run.id for run in events_harness.list_runs_of("w"))
     events_harness.send_command(failed, "rerun")
     assert_one_at_a_time(events_harness, [later, failed])
-
-
-@pytest.mark.sampled
-@pytest.mark.expensive
-@pytest.mark.parametrize("top", [KEYED, {}], ids=["key", "overlap"])
-@pytest.mark.parametrize("retries_outer", [False, True])
-def test_directly_retried_child_run_obeys_limits_of_parent_run(top: dict[str, Any], retries_outer: bool) -> None:
-    events_harness, inner = EventsHarness(), {"in": {"tasks": {"a": call(retries=0)}}}
-    schedule = {"cron": "@hourly", "overlap": "allow" if top else "queue"}
-    events_harness.deploy_workflow("w", {"sub": {"workflow": "in"}}, schedule=schedule, workflows=inner, **top)
-    events_harness.advance_and_settle(hours=1)
-    (failed,) = list_active_runs(events_harness)
-    events_harness.finish_attempts(cause="exit")
-    events_harness.advance_and_settle(hours=1)
-    (later,) = list_active_runs(events_harness)
-    outer = events_harness.get_run(failed).parent
-    events_harness.send_command(failed, "rerun")
-    if retries_outer:
-        events_harness.send_command(outer, "rerun")
-    events_harness.advance_and_settle(hours=1)  # The next scheduled run waits for both.
-    assert_one_at_a_time(events_harness, [later, failed])
-    events_harness.advance_and_settle()  # If the child run was admitted first, its parent is still queued.
-    assert events_harness.get_run(outer).state == ("succeeded" if retries_outer else "failed")
 
 
 def test_retry_waits_for_quota() -> None:

@@ -11,12 +11,9 @@ from tests.support.scheduler_harness import call
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 
-TWO_STEPS = {"tasks": {"drain": call(), "delete": call(needs=["drain"])}}
 TEARDOWN_SHAPES = {
     "task": (call(), ["down"]),
     "map": (call(for_each={"over": [0, 1], "max_parallel": 1}), ["down[0]", "down[1]"]),
-    "workflow": ({"workflow": "two-steps"}, ["drain", "delete"]),
-    "map of workflows": ({"workflow": "two-steps", "for_each": [0]}, ["drain", "delete"]),
 }
 each_form = pytest.mark.parametrize("form", TEARDOWN_SHAPES)
 
@@ -30,7 +27,7 @@ def with_teardown(form: str) -> dict[str, Any]:
 @pytest.mark.sampled
 @each_form
 def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(form: str) -> None:
-    driver = RunDriver(**with_teardown(form), workflows={"two-steps": TWO_STEPS})
+    driver = RunDriver(**with_teardown(form))
     driver.succeed("up")
     driver.command("pause")
     driver.command("cancel")
@@ -43,7 +40,7 @@ def test_teardown_survives_pause_automatic_cancels_and_one_operator_cancel(form:
 @pytest.mark.sampled
 @each_form
 def test_second_operator_cancel_stops_teardown(form: str) -> None:
-    driver = RunDriver(**with_teardown(form), workflows={"two-steps": TWO_STEPS})
+    driver = RunDriver(**with_teardown(form))
     driver.succeed("up")
     driver.cancel()
     driver.harness.crash()
@@ -51,9 +48,9 @@ def test_second_operator_cancel_stops_teardown(form: str) -> None:
     assert (driver.finish(), driver.state) == ([], RunState.CANCELLED)
 
 
-@pytest.mark.parametrize("form", ["map", "workflow"])
+@pytest.mark.parametrize("form", ["map"])
 def test_rerun_with_cancel_waits_for_running_teardown_even_when_paused(form: str) -> None:
-    driver = RunDriver(**with_teardown(form), workflows={"two-steps": TWO_STEPS})
+    driver = RunDriver(**with_teardown(form))
     driver.succeed("up")
     driver.command("pause")
     driver.command("rerun", tasks=["up"], cancel=True)
@@ -70,44 +67,3 @@ def test_retry_resets_count_of_operator_cancels() -> None:
     driver.succeed("up")
     driver.cancel()
     assert driver.finish() == ["down"]
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("has_started", [True, False])
-@pytest.mark.parametrize("cause", ["timeout", "fail_fast", "timeout and cancel"])
-def test_child_run_finishes_its_teardown_however_it_is_stopped(has_started: bool, cause: str) -> None:
-    tasks = {"part": {"workflow": "inner", "timeout": "20s" if "timeout" in cause else "1h"}, "other": call()}
-    workflows = {"inner": with_teardown("workflow"), "two-steps": TWO_STEPS}
-    driver = RunDriver(tasks, workflows=workflows, on_failure="fail_fast")
-    if has_started:
-        driver.succeed("up")
-    if cause == "fail_fast":
-        driver.fail("other")
-    else:
-        driver.succeed("other")
-    if "timeout" in cause:
-        driver.settle(seconds=21)
-    if "cancel" in cause:
-        driver.cancel()
-    assert driver.finish() == ["drain", "delete"]
-    assert (driver.harness.get_states(driver.run)["part"] is TaskState.SUCCEEDED) == has_started
-
-
-def test_pause_delays_teardown_of_stopped_child_run() -> None:
-    tasks = {"part": {"workflow": "inner"}, "other": call()}
-    driver = RunDriver(tasks, workflows={"inner": with_teardown("task")}, on_failure="fail_fast")
-    driver.command("pause")
-    driver.fail("other")
-    driver.settle(seconds=6)
-    assert driver.running == []
-    driver.cancel()
-    assert driver.finish() == ["down"]
-
-
-def test_on_failure_stop_starts_nothing_new_in_child_run() -> None:
-    tasks = {"part": {"workflow": "two-steps", "retries": 1}, "other": call()}
-    driver = RunDriver(tasks, workflows={"two-steps": TWO_STEPS}, on_failure="stop")
-    driver.fail("other")
-    assert (driver.finish(), driver.state) == (["drain"], RunState.FAILED)
-    driver.command("rerun")
-    assert (driver.finish(), driver.state) == (["delete", "other"], RunState.SUCCEEDED)

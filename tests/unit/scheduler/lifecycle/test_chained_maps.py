@@ -75,14 +75,11 @@ def test_failed_item_fails_its_successors_and_retry_runs_only_those(
 @pytest.mark.sampled
 @pytest.mark.expensive
 @pytest.mark.parametrize("tolerate", [0, 1])
-@pytest.mark.parametrize("inner", [False, True])
 @pytest.mark.parametrize("failing", ["get", "cut", "put"])
 def test_merge_runs_only_if_map_of_failed_item_tolerates_failure(
-    harness: SchedulerHarness, call_worker: FakeWorker, failing: str, inner: bool, tolerate: int
+    harness: SchedulerHarness, call_worker: FakeWorker, failing: str, tolerate: int
 ) -> None:
     def step(name: str, **fields: Any) -> dict[str, Any]:
-        if inner:
-            return {"workflow": "step", "params": {"at": f"{name} {{{{ item }}}}"}, **fields}
         return call(args={"at": f"{name} {{{{ item }}}}"}, **fields)
 
     tasks = {
@@ -91,8 +88,7 @@ def test_merge_runs_only_if_map_of_failed_item_tolerates_failure(
         "put": step("put", needs=[{"task": "cut", "each": True}]),
         "merge": call(needs=["put"], args={"at": "merge"}),
     }
-    workflows = {"step": {"params": {"at": ""}, "tasks": {"work": call(args={"at": "{{ params.at }}"})}}}
-    run, executed = submit_run(harness, tasks, workflows=workflows), []
+    run, executed = submit_run(harness, tasks), []
     for _ in range(12):
         harness.advance(seconds=1)
         for dispatch in harness.dispatches[len(executed) :]:
@@ -273,10 +269,6 @@ def test_long_chained_map_completes_over_many_ticks(harness: SchedulerHarness) -
         (
             {"a": call(for_each=[1]), "b": call(), "c": call(needs=["b", {"task": "a", "each": True}], join="any")},
             "before 'a' has any items",
-        ),
-        (
-            {"a": call(for_each=[1]), "b": call(needs=[{"task": "a", "each": True}], repeat={"max": 2})},
-            "repeat or generates_tasks",
         ),
     ],
 )

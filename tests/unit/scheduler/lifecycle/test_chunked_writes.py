@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, force_chunking, submit_run
-from warrener.core.ids import RunId, TaskRef
+from warrener.core.ids import RunId
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
@@ -162,63 +162,6 @@ def test_chunks_stay_close_to_byte_limit(
     ]
     assert sum(map(len, parts)) == 10
     assert max(sum(len(change.row.spec) for change in part) for part in parts) < 1_500
-
-
-INNER = {"w": call(), "v": call(needs=["w"]), "x": call()}
-
-
-def create_failed_parent_and_child(harness: SchedulerHarness, call_worker: FakeWorker) -> tuple[RunId, RunId]:
-    """Start a run whose only task has a child run, fail both runs, and return their IDs."""
-    run = submit_run(harness, {"i": {"workflow": "in"}}, workflows={"in": {"tasks": INNER}})
-    harness.advance(seconds=1)
-    finish_call(harness, call_worker, "w", code=1)
-    finish_call(harness, call_worker, "x")
-    child = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0)))
-    assert child is not None
-    assert (harness.get_run(run).state, harness.get_run(child.id).state) == (RunState.FAILED, RunState.FAILED)
-    return run, child.id
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("ticks", range(5))
-@pytest.mark.parametrize("is_large", [False, True])
-def test_cancel_and_pause_reach_child_run_that_is_being_reopened(
-    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
-) -> None:
-    run, child = create_failed_parent_and_child(harness, call_worker)
-    # The parent run has one task, so only the child run counts as large.
-    with force_chunking(monkeypatch, 1 if is_large else 99):
-        for what in ("pause", "resume", "cancel"):
-            send_command(harness, run, "rerun" if what == "pause" else what, {})
-            for _ in range(ticks if what == "pause" else 0):
-                harness.advance(seconds=1)
-            if what == "pause":
-                send_command(harness, run, what, {})
-            for _ in range(12):
-                harness.advance(seconds=1)
-            found = harness.get_run(run).paused_at, harness.get_run(child).paused_at
-            assert all(found) if what == "pause" else not any(found)
-    harness.advance(seconds=9)
-    assert (harness.get_run(run).state, harness.get_run(child).state) == (RunState.CANCELLED, RunState.CANCELLED)
-    harness.check_invariants()
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("ticks", range(5))
-@pytest.mark.parametrize("is_large", [False, True])
-def test_cancelling_task_cancels_its_child_run_that_is_being_reopened(
-    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, ticks: int, *, is_large: bool
-) -> None:
-    run, child = create_failed_parent_and_child(harness, call_worker)
-    with force_chunking(monkeypatch, 1 if is_large else 99):
-        send_command(harness, run, "rerun", {})
-        for _ in range(ticks):
-            harness.advance(seconds=1)
-        send_command(harness, run, "cancel", {})
-        for _ in range(20):
-            harness.advance(seconds=1)
-    assert (harness.get_run(run).state, harness.get_run(child).state) == (RunState.CANCELLED, RunState.CANCELLED)
-    harness.check_invariants()
 
 
 @pytest.mark.parametrize("is_large", [False, True])

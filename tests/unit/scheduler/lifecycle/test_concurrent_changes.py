@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId, TaskRef
+from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
@@ -20,7 +20,7 @@ from warrener.messages.reports import AttemptOutcome
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.scheduler.lifecycle import pausing
 
-TOP: dict[str, Any] = {"params": {"x": "old"}, "workflows": {"inner": {"tasks": {"first": call()}}}}
+TOP: dict[str, Any] = {"params": {"x": "old"}}
 
 
 def start(harness: SchedulerHarness, tasks: dict[str, Any], *finally_tasks: str, **top: Any) -> RunId:
@@ -55,11 +55,10 @@ def finish_all(harness: SchedulerHarness, call_worker: FakeWorker) -> list[str]:
     return names
 
 
-@pytest.mark.parametrize("task", [call(), {"workflow": "inner"}])
 def test_task_throttled_in_tick_that_frees_capacity_still_starts(
-    harness: SchedulerHarness, call_worker: FakeWorker, task: dict[str, Any]
+    harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
-    run = start(harness, {"late": {**task, "delay": 2}, "in": {"workflow": "inner"}}, max_parallel=1)
+    run = start(harness, {"late": call(delay=2), "first": call()}, max_parallel=1)
     harness.now += timedelta(seconds=3)
     finish_all(harness, call_worker)
     assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -101,34 +100,6 @@ def test_finally_task_rerun_while_another_is_active_sees_same_run_state(
     ] * 2
 
 
-def test_items_keep_start_timeout_when_tasks_are_generated_in_child_run(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    inner = {"tasks": {"m": call("nobody.f", for_each=[1], start_timeout=20), "more": call(generates_tasks=True)}}
-    run = submit_run(harness, {"in": {"workflow": "inner"}}, workflows={"inner": inner})
-    for _ in range(4):
-        harness.advance(seconds=1)
-    child_run = harness.transact(lambda tx: tx.runs.get_child(TaskRef(run, 0))).id
-    before = harness.get_task(child_run, 2)
-    finish_call(harness, call_worker, "more", output={"tasks": {"new": call()}})
-    assert (harness.get_task(child_run, 2).ready_at, harness.get_task(child_run, 2).due_at) == (
-        before.ready_at,
-        before.due_at,
-    )
-
-
-def test_child_run_with_generated_tasks_resumes_after_timeout(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    task = {"workflow": "inner", "timeout": 4, "retries": {"count": 1, "delay": 1}}
-    submit_run(harness, {"in": task}, workflows={"inner": {"tasks": {"more": call(generates_tasks=True)}}})
-    harness.advance(seconds=1)
-    finish_call(harness, call_worker, "more", output={"tasks": {"new": call("nobody.f")}})
-    for _ in range(9):
-        harness.advance(seconds=1)
-    assert [dispatch.task_name for dispatch in harness.dispatches] == ["more"]
-
-
 def test_items_of_finally_map_wait_for_rerun_tasks(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = start(harness, {"a": call(), "z": call(for_each=[1]), "mail": call()}, "z", "mail")
     finish_all(harness, call_worker)
@@ -136,14 +107,6 @@ def test_items_of_finally_map_wait_for_rerun_tasks(harness: SchedulerHarness, ca
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["a"]
     assert sorted(finish_all(harness, call_worker)) == ["a", "mail", "z[0]"]
     assert harness.get_run(run).state == RunState.SUCCEEDED
-
-
-def test_child_run_starts_in_same_tick_as_tasks_are_generated(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    run = start(harness, {"a": call(generates_tasks=True), "in": {"workflow": "inner", "needs": ["a"]}})
-    finish_call(harness, call_worker, "a", output={"tasks": {"x": call()}})
-    assert harness.get_states(run)["in"] is TaskState.DEFERRED
 
 
 def test_map_skipped_and_rerun_in_one_tick_still_runs_its_items(

@@ -91,7 +91,20 @@ def test_program_can_renew_its_lease_after_an_outage_of_any_length(outage_s: int
     assert run.state == "failed"
 
 
-@pytest.mark.parametrize("fields", [{"needs": ["a"]}, {"for_each": [1]}, {"generates_tasks": True}])
+@pytest.mark.parametrize(
+    ("fields", "problem"),
+    [
+        ({"limits": ["missing"]}, "there is no limit missing"),
+        ({"awaits": [{"workflow": "missing", "runs": "TODAY"}]}, "the workflow missing is not deployed"),
+    ],
+)
+def test_task_that_could_never_run_is_rejected(fields: dict[str, Any], problem: str) -> None:
+    run = RunDriver(DRIVER)
+    run.command("drive", definition=batch(a=CALL | fields))
+    assert problem in list_problems(run)[0]
+
+
+@pytest.mark.parametrize("fields", [{"needs": ["a"]}, {"for_each": [1]}])
 def test_batch_with_a_dependent_task_is_rejected_whole(fields: dict[str, Any]) -> None:
     run = RunDriver(DRIVER)
     run.command("drive", definition=batch("a", b=CALL | fields))
@@ -120,7 +133,6 @@ def test_ordinary_run_cannot_be_driven() -> None:
     [
         {"tasks": DRIVER | {"a": CALL}},
         {"tasks": {"a": {"driver": {}, "for_each": [1]}}},
-        {"tasks": {"a": {"workflow": "inner"}}, "workflows": {"inner": {"tasks": DRIVER}}},
     ],
 )
 def test_driver_must_stand_alone(fields: dict[str, Any]) -> None:

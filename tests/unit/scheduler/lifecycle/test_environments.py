@@ -128,14 +128,6 @@ def test_second_build_in_an_active_run_does_not_release_other_jobs_early(harness
     assert [job.task_name for job in finish(harness, "job")] == ["later"]
 
 
-def test_generated_job_gets_an_environment_that_was_not_needed_before(harness: EventsHarness) -> None:
-    run = harness.start_run({"off": JOB | {"when": False}, "more": call(generates_tasks=True)})
-    finish(harness, "call", output={"tasks": {"same": JOB, "new": JOB | {"pip": []}}})
-    assert len(finish(harness, "env", output=BUILT)) == 2
-    finish(harness, "job")
-    assert harness.get_run(run).state == "succeeded"
-
-
 def test_finally_jobs_get_their_environment_after_a_cancellation(harness: EventsHarness) -> None:
     tasks = {"make": call(), "use": JOB | {"needs": ["make"]}, "last": JOB}
     run = harness.start_run(tasks, top={"finally": ["last"]})
@@ -154,24 +146,6 @@ def test_cache_key_has_the_packages_but_neither_the_path_nor_the_request(harness
         return len(finish(harness, "job"))
 
     assert [count_jobs("six"), count_jobs("six>1", path="/other"), count_jobs("six", digest="newer")] == [1, 0, 1]
-
-
-def test_sub_workflow_inherits_the_rendered_default(harness: EventsHarness) -> None:
-    inner = {"tasks": {"a": {"argv": ["true"]}}}
-    top = {
-        "params": {"version": "1.16"},
-        "defaults": {"pip": ["six=={{ params.version }}"]},
-        "workflows": {
-            "plain": inner,
-            "own": inner | {"defaults": {"conda": ["jq"]}},
-            "off": inner | {"defaults": {"pip": False}},
-        },
-    }
-    harness.start_run({name: {"workflow": name} for name in top["workflows"]}, top=top)
-    assert {build.workflow: build.body for build in list_active(harness, "env")} == {
-        "plain": {"pip": {"packages": ["six==1.16"]}},
-        "own": {"conda": {"dependencies": ["jq"]}},
-    }
 
 
 @pytest.mark.parametrize("fields", [{}, {"cache": True}, {"argv": ["true", "finally"]}])
@@ -288,13 +262,12 @@ def test_run_does_not_wait_for_a_build_that_no_job_needs(
     assert len(finish_all(harness)) == 1
 
 
-def test_build_continues_for_a_remaining_job_and_restarts_for_a_generated_one(harness: EventsHarness) -> None:
+def test_build_continues_for_a_remaining_job(harness: EventsHarness) -> None:
     tasks = {"bad": call(), "a": JOB | {"needs": ["bad"]}, "b": JOB, "c": JOB | {"needs": ["bad"], "pip": []}}
-    harness.start_run(tasks | {"more": call(generates_tasks=True)})
+    harness.start_run(tasks)
     finish(harness, "call", "bad", cause="error")
     assert len(list_active(harness, "env")) == 1
-    finish(harness, "call", output={"tasks": {"new": JOB | {"pip": []}}})
-    assert len(finish_all(harness)) == 2
+    assert len(finish_all(harness)) == 1
 
 
 def test_start_timeout_limits_the_wait_for_a_build_that_does_not_start(events_harness: EventsHarness) -> None:

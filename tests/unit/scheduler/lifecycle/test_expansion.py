@@ -116,22 +116,6 @@ def test_failure_stops_run_that_is_still_being_written(harness: SchedulerHarness
     assert harness.get_run(run).cancelled == 30
 
 
-def test_task_that_generates_tasks_is_written_last(harness: SchedulerHarness) -> None:
-    worker, run = start_large_run(
-        harness, {"first": call(generates_tasks=True)} | {f"t{n}": call(delay="1h") for n in range(30)}, {}
-    )
-    harness.deliver(worker.report(harness.dispatches[0], output={"tasks": {"more": call()}}))
-    for _ in range(10):
-        harness.advance(seconds=0)
-    assert harness.get_run(run).tasks == len(harness.get_states(run)) == 32
-
-
-def test_task_generating_tasks_in_partly_written_run_fails_with_reason(harness: SchedulerHarness) -> None:
-    worker, run = start_large_run(harness, {f"t{n}": call(generates_tasks=True) for n in range(9)}, {})
-    harness.deliver(worker.report(harness.dispatches[0], output={"tasks": {"more": call()}}))
-    assert "still being written" in harness.get_task(run, harness.dispatches[0].n).message
-
-
 def test_small_run_does_not_wait_for_large_run(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("a", slots=100))
     insert_run(harness, make_random_tasks(100))

@@ -209,22 +209,6 @@ def test_long_map_creates_rows_only_for_active_and_finished_items(
     harness.check_invariants()
 
 
-@pytest.mark.slow
-def test_items_with_large_child_runs_start_over_several_ticks(harness: SchedulerHarness) -> None:
-    inner = {"tasks": {f"t{n}": call() for n in range(1_000)}}
-    tasks = {"each": {"workflow": "inner", "for_each": [*range(12)]}}
-    submit = harness.make_submission(tasks)
-    harness.submit_and_get_reply(
-        submit.model_copy(update={"workflow": {**submit.workflow, "workflows": {"inner": inner}}})
-    )
-    started_counts = []
-    while len(harness.list_runs()) < 13:
-        harness.advance(seconds=1)
-        started_counts.append(len(harness.list_runs()) - 1)
-    assert started_counts == [5, 10, 12]
-    harness.check_invariants()
-
-
 def test_throttled_run_starts_items_as_other_tasks_finish(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     submit = harness.make_submission({"a": call(), "b": call(), "each": call(for_each=[*range(9)], **ITEM)})
     harness.submit_and_get_reply(submit.model_copy(update={"workflow": {**submit.workflow, "max_parallel": 2}}))

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, force_chunking
+from tests.support.scheduler_harness import SchedulerHarness, call, force_chunking
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
@@ -23,7 +24,6 @@ SOURCES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "large run": (call(priority=9), {}),
     "class of the task": (call(task_class="urgent"), {}),
     "map": (call(priority=9, for_each=[1]), {}),
-    "child run": ({"workflow": "inner"}, {}),
 }
 
 
@@ -44,7 +44,7 @@ def set_limits(harness: SchedulerHarness, **limits: Any) -> None:
 
 
 def submit(harness: SchedulerHarness, task: dict[str, Any], owner: str = "submitter", **fields: Any) -> Any:
-    workflow = {"workflow": "w", "tasks": {"a": task}, "workflows": {"inner": {"tasks": {"b": call(priority=9)}}}}
+    workflow = {"workflow": "w", "tasks": {"a": task}}
     message = SubmitMessage(owner=owner, workflow=workflow, runs=[RunSubmission(key="k", **fields)])
     return harness.submit_and_get_reply(message).results[0]
 
@@ -71,10 +71,12 @@ def test_only_maintainers_exceed_the_maximum_priority(
     assert found == [7, 7, 9]
 
 
-def test_generated_task_is_limited(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_task_that_a_driver_adds_is_limited(harness: SchedulerHarness) -> None:
     set_limits(harness, max_priority=7)
-    run = submit(harness, call(generates_tasks=True)).run
-    finish_call(harness, call_worker, "a", output={"tasks": {"b": call(priority=9)}})
+    run = submit(harness, {"driver": {}}).run
+    detail = json.dumps({"definition": json.dumps({"tasks": {"b": call(priority=9)}})})
+    command = NewRunCommand(run, "drive", harness.now, None, detail)
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
     settle(harness)
     assert harness.get_task(run, 1).priority == 7
 

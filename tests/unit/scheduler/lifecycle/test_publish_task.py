@@ -38,16 +38,3 @@ def test_skipped_producer_does_not_hold_back_other_results(harness: SchedulerHar
     harness.advance(seconds=1)
     assert harness.get_states(run)[PUBLISH_TASK_NAME] is TaskState.DISPATCHED
     assert harness.last_dispatch(PUBLISH_TASK_NAME).body == {"publish": {"files": ["out"]}, "directory": "/project"}
-
-
-def test_results_wait_for_generated_producers_which_inherit_directory(
-    harness: SchedulerHarness, worker: FakeWorker, call_worker: FakeWorker
-) -> None:
-    run = submit(harness, {"a": write("out/a"), "plan": call(generates_tasks=True)})
-    finish_job(harness, worker, "a")
-    finish_call(harness, call_worker, "plan", output={"tasks": {"b": write("out/b")}})
-    assert harness.get_states(run)[PUBLISH_TASK_NAME] is TaskState.WAITING
-    assert harness.last_dispatch("b").body["directory"] == "/project"
-    finish_job(harness, worker, "b")
-    assert harness.get_states(run)[PUBLISH_TASK_NAME] is TaskState.DISPATCHED
-    harness.check_invariants()

@@ -36,14 +36,12 @@ class StoppableRun:
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("crashes", [False, True])
-@pytest.mark.parametrize("shape", ["plain", "teardown", "inner"])
+@pytest.mark.parametrize("shape", ["plain", "teardown"])
 def test_run_never_appears_finished_while_its_tasks_stop(shape: str, crashes: bool) -> None:
     tasks, top = {"a": job(), "b": job()}, dict[str, Any](TOP)
     if shape == "teardown":
         tasks |= {"last": call()}
         top["finally"] = ["last"]
-    elif shape == "inner":
-        tasks, top["workflows"] = {"sub": {"workflow": "in"}}, {"in": {"tasks": tasks}}
     case = StoppableRun(tasks, top)
     events_harness = case.harness
     waiting = events_harness.start_run({"other": call()}, top=TOP)

@@ -9,9 +9,7 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call
-from warrener.core.run_states import RunState
 
-INNER = {"params": {"p": 0}, "tasks": {"load": call(), "check": call(needs=["load"])}}
 PROGRESS = {"progress": {"fraction": 0.5, "message": "half"}}
 
 
@@ -37,17 +35,6 @@ def run_again(driver: RunDriver, command: str) -> bool:
     if "source" in driver.running:
         driver.succeed("source")
     return resumes
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("command", COMMANDS)
-def test_child_run_is_resumed_only_by_retry(command: str) -> None:
-    tasks = {"source": call(), "work": {"workflow": "inner", "needs": ["source"]}}
-    driver = RunDriver(tasks, workflows={"inner": INNER})
-    driver.succeed("source", "load")
-    driver.fail("check")
-    resumes = run_again(driver, command)
-    assert (driver.finish(), driver.state) == (["check"] if resumes else ["load", "check"], RunState.SUCCEEDED)
 
 
 @pytest.mark.sampled
@@ -85,46 +72,16 @@ def test_map_keeps_finished_items_only_on_retry(command: str) -> None:
 
 @pytest.mark.parametrize("how", ["finally", "join"])
 def test_retry_does_not_resume_task_whose_upstream_task_runs_again(how: str) -> None:
-    work: dict[str, Any] = {"workflow": "inner"}
+    work: dict[str, Any] = call()
     if how == "join":
         work["needs"] = [{"task": "source", "on": "done"}]
     top = {"finally": ["work"]} if how == "finally" else {}
-    driver = RunDriver({"source": call(), "work": work}, workflows={"inner": INNER}, **top)
+    driver = RunDriver({"source": call(), "work": work}, **top)
     driver.fail("source")
-    driver.succeed("load")
-    driver.fail("check")
-    driver.command("rerun")
-    assert driver.finish() == ["source", "load", "check"]
-
-
-def test_each_loop_iteration_starts_over() -> None:
-    driver = RunDriver({"work": call(repeat={"max": 3})})
-    driver.succeed("work")
-    assert driver.get_dispatch("work").first_attempt == 2
     driver.fail("work")
-    driver.command("rerun")  # A retry returns to the first iteration.
-    assert driver.get_dispatch("work").first_attempt == 3
-
-
-def test_retry_of_loop_does_not_resume_child_run_of_later_iteration() -> None:
-    driver = RunDriver({"work": {"workflow": "inner", "repeat": {"max": 2}}}, workflows={"inner": INNER})
-    driver.succeed("load", "check", "load")
-    driver.fail("check")
     driver.command("rerun")
-    assert driver.finish() == ["load", "check"] * 2
-
-
-@pytest.mark.parametrize("is_finished", [False, True])
-def test_rerun_does_not_adopt_child_run_retried_by_operator(is_finished: bool) -> None:
-    driver = RunDriver({"work": {"workflow": "inner"}}, workflows={"inner": INNER})
-    driver.succeed("load")
-    inner = driver.get_dispatch("check").run
-    driver.fail("check")
-    driver.command("rerun", inner)
-    if is_finished:
-        driver.succeed("check")
-    driver.command("rerun", tasks=["work"])
-    assert driver.finish() == ["load", "check"]
+    driver.succeed("source")
+    assert driver.get_dispatch("work").first_attempt == 2
 
 
 def test_delay_applies_again_after_rerun_of_upstream_task() -> None:

@@ -184,16 +184,6 @@ def test_finally_tasks_run_even_if_run_is_cancelled_at_start(
     assert harness.get_run(run).state == RunState.CANCELLED
 
 
-@pytest.mark.parametrize(("code", "state"), [(0, RunState.SUCCEEDED), (3, RunState.FAILED)])
-def test_finally_task_can_set_run_result(
-    harness: SchedulerHarness, call_worker: FakeWorker, code: int, state: RunState
-) -> None:
-    run = submit_run(harness, {"a": call(), "judge": call(sets_result=True)}, **{"finally": ["judge"]})
-    finish_call(harness, call_worker, "a", code=3 - code)
-    finish_call(harness, call_worker, "judge", code=code)
-    assert harness.get_run(run).state == state
-
-
 @pytest.mark.parametrize(("rule", "busy"), [("stop", TaskState.SUCCEEDED), ("fail_fast", TaskState.CANCELLED)])
 def test_failure_stops_run_according_to_on_failure(
     harness: SchedulerHarness, call_worker: FakeWorker, rule: str, busy: TaskState
@@ -264,41 +254,6 @@ def test_failure_stops_run_with_thousands_of_active_tasks(harness: SchedulerHarn
     harness.advance(seconds=1)
     assert harness.get_states(run)["then"] is TaskState.CANCELLED
     assert not harness.transact(lambda tx: tx.commands.list_pending(harness.epochs, 1))
-
-
-@pytest.mark.parametrize("outcome", ["succeeded", "failed"])
-def test_abort_on_exit_code_ends_whole_run_immediately(
-    harness: SchedulerHarness, call_worker: FakeWorker, outcome: str
-) -> None:
-    run = submit_run(
-        harness, {"a": call(abort_on={"exit": 3, "as": outcome}, retries=5), "b": call(), "c": call(needs=["a"])}
-    )
-    finish_call(harness, call_worker, "a", code=3)
-    harness.advance(seconds=1)
-    harness.advance(seconds=10)
-    assert harness.get_run(run).state == outcome
-    assert harness.get_states(run)["b"] is TaskState.CANCELLED
-
-
-@pytest.mark.parametrize("code", [0, 3])
-def test_retry_clears_earlier_abort(harness: SchedulerHarness, call_worker: FakeWorker, code: int) -> None:
-    run = submit_run(harness, {"a": call(abort_on={"exit": code})})
-    finish_call(harness, call_worker, "a", code=code)
-    harness.advance(seconds=1)
-    assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
-    assert harness.get_states(run) == {"a": TaskState.DISPATCHED}
-    finish_call(harness, call_worker, "a", code=code)
-    assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
-    finish_call(harness, call_worker, "a", code=3 - code)
-    assert harness.get_run(run).state == (RunState.FAILED if code == 0 else RunState.SUCCEEDED)
 
 
 def test_delay_applies_only_before_first_attempt(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -390,16 +345,12 @@ def test_approval_fields_use_defaults_after_timeout(harness: SchedulerHarness, c
     assert (harness.get_run(run).state, harness.get_task(run).output) == (RunState.SUCCEEDED, '{"limit":7}')
 
 
-def test_approval_with_per_attempt_parameters_keeps_its_fields(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
+def test_approval_with_a_condition_keeps_its_fields(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     approval_task = {
         "approve": {"fields": {"limit": 7}, "timeout": "1m", "default": "approve"},
         "when": "params.x == 1",
     }
-    run = submit_run(
-        harness, {"ask": {**approval_task, "retries": {"count": 1, "change": {"exit:4": {"x": 2}}}}}, params={"x": 1}
-    )
+    run = submit_run(harness, {"ask": approval_task}, params={"x": 1})
     harness.advance(seconds=1)
     harness.advance(seconds=61)
     assert (harness.get_run(run).state, harness.get_task(run).output) == (RunState.SUCCEEDED, '{"limit":7}')
@@ -443,7 +394,6 @@ def test_approval_timeout_applies_default_decision(
         ({"a": call(), "b": call(needs=["last"]), "last": call()}, "tasks.b: cannot depend on the finally task 'last'"),
         ({"a": call(), "last": call(needs=["a"])}, "tasks.last: a finally task starts after all regular tasks"),
         ({"last": call()}, "finally: all tasks are in finally"),
-        ({"a": call(sets_result=True), "last": call()}, "tasks.a.sets_result: only a finally task"),
         ({"a": call(approve={"by": "ana"}), "last": call()}, "tasks.a.approve"),
         ({"a": call()}, "finally[0]: there is no task 'last'"),
     ],

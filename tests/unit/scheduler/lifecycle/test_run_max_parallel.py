@@ -10,10 +10,9 @@ from tests.support.run_driver import RunDriver
 
 CALL = {"call": {"function": "demo.f"}}
 FIVE = {f"t{n}": CALL for n in range(5)}
-SHAPES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
-    "tasks": (FIVE, {}),
-    "map": ({"m": {**CALL, "for_each": [1, 2, 3, 4, 5]}}, {}),
-    "sub-workflow": ({"s": {"workflow": "inner"}}, {"workflows": {"inner": {"tasks": FIVE}}}),
+SHAPES: dict[str, dict[str, Any]] = {
+    "tasks": FIVE,
+    "map": {"m": {**CALL, "for_each": [1, 2, 3, 4, 5]}},
 }
 
 
@@ -21,8 +20,7 @@ SHAPES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_limit_covers_all_tasks_and_can_be_changed(shape: str, is_cancelled: bool) -> None:
-    tasks, top = SHAPES[shape]
-    driver = RunDriver(tasks, request={"max_parallel": 2}, **top)
+    driver = RunDriver(SHAPES[shape], request={"max_parallel": 2})
     assert len(driver.running) == 2
     if is_cancelled:
         driver.cancel()

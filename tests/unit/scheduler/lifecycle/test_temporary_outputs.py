@@ -373,7 +373,6 @@ def test_temporary_takes_names_paths_or_true(temporary: Any, expected: list[str]
         ({"inputs": ["out/x"]}, None, {}, "'a' overwrites out/x"),
         ({}, step(["out/x"], "out/x"), {}, "'b' overwrites out/x"),
         ({}, step([], "in", needs=["a"]), {}, "'b' overwrites in"),
-        ({"repeat": {"until": "output", "max": 2}}, None, {}, "with repeat cannot"),
         ({}, {"argv": ["x"], "for_each": {"lines": "out/x"}}, {}, "items of 'b' cannot be temporary"),
     ],
 )

@@ -7,16 +7,14 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
-from warrener.core.errors import FailureCause, InvalidWorkflowError
-from warrener.core.ids import RunId, TaskRef
+from warrener.core.errors import FailureCause
+from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
-from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.spec import task_parser
 
 
 def submit(harness: SchedulerHarness, tasks: dict[str, Any], **top: Any) -> RunId:
@@ -48,14 +46,14 @@ def test_corrupt_throttled_task_does_not_block_others(harness: SchedulerHarness,
     assert harness.get_run(run).state == RunState.FAILED
 
 
-def test_concurrent_tasks_respect_run_and_group_limits(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    tasks = {f"a{n}": call(group="few", retries=1) for n in range(5)} | {f"b{n}": call() for n in range(5)}
-    run = submit(harness, tasks, max_parallel=4, groups={"few": {"max": 2}})
+def test_concurrent_tasks_respect_run_and_map_limits(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+    tasks = {"a": call(for_each={"over": [*range(5)], "max_parallel": 2})} | {f"b{n}": call() for n in range(5)}
+    run = submit(harness, tasks, max_parallel=4)
     ended = 0
     while harness.get_run(run).state == RunState.RUNNING:
-        left = [name for name, state in harness.get_states(run).items() if state is not TaskState.SUCCEEDED]
-        few = min(2, sum(name.startswith("a") for name in left))
-        assert len(list_dispatched(harness, run)) == min(4, few + sum(name.startswith("b") for name in left))
+        done = [name for name, state in harness.get_states(run).items() if state is TaskState.SUCCEEDED]
+        items = min(2, 5 - sum(name.startswith("a[") for name in done))
+        assert len(list_dispatched(harness, run)) == min(4, items + 5 - sum(name.startswith("b") for name in done))
         assert len(list_dispatched(harness, run, "a")) <= 2
         name = list_dispatched(harness, run)[-1]
         harness.deliver(call_worker.report(harness.last_dispatch(name)))
@@ -79,30 +77,6 @@ def test_task_waiting_for_retry_frees_capacity_for_another_task(
     assert harness.get_states(run) == {"a": TaskState.DISPATCHED, "b": TaskState.SUCCEEDED}
 
 
-@pytest.mark.parametrize("top", [{"max_parallel": 2}, {"groups": {"few": {"max": 2}}}], ids=["run", "group"])
-def test_sub_workflow_tasks_are_throttled_like_other_tasks(
-    harness: SchedulerHarness, call_worker: FakeWorker, top: dict[str, Any]
-) -> None:
-    inner = {"workflow": "inner", "group": "few"} if "groups" in top else {"workflow": "inner"}
-    tasks = {"each": {**inner, "for_each": [1, 2, 3]}, **{f"a{n}": inner for n in range(3)}}
-    run = submit(harness, tasks, workflows={"inner": {"tasks": {"t": call()}}}, **top)
-    harness.advance(seconds=1)
-    ended = set[TaskRef]()
-    while harness.get_run(run).state == RunState.RUNNING:
-        active_tasks = [
-            name for name, state in harness.get_states(run).items() if state is TaskState.DEFERRED and name != "each"
-        ]
-        assert len(active_tasks) == min(2, 6 - len(ended))
-        dispatch = next(dispatch for dispatch in harness.dispatches if dispatch.ref not in ended)
-        harness.deliver(call_worker.report(dispatch))
-        ended.add(dispatch.ref)
-        if len(ended) == 2:
-            harness.crash()
-            harness.deliver(call_worker.heartbeat())
-    assert harness.get_run(run).state == RunState.SUCCEEDED
-    harness.check_invariants()
-
-
 @pytest.mark.slow
 def test_large_throttled_run_resumes_after_pause_and_handles_next_command(
     harness: SchedulerHarness, call_worker: FakeWorker
@@ -119,36 +93,10 @@ def test_large_throttled_run_resumes_after_pause_and_handles_next_command(
         assert (harness.get_run(run).paused_at is None) == (what == "resume")
 
 
-@pytest.mark.slow
-def test_large_group_does_not_block_other_groups(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    tasks = {f"a{n}": call(group="long") for n in range(2_100)} | {f"b{n}": call(group="é%") for n in range(2)}
-    run = submit(harness, tasks, groups={"long": {"max": 1}, "é%": {"max": 1}})
-    harness.deliver(call_worker.report(harness.last_dispatch("a0")))
-    harness.deliver(call_worker.report(harness.last_dispatch("b0")))
-    states = harness.get_states(run)
-    assert [name for name, state in states.items() if state in (TaskState.READY, TaskState.DISPATCHED)] == ["a1", "b1"]
-
-
 def test_group_can_have_same_name_as_task_field(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit(harness, {"a": call(group="allow_failure")}, groups={"allow_failure": {"max": 2}})
+    run = submit(harness, {"a": call(group="allow_failure")})
     harness.deliver(call_worker.report(harness.last_dispatch("a"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
     assert harness.get_run(run).state == RunState.FAILED
-
-
-def test_unknown_group_is_rejected() -> None:
-    tasks = {"a": call(group="fwe")}
-    with pytest.raises(
-        InvalidWorkflowError, match=r"tasks\.a\.group: there is no group 'fwe' in groups:; did you mean 'few'"
-    ):
-        WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
-
-
-def test_only_first_few_unknown_groups_are_checked_for_misspelling(monkeypatch: pytest.MonkeyPatch) -> None:
-    compared: list[str] = []
-    monkeypatch.setattr(task_parser, "suggest_name", lambda name, _: compared.append(name) or "")
-    tasks = {f"a{n}": call(group=f"other-{n}") for n in range(100)}
-    WorkflowDefinition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
-    assert compared == [f"other-{n}" for n in range(10)]
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -115,12 +115,6 @@ def test_merged_inputs_include_temporary_outputs(monkeypatch: pytest.MonkeyPatch
     assert [layer.is_direct for layer in driver.get_dispatch("last").layers] == [True]
 
 
-def test_iterations_pass_files_to_each_other_but_not_on_if_the_loop_fails() -> None:
-    driver = FileDriver({"a": job(repeat={"max": 2, "until": "output == 1"}), "b": job(needs=["a"], join="all_done")})
-    driver.perform_all()
-    assert driver.seen == {"a": ["a"], "b": []}
-
-
 def test_task_that_a_rerun_skips_passes_no_files_on() -> None:
     driver = FileDriver({"ask": job(), "get": job(when="tasks.ask.output"), "use": job(needs=["get"], join="all_done")})
     driver.perform("ask", True)
@@ -138,15 +132,6 @@ def test_task_is_not_rerun_alone_if_a_job_could_start_without_its_files() -> Non
     driver.perform("other")
     driver.perform("c")
     assert sorted(driver.seen["c"]) == ["a", "b", "other"]
-
-
-def test_finally_task_gets_the_files_of_generated_tasks() -> None:
-    tasks = {"a": job(), "b": job(needs=["a"], generates_tasks=True), "last": job()}
-    driver = FileDriver(tasks, **{"finally": ["last"]})
-    driver.perform("a")
-    driver.perform("b", {"tasks": {"new": job()}})
-    driver.perform_all()
-    assert driver.seen["last"] == ["a", "b", "new"]
 
 
 @pytest.mark.slow

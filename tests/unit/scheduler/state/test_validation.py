@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, job, submit_run
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, submit_run
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
@@ -140,17 +140,3 @@ def test_cancel_does_not_load_corrupt_row_into_scheduler_state(harness: Schedule
     assert not harness.engine.state.attempts.in_flight
     harness.advance(minutes=1)
     assert harness.get_run(run).state == RunState.CANCELLED
-
-
-@pytest.mark.parametrize("code", [0, 1])
-def test_corrupt_task_fails_when_its_child_run_ends_and_frees_capacity(
-    harness: SchedulerHarness, call_worker: FakeWorker, code: int
-) -> None:
-    tasks = {"bad": {"workflow": "inner"}, "held": call(delay="3s")}
-    run = submit_run(harness, tasks, max_parallel=1, workflows={"inner": {"tasks": {"x": call()}}})
-    for _ in range(5):
-        harness.advance(seconds=1)
-    damage(harness, "bad")
-    finish_call(harness, call_worker, "x", code=code)
-    harness.advance(seconds=1)
-    assert harness.get_states(run) == {"bad": TaskState.FAILED, "held": TaskState.DISPATCHED}

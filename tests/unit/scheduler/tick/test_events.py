@@ -26,13 +26,6 @@ def test_failure_cause_does_not_appear_in_events_of_next_attempt(
     assert reported == [("waiting", "exit"), ("running", None), ("succeeded", None)]
 
 
-def test_child_run_event_identifies_its_parent_task(harness: SchedulerHarness) -> None:
-    run = submit_run(harness, {"a": call(), "b": {"workflow": "inner"}}, workflows={"inner": {"tasks": {"x": call()}}})
-    harness.advance(seconds=1)
-    assert [(event.parent, event.parent_n) for event in harness.events if not event.task] == [(None, None), (run, 1)]
-    assert [(event.n, event.state) for event in harness.events if event.task] == [(1, "deferred")]
-
-
 def test_pause_and_resume_publish_events(harness: SchedulerHarness) -> None:
     run = submit_run(harness, {"a": call()})
     harness.transact(
