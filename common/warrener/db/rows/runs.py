@@ -176,11 +176,6 @@ class RunRow:
         return build_schedule_name(self.project, self.workflow)
 
     @property
-    def parent_task(self) -> TaskRef | None:
-        """The task that started this run, if this is a child run."""
-        return None if self.parent is None or self.parent_n is None else TaskRef(self.parent, self.parent_n)
-
-    @property
     def is_reopening(self) -> bool:
         """Whether the run has ended and is being reopened in several transactions, during which it is paused."""
         return self.state in FINAL_RUN_STATES and self.paused_at is not None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from contextlib import nullcontext
 from typing import Any
 
@@ -74,10 +73,8 @@ def test_only_maintainers_exceed_the_maximum_priority(
 def test_task_that_a_driver_adds_is_limited(harness: SchedulerHarness) -> None:
     set_limits(harness, max_priority=7)
     run = submit(harness, {"driver": {}}).run
-    detail = json.dumps({"definition": json.dumps({"tasks": {"b": call(priority=9)}})})
-    command = NewRunCommand(run, "drive", harness.now, None, detail)
-    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
     settle(harness)
+    send(harness, run, "drive", definition=dump_json({"tasks": {"b": call(priority=9)}}))
     assert harness.get_task(run, 1).priority == 7
 
 
