@@ -31,7 +31,6 @@ services:
     extends: {file: deploy/compose/base.yml, service: scheduler}
     command: [serve, scheduler]
     deploy: {replicas: 2}
-    volumes: [archive:/var/lib/warrener/archive]
     depends_on: &after-servers
       broker: {condition: service_healthy}
       database: {condition: service_healthy}
@@ -76,6 +75,5 @@ services:
 volumes:
   broker:
   database:
-  archive: # Old runs, which the schedulers have removed from the database.
   site: # What the workers share: environments, run directories and stored files.
   data: # Workflows refer to it as `file:///data/...`. Fill it with `docker compose cp`.

@@ -1,7 +1,7 @@
 """The `soak` benchmark: the growth of memory, open files, threads, directories and the database under a long load.
 
 Runs are submitted one at a time through the gateway, at a moderate and steady rate. Every tenth run is a job, and the
-others are calls. Finished runs leave the store after a few minutes, so nothing except the archive should grow without
+others are calls. Finished runs leave the store after a few minutes, so nothing should grow without
 bound.
 """
 

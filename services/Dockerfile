@@ -51,7 +51,7 @@ RUN apt-get update -q \
     /var/log/apt /var/log/dpkg.log /var/log/alternatives.log \
  && groupadd --gid 10001 warrener \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /var/lib/warrener --shell /usr/sbin/nologin warrener \
- && install -d -o warrener -g warrener -m 700 /var/lib/warrener /var/lib/warrener/archive /site /data /backups
+ && install -d -o warrener -g warrener -m 700 /var/lib/warrener /site /data /backups
 COPY --from=postgresql /opt/postgresql /opt/postgresql
 COPY --from=build /opt/warrener /opt/warrener
 ENV PATH=/opt/warrener/bin:/opt/warrener/tools:/opt/postgresql/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \

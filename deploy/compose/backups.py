@@ -5,7 +5,7 @@
     backups.py now             Makes a backup.
     backups.py restore NAME    Restores a backup. It must start as root, who owns the secrets.
 
-Like every backup, it has the database and the archived runs. In addition, the directory `stack` has the generated
+Like every backup, it has the database. In addition, the directory `stack` has the generated
 secrets, the installation file, and a tar file with the stored files of the site.
 """
 
@@ -100,8 +100,6 @@ def _restore(name: str) -> None:
         for key, text in json.loads((source / "originals.json").read_text()).items():
             write_atomically(directory_fd, key, text.encode())
     asyncio.run(restore_backup(settings, backup))
-    for path in settings.archive_dir.iterdir():
-        os.chown(path, _USER_ID, _USER_ID, follow_symlinks=False)
     print(f"Restored the backup {name}. All API tokens of users are revoked. Next, run: docker compose up")
 
 

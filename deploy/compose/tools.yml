@@ -102,11 +102,9 @@ services:
       WARRENER_STORE_FILE: /run/secrets/store
       WARRENER_TRUST_NETWORK: "true"
       WARRENER_STATE: /tmp/state
-      WARRENER_ARCHIVE: /var/lib/warrener/archive
     volumes:
       - ${STACK_BACKUPS:-backups}:/backups
       - site:/site:ro
-      - archive:/var/lib/warrener/archive:ro
       - secrets-backup:/run/secrets:ro
     healthcheck:
       test: [CMD, test, -e, /tmp/healthy]
@@ -126,7 +124,6 @@ services:
     volumes:
       - ${STACK_BACKUPS:-backups}:/backups:ro
       - site:/site
-      - archive:/var/lib/warrener/archive
       - /scratch # The database's SQL does not fit in /tmp.
       - secrets-backup:/run/secrets:ro
       - secrets-init:/secrets/init

@@ -106,8 +106,8 @@ MATRIX = [
         "GET ~/runs/$run/tasks/work/dependencies", "GET ~/runs/$run/tasks/work/output",
         "GET ~/runs/$run/tasks/work/explanation", "GET ~/runs/$run/tasks/work/logs",
         "GET ~/runs/$verbose_run/tasks/work/logs/full",
-        "GET ~/runs/$run/tasks/work/logs/text", "GET ~/archived-runs/$archived_run",
-        "GET ~/alerts/$alert", "GET /runs/$failed_run", "GET /runs/$waiting_run", "GET /runs/$archived_run",
+        "GET ~/runs/$run/tasks/work/logs/text", "GET ~/deleted-runs/$deleted_run",
+        "GET ~/alerts/$alert", "GET /runs/$failed_run", "GET /runs/$waiting_run", "GET /runs/$deleted_run",
         *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert",
         "GET /runs/$run/image?path=out.gif"),
     # These routes leave out the runs that they do not find.

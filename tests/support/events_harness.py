@@ -115,7 +115,7 @@ class EventsHarness(SchedulesHarness):
                 return
         raise AssertionError("the dispatcher finds no rest")
 
-    def archive(self, run: RunId) -> None:
+    def purge(self, run: RunId) -> None:
         """Delete a finished run from the store, together with the other finished runs of its shard."""
         self.transact(
             lambda tx: tx.retention.delete_rows(

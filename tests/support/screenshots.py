@@ -56,7 +56,7 @@ PAGES = {
     "run-failed": "/runs/{failed}",
     "run-waiting": "/runs/{waits-for-limit}",
     "run-approval": "/runs/{waits-for-approval}",
-    "run-archived": "/runs/{archived}",
+    "run-deleted": "/runs/{deleted}",
     "task-failed": "/runs/{failed}/tasks/transform",
     "task-retried": "/runs/{succeeded}/tasks/align%5BNA12891%5D",
     "task-running": "/runs/{waits-for-slot}/tasks/train%5Blr0.1-l2%5D",

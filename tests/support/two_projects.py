@@ -39,7 +39,7 @@ PROJECT, MARKER = "lab", "plugh"
 OTHER_PROJECT = OTHER_MARKER = "xyzzy"
 ADMIN_MARKER = "frobozz"
 """Marks what only administrators may see."""
-ARCHIVED_RUN = "0123456789abcdef"
+DELETED_RUN = "0123456789abcdef"
 GATE = {"workflow": "gate", "tasks": {"gate": {"approve": True, "argv": ["true"]}}}
 SOURCE = {"map": {"signal": "paid"}}
 
@@ -289,7 +289,7 @@ async def _add_shared_objects(site: TwoProjects) -> None:
         quarantine = HostQuarantine("spare", 5, 1, later, ADMIN_MARKER, now)
         tx.write(ChangeSet(workers=WorkerFailureChanges(quarantines=[quarantine])))
         tx.write(ChangeSet(alerts=[(Alert(AlertKind.BACKLOG, "all", ADMIN_MARKER), now)]))
-        outcome = {"run": ARCHIVED_RUN, "workflow": f"{PROJECT}/{MARKER}", "state": "succeeded"}
+        outcome = {"run": DELETED_RUN, "workflow": f"{PROJECT}/{MARKER}", "state": "succeeded"}
         tx._connection.execute(insert(run_outcomes), {**outcome, "time": now, "finished_at": now})
 
     await site.store.transact(write)
@@ -305,7 +305,7 @@ async def _add_shared_objects(site: TwoProjects) -> None:
         "run": succeeded,
         "failed_run": failed,
         "waiting_run": waiting,
-        "archived_run": ARCHIVED_RUN,
+        "deleted_run": DELETED_RUN,
         "worker": worker.name,
         "dead_letter": await site.new_dead_letter(),
         "digest": digest,

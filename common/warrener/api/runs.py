@@ -446,8 +446,8 @@ class RunDetailView(RunView):
         return fields + (render_rows(self.tasks, omitted=self.omitted) if self.tasks else "")
 
 
-class ArchivedRunView(ResponseModel):
-    """What the database still knows about a run that has been archived or purged."""
+class DeletedRunView(ResponseModel):
+    """What the database still knows about a run that has been deleted."""
 
     id: LongString
     workflow: LongString

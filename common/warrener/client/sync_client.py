@@ -199,7 +199,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     list_runs = blocking(_CombinedClientApi.list_runs)
     has_finished = blocking(_CombinedClientApi.has_finished)
     get_status = blocking(_CombinedClientApi.get_status)
-    get_archived_run = blocking(_CombinedClientApi.get_archived_run)
+    get_deleted_run = blocking(_CombinedClientApi.get_deleted_run)
     get_outputs = blocking(_CombinedClientApi.get_outputs)
     get_output = blocking(_CombinedClientApi.get_output)
     list_files = blocking(_CombinedClientApi.list_files)

@@ -41,7 +41,7 @@ _FILE_KEY_SUFFIX = FILE_SUFFIX.lower()
 
 PATH_SETTINGS = frozenset(
     {
-        "alert_routes", "archive", "autoscaler", "external_systems", "gossip_key", "keys", "mail_ca", "mail_secret",
+        "alert_routes", "autoscaler", "external_systems", "gossip_key", "keys", "mail_ca", "mail_secret",
         "secrets", "site_root", "ssh", "state", "webhook_secret",
     }
 )  # fmt: skip
@@ -163,13 +163,17 @@ class Configuration:
             from warrener.config.settings import PLUGIN_SETTINGS
 
             known.update(PLUGIN_SETTINGS.list_names())
-        if problems := [
-            f"{value.location}: there is no setting {value.key!r}"
-            + (_suggest(value.key.lower().removeprefix(_PREFIX.lower()), known) or "; `warrener config` lists them")
-            for value in self.entries
-            if value.key not in known
-        ]:
+        if problems := [_format_unknown_key(value, known) for value in self.entries if value.key not in known]:
             raise InvalidSettingsError("\n".join(problems))
+
+
+def _format_unknown_key(value: ConfiguredValue, known: set[str]) -> str:
+    from warrener.config.settings import REMOVED_SETTINGS
+
+    if value.key in REMOVED_SETTINGS:
+        return f"{value.location}: {value.key}: {REMOVED_SETTINGS[value.key]}"
+    hint = _suggest(value.key.lower().removeprefix(_PREFIX.lower()), known) or "; `warrener config` lists them"
+    return f"{value.location}: there is no setting {value.key!r}{hint}"
 
 
 NO_CONFIGURATION = Configuration({}, (), ())

@@ -15,7 +15,7 @@ from warrener.config.base import CommonSettings
 DYNAMIC_SETTINGS = frozenset(
     {
         "log", "backlog", "max_workers", "dispatch_timeout", "alert_window", "alert_backlog", "alert_stuck",
-        "run_retention", "old_runs", "archive_retention", "dead_letter_retention", "run_dir_retention", "log_retention",
+        "run_retention", "dead_letter_retention", "run_dir_retention", "log_retention",
         "load_throttle", "load_low", "load_high", "free_memory_low", "free_memory_critical", "site_lost_after",
     }
 )  # fmt: skip

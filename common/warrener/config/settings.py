@@ -705,16 +705,7 @@ class SchedulerSettings(CommonSettings):
     run_retention: Retention = None
     """How long finished runs and their idempotency keys stay in the database, or `forever`.
 
-    A longer period makes the database larger.
-    """
-    old_runs: Literal["archive", "purge"] = "archive"
-    """Whether finished runs are moved to archive files or deleted after `WARRENER_RUN_RETENTION`."""
-    archive: OptionalPath = None
-    """The archive directory on each scheduler's host. The default is `<state>/archive`."""
-    archive_retention: Retention = None
-    """How long an archive file is kept after the last run was added to it, or `forever`.
-
-    A longer period uses more disk space.
+    A longer period makes the database larger. After it, only backups have the runs.
     """
     dead_letter_retention: PositiveDuration = timedelta(days=90)
     """How long dead letters and stale reports are kept. A longer period makes the database larger."""
@@ -735,10 +726,12 @@ class SchedulerSettings(CommonSettings):
             raise ValueError("must be 30s or more, or a site would be considered lost between two heartbeats")
         return value
 
-    @property
-    def archive_dir(self) -> Path:
-        return self.archive or self.state / "archive"
 
+REMOVED_SETTINGS = dict.fromkeys(
+    ("archive", "archive_retention", "old_runs"),
+    "runs are no longer archived; delete the setting, and keep old runs with a longer run_retention or in backups",
+)
+"""The settings that earlier versions had, each with what to do instead."""
 
 _PREFIX = "WARRENER_"
 _NON_SETTING_VARIABLES = frozenset(
@@ -862,13 +855,14 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
             known |= _list_variables(PLUGIN_SETTINGS.list_names())
             unknown = [name for name in unknown if name not in known]
         if unknown:
-            suggestions = [difflib.get_close_matches(name.upper(), known, n=1) for name in unknown]
-            raise InvalidSettingsError(
-                "\n".join(
-                    f"{name}: there is no such setting" + (f"; did you mean {match[0]}?" if match else "")
-                    for name, match in zip(unknown, suggestions, strict=True)
-                )
-            )
+            raise InvalidSettingsError("\n".join(_format_unknown_variable(name, known) for name in unknown))
+
+
+def _format_unknown_variable(name: str, known: Iterable[str]) -> str:
+    if advice := REMOVED_SETTINGS.get(name.removeprefix(_PREFIX).lower()):
+        return f"{name}: {advice}"
+    matches = difflib.get_close_matches(name.upper(), known, n=1)
+    return f"{name}: there is no such setting" + (f"; did you mean {matches[0]}?" if matches else "")
 
 
 PLUGIN_SETTINGS = PluginGroup("warrener.settings", "setting", Settings)

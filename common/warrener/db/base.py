@@ -105,7 +105,7 @@ class Transaction:
     def limit_to_projects(self, projects: frozenset[str]) -> None:
         """Hide the objects of all other projects from the queries that look them up or list them for a user.
 
-        This covers runs, archived runs, alerts, and the lists and statistics of tasks across runs. Rows that
+        This covers runs, deleted runs, alerts, and the lists and statistics of tasks across runs. Rows that
         are reached through one of these, such as a run's tasks and logs, need no check of their own. The counts behind
         quotas and shared capacity still include all projects. A worker is visible if its pool serves a visible project.
         """

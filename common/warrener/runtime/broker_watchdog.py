@@ -234,8 +234,7 @@ async def monitor_service(
                 if watchdog is not None:
                     background.append(tasks.create_task(_run_watchdog(watchdog, service, settings)))
                 if store is not None and not settings.has_memory_broker:
-                    directories = [settings.state, settings.archive_dir]
-                    background.append(tasks.create_task(report_service_disks(store, directories, settings.host)))
+                    background.append(tasks.create_task(report_service_disks(store, settings.state, settings.host)))
                 try:
                     yield
                 finally:

@@ -155,10 +155,10 @@ def _format_free_space(disk: DiskReport) -> str:
     return f"{space}, and room for only {disk.free_inodes:,} more files" if has_few_inodes else space
 
 
-async def report_service_disks(store: Store, directories: Sequence[Path], host: str) -> None:
-    """Raise and resolve the alerts about the disks of a service with database access, until cancelled."""
+async def report_service_disks(store: Store, directory: Path, host: str) -> None:
+    """Raise and resolve the alerts about the disk of a service with database access, until cancelled."""
     tracker: DiskAlertTracker | None = None
-    async for disks in watch_disks(directories, host):
+    async for disks in watch_disks([directory], host):
         try:
             if tracker is None:
                 tracker = await store.read(DiskAlertTracker.load)

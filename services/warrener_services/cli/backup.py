@@ -4,7 +4,7 @@ A backup is a directory with these contents:
 
     manifest.json             the backup's origin, and the SHA-256 of every file
     store.db | store.dump     a database snapshot, from SQLite or in PostgreSQL's custom format
-    keys/  archive/           unmodified copies of the keys and the archive
+    keys/                     unmodified copies of the keys
     server/                   what rebuilds the host of an installation file; see `installation.recovery`
 
 A backup is written to a temporary directory, which is renamed when it is complete. All files are verified after they
@@ -30,7 +30,6 @@ from warrener.db.backup import back_up_store, require_store_unused, restore_stor
 from warrener.db.migrations import get_newest_revision
 from warrener.db.store import open_store
 from warrener.fs.safe_io import fsync_path, read_bytes, read_text_limited
-from warrener.maintenance.archive import copy_archive
 from warrener.messages.signing import MAX_KEY_FILE_BYTES
 
 SERVER_DIR = "server"
@@ -69,7 +68,6 @@ async def create_backup(
         temp_dir.mkdir(parents=True, mode=0o700)
         copied = await back_up_store(settings.store_url, temp_dir)
         _copy_keys(settings.keys_dir, temp_dir / "keys")
-        copy_archive(settings.archive_dir, temp_dir / "archive")
         excluded = [settings.run_storage or str(settings.site_dir), str(settings.secrets_dir)]
         manifest = {
             "not_included": copy_server(temp_dir / SERVER_DIR) if copy_server else excluded,
@@ -122,14 +120,13 @@ def verify_backup(directory: Path) -> VerifiedBackup:
 
 
 async def restore_backup(settings: Settings, backup: VerifiedBackup) -> int:
-    """Restore the keys, the archive and finally the database. Return the sequence number of this restore.
+    """Restore the keys, and then the database. Return the sequence number of this restore.
 
-    An existing key that differs is kept as `<name>.replaced`. An archive file is never replaced by a shorter one.
+    An existing key that differs is kept as `<name>.replaced`.
     """
     await require_store_unused(settings.store_url)  # Check this before changing anything.
     try:
         _restore_keys(backup.directory / "keys", settings.keys_dir)
-        copy_archive(backup.directory / "archive", settings.archive_dir)
     except OSError as error:
         raise InvalidRequestError(f"the backup cannot be restored: {error.filename}: {error.strerror}") from error
     number = await restore_store(settings.store_url, backup.directory)

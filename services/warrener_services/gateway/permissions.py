@@ -94,7 +94,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/usage": MAINTAIN_LIST,
     "POST /api/v1/runs/{run}/delete": ADMIN,
     "POST /api/v1/runs/results": VIEW_OBJECT,
-    "GET /api/v1/archived-runs/{run}": VIEW_OBJECT,
+    "GET /api/v1/deleted-runs/{run}": VIEW_OBJECT,
     "GET /api/v1/runs/{run}": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/params": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/outputs": VIEW_OBJECT,

@@ -23,7 +23,6 @@ from warrener.core.clock import Clock, SystemClock
 from warrener.core.concurrency import unwrap_single_error
 from warrener.db.base import BackupRestoreRecord
 from warrener.db.store import open_store
-from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.encryption import get_public_key
 from warrener.messages.signing import read_keys
 from warrener.plugins import PluginError
@@ -96,10 +95,9 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             default_target=settings.default_target,
             is_only_scheduler=settings.has_memory_broker,
         )
-        archive = ArchiveWriter(settings.archive_dir, name)
         service = SchedulerService(
             store, connection, clock, config,
-            get_retention=lambda configured: RetentionPolicy.from_settings(settings, archive, configured),
+            get_retention=lambda configured: RetentionPolicy.from_settings(settings, configured),
             refresh_config=lambda config: _apply_live_settings(config, get_effective_settings(settings)),
             planning_runner=create_subprocess_runner(settings.store_url),
             export_spans=spans.export if spans else None,

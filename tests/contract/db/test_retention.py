@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import threading
 import time
 from datetime import datetime
@@ -24,7 +23,7 @@ from warrener.db.changes import (
     TaskChanges,
 )
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
-from warrener.db.rows.retention import ArchiveRow
+from warrener.db.rows.retention import ExpiredRow
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunFilter, RunRow, WorkflowDefinitionRow, build_annotations
 from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, PilotRow
@@ -58,9 +57,9 @@ async def add_finished_run(store: Store, key: str, days: int, tasks: int = 3, **
     return run
 
 
-async def delete_expired_runs(store: Store, before: datetime, limit: int) -> list[ArchiveRow]:
+async def delete_expired_runs(store: Store, before: datetime, limit: int) -> list[ExpiredRow]:
     """Delete all runs that finished before `before`, in batches of `limit` rows, and return the deleted rows."""
-    deleted: list[ArchiveRow] = []
+    deleted: list[ExpiredRow] = []
     while rows := await store.read(lambda tx: tx.retention.find_expired_rows(1, before, limit)):
         await store.transact(lambda tx, rows=rows: tx.retention.delete_rows(rows, before))  # type: ignore[misc]
         deleted += rows
@@ -76,13 +75,11 @@ async def test_expired_runs_are_deleted_with_all_their_rows(store: Store, limit:
     open_ = await add_finished_run(store, "open", 4, state="running", finished_at=None)
     deleted = await delete_expired_runs(store, NOW - 2 * DAY, limit)
     assert {row.run for row in deleted} == {old.id, older.id}
-    tables = [row.table for row in deleted if row.run == old.id and row.table != "workflows"]
+    tables = [row.table for row in deleted if row.run == old.id]
     parts = ["tasks", "attempts", "usage", "logs", "stale_reports"] * 3 + ["needs", "run_annotations"] * 2
     parts += ["pilots", "runs"]
     assert sorted(tables) == sorted(parts)
     assert [row.table for row in deleted if row.table in ("tasks", "runs")][-1] == "runs"
-    assert next(row.fields for row in deleted if row.table == "workflows")["definition"] == '{"tasks": {}}'
-    assert json.loads(json.dumps([row.fields for row in deleted]))
     left = await store.read(lambda tx: tx.runs.list(RunFilter()))
     assert {run.id for run in left} == {young.id, other.id, open_.id}
     for run, number in ((old, 0), (young, 3)):

@@ -219,7 +219,6 @@ def test_backup_restores_the_stack_into_empty_volumes(
             compose("exec -T cli warrener admin users list --json"),
             compose("exec -T cli sha256sum /run/secrets/token"),
             compose("exec -T scheduler sha256sum /run/secrets/dispatch.key /run/secrets/broker-scheduler"),
-            compose("exec -T scheduler sh -c", "stat -c %U archive/* && cat archive/*"),
         ]
 
     (backups := tmp_path / "backups").mkdir()
@@ -229,7 +228,6 @@ def test_backup_restores_the_stack_into_empty_volumes(
     monkeypatch.setenv("STACK_INSTALLATION", str(tmp_path / "installation.yaml"))
     compose("up --wait")
     assert "bob" in compose("exec -T cli warrener admin projects members lab")
-    compose("exec -T scheduler sh -c", "echo rows > archive/2026-03-01.one.jsonl.gz")
     (daily,), before = backups.glob("2*"), describe()
     name = compose("exec -T backup backups.py now").split()[-1]
     assert not daily.exists()

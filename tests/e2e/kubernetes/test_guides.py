@@ -231,7 +231,7 @@ def test_helm_guide(
     connect = _follow_notes(guide, guide.run(upgrade), release.stack)
     assert (guide.directory / "results/calls.txt").read_text().startswith("TTAG on wr-")
     settings = json.loads(guide.run(f"{connect}\nwarrener admin get settings --json"))
-    assert [setting["name"] for setting in settings] == ["old_runs"]
+    assert [setting["name"] for setting in settings] == ["dead_letter_retention"]
 
     guide.follow("Keys and other secrets")
     assert (

@@ -10,7 +10,6 @@ from random import Random
 
 import pytest
 
-from tests.support.archives import read_archive
 from tests.support.users import create_user
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, StoreUnavailableError
@@ -18,11 +17,9 @@ from warrener.core.ids import RunId, new_run_id
 from warrener.db.backup import restore_store
 from warrener.db.base import InstallationInfo, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
-from warrener.db.rows.retention import ArchiveRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.store import open_store
-from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.signing import create_keys
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
 
@@ -35,7 +32,6 @@ def settings(request: pytest.FixtureRequest, tmp_path: Path) -> Settings:
     store = request.getfixturevalue("postgresql_url") if request.param == "postgresql" else ""
     settings = Settings(state=tmp_path / "a state?", store=store)
     create_keys(settings.keys_dir)
-    ArchiveWriter(settings.archive_dir, "one").append([ArchiveRow("runs", RunId("x"), NOW, {"id": "x"})])
     return settings
 
 
@@ -78,7 +74,6 @@ async def test_restore_returns_installation_to_backed_up_state(settings: Setting
     assert keys == ["before"]
     assert [(item.number, item.last_run) for item in installation.restore_points] == [(numbers[1], last)]
     assert (settings.keys_dir / "claims.key").stat().st_mode & 0o777 == 0o600
-    assert [row["id"] for row in read_archive(settings.archive_dir)] == ["x"]
 
 
 @pytest.mark.sampled

@@ -30,7 +30,7 @@ DEFINITIONS: dict[str, list[Any]] = {
     "policy": [{"shares": {"by": "owner"}}, {"quotas": {"ada": {"max_running": 2}}}],
     "setting": ["10d", {"value": "20d"}],
 }
-NAMES = {"policy": [""], "setting": ["run_retention", "archive_retention"]}
+NAMES = {"policy": [""], "setting": ["run_retention", "dead_letter_retention"]}
 
 
 @pytest.fixture(autouse=True)

@@ -32,7 +32,7 @@ server:
   mail: {server: "smtp://mail.example.org", to: [a@example.org, b@example.org]}
 projects: {lab: {members: {bob: submitter}}}
 pools: {remote: {projects: [lab], hosts: []}}
-settings: {run_retention: 90d, old_runs: {value: purge}}
+settings: {run_retention: 90d, alert_stuck: {value: 2h}}
 """
 _OPTIONS = {
     "installation": _INSTALLATION,
@@ -123,7 +123,7 @@ def test_every_pod_has_valid_settings(pods: dict[str, Any]) -> None:
 def test_installation_file_reaches_the_services_and_the_ingress(objects: dict[str, Any], pods: dict[str, Any]) -> None:
     assert objects["ConfigMap/warrener-installation"]["data"]["installation.yaml"].startswith(_INSTALLATION)
     assert get_env(pods["gossip"])["WARRENER_MAIL_TO"] == "a@example.org,b@example.org"
-    assert get_env(pods["scheduler"]).items() >= {"WARRENER_RUN_RETENTION": "90d", "WARRENER_OLD_RUNS": "purge"}.items()
+    assert get_env(pods["scheduler"]).items() >= {"WARRENER_RUN_RETENTION": "90d", "WARRENER_ALERT_STUCK": "2h"}.items()
     [rule] = objects["Ingress/warrener-gateway"]["spec"]["rules"]
     assert (rule["host"], rule["http"]["paths"][0]["path"]) == ("example.org", "/warrener")
 

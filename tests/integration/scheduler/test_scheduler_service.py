@@ -15,9 +15,7 @@ from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from structlog.testing import capture_logs
 
-from tests.support.archives import read_archive
 from tests.support.scheduler_harness import FakeWorker, call, job
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.spool import MemorySpool
@@ -39,7 +37,6 @@ from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunFilter
 from warrener.db.store import open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.base import AttemptScopedModel, MessageBody, decode, encode
 from warrener.messages.dispatches import DispatchBatch
 from warrener.messages.events import StateChangeEventBatch
@@ -419,15 +416,11 @@ async def test_failing_log_batches_are_dropped_without_reloading_state_for_each(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("archiving", [True, False])
 async def test_finished_runs_are_deleted_by_retention_policy(
-    testbed: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, archiving: bool
+    testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retention, "_PURGE_INTERVAL_S", 0.05)
-    directory = tmp_path / "archive"
-    keeping = RetentionPolicy(
-        run_retention=timedelta(seconds=1), archive=ArchiveWriter(directory, "one") if archiving else None
-    )
+    keeping = RetentionPolicy(run_retention=timedelta(seconds=1))
     async with testbed.scheduler(get_retention=lambda _: keeping):
         await testbed.complete_run("a")
         await testbed.submit("open")
@@ -435,29 +428,6 @@ async def test_finished_runs_are_deleted_by_retention_policy(
         await wait_for_runs(testbed, {open_run})
         await testbed.complete_run("a")  # The idempotency key can be used again.
         await wait_for_runs(testbed, {open_run})
-    archived = {row["id"] for row in read_archive(directory) if row["table"] == "runs"}
-    assert len(archived) == (2 if archiving else 0)
-    for run in archived:
-        assert [row["table"] for row in read_archive(directory) if run in row.values()] == ["tasks", "runs"]
-
-
-@pytest.mark.slow
-async def test_runs_are_kept_if_archiving_fails(
-    testbed: SchedulerTestbed, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(retention, "_PURGE_INTERVAL_S", 0.05)
-    (tmp_path / "file").write_text("")
-    keeping = RetentionPolicy(
-        run_retention=timedelta(microseconds=1), archive=ArchiveWriter(tmp_path / "file" / "archive", "one")
-    )
-    with capture_logs() as text:
-        async with testbed.scheduler(get_retention=lambda _: keeping):
-            await testbed.complete_run("a")
-            await wait_until(
-                lambda: any(line["event"].startswith("cannot archive") for line in text), timeout_s=WITHIN_S
-            )
-            await testbed.complete_run("b")  # Scheduling continues.
-    assert len(await testbed.store.read(lambda tx: tx.runs.list(RunFilter()))) == 2
 
 
 class SkewedClock(SystemClock):

@@ -39,7 +39,6 @@ from warrener.db import tables
 from warrener.db.base import Store, Transaction
 from warrener.db.store import open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener.maintenance.archive import ArchiveWriter
 from warrener.messages.signing import create_keys
 from warrener.runtime.service import run_until_stopped
 from warrener.targets.local import stop_all_jobs
@@ -97,7 +96,7 @@ async def _create_data(server: SampleServer, client: AsyncClient, broker: Broker
     await poll_until(client.list_workers, lambda workers: len(workers) >= count)
     runs = await create_realistic_data(client, broker)
     await store.transact(lambda tx: backdate_runs(tx._connection))
-    await store.transact(partial(_archive, runs["archived"], server.settings))
+    await store.transact(partial(_purge, runs["deleted"]))
     if server.options.hostile:
         runs |= await hostile.create_hostile_data(client, broker)
     for size in server.options.large_runs:
@@ -107,13 +106,12 @@ async def _create_data(server: SampleServer, client: AsyncClient, broker: Broker
     return runs
 
 
-def _archive(run: str, settings: Settings, tx: Transaction) -> None:
-    """Move a run to the archive, as the scheduler does when the retention period is over."""
+def _purge(run: str, tx: Transaction) -> None:
+    """Delete a run, as the scheduler does when the retention period is over."""
     long_ago = datetime.now(UTC) - timedelta(days=89)
     tx._connection.execute(update(tables.runs).where(tables.runs.c.id == run).values(finished_at=long_ago))
     before = long_ago + timedelta(days=1)
     while rows := tx.retention.find_expired_rows(get_run_shard(run), before, 500):
-        ArchiveWriter(settings.archive_dir, "scheduler").append(rows)
         tx.retention.delete_rows(rows, before)
 
 

@@ -97,7 +97,7 @@ class _Builder:
     async def run_history(self) -> None:
         """Create the finished runs, oldest first."""
         client = self._client
-        await self._submit("archived", "daily-sales", "grace", {"day": self._get_day(90), "currency": "CHF"})
+        await self._submit("deleted", "daily-sales", "grace", {"day": self._get_day(90), "currency": "CHF"})
         await self._wait_until_idle()
         await client.create_backfill("daily-sales", self._get_day(9), self._get_day(6), parallel=2, by="grace")
         await self._wait_until_idle()

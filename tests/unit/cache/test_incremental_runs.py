@@ -227,10 +227,10 @@ def test_hit_keeps_a_result_alive_when_older_runs_are_removed(harness: CacheHarn
     harness.advance_and_settle(days=1)
     harness.start(ONE_JOB)
     harness.finish()
-    harness.archive(first)
+    harness.purge(first)
     assert harness.run(ONE_JOB) == {}
     harness.advance_and_settle(days=1)
-    harness.archive(harness.last_run)
+    harness.purge(harness.last_run)
     assert harness.client.list_cache_entries() == []
 
 

@@ -101,3 +101,9 @@ def test_variables_that_jobs_receive_are_not_mistaken_for_typos(monkeypatch: pyt
     for name in names - {f"WARRENER_{field.upper()}" for field in Settings.model_fields}:
         monkeypatch.setenv(name, "1")
     Settings.read()
+
+
+def test_removed_setting_is_rejected_with_advice(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WARRENER_OLD_RUNS", "archive")
+    with pytest.raises(InvalidSettingsError, match="WARRENER_OLD_RUNS: runs are no longer archived; delete the"):
+        Settings.read()

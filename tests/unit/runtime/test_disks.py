@@ -96,7 +96,7 @@ async def test_service_writes_alert_about_its_own_disk(tmp_path: Path, monkeypat
     monkeypatch.setattr(disks, "_LOW_FRACTION", 2)
     monkeypatch.setattr(disks, "_LOW_BYTES", 2**70)
     harness = SchedulerHarness()
-    async with run_in_background(report_service_disks(harness.store, [tmp_path], "a")):
+    async with run_in_background(report_service_disks(harness.store, tmp_path, "a")):
         await wait_until(lambda: list_alerts(harness))
 
     assert list_alerts(harness) == [(measure_disks([tmp_path], "a")[0].name, False)]

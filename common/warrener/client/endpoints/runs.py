@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
 from warrener import api
 from warrener.api.runs import (
-    ArchivedRunView,
     BulkCommandResult,
     ChangedInputs,
+    DeletedRunView,
     DryRunCall,
     DryRunView,
     RunCommandResponse,
@@ -211,13 +211,13 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         found = await self.get_status(run, max_tasks=0)
         return self._create_handle(_FoundRun(id=found.id, key=found.key, new=False))
 
-    async def get_archived_run(self, run: str) -> ArchivedRunView:
-        """Return the workflow and the final state of an archived or purged run, given its full ID.
+    async def get_deleted_run(self, run: str) -> DeletedRunView:
+        """Return the workflow and the final state of a deleted run, given its full ID.
 
         Raises:
             NotFoundError: If nothing is known about such a run.
         """
-        return await self._get(ArchivedRunView, build_path("archived-runs", run))
+        return await self._get(DeletedRunView, build_path("deleted-runs", run))
 
     async def get_params(self, run: str) -> dict[str, Json]:
         """Return the value of each of a run's parameters, including those that were left at their defaults."""

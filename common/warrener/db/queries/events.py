@@ -432,7 +432,7 @@ class EventQueries(BaseQueries):
             query = select(time, *_RUN_COLUMNS).where(*conditions, *only, time >= start, time < end)
             query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(limit)
             found += self._fetch_all(RunWithLogicalTime, query)
-        # Read the outcomes second, so that a run archived in between is seen twice instead of being missed.
+        # Read the outcomes second, so that a run deleted in between is seen twice instead of being missed.
         at = run_outcomes.c
         query = _SELECT_OUTCOMES.where(at.workflow == schedule, at.time >= start, at.time < end)
         query = query.where(~exists().where(runs.c.id == at.run), *([at.state.in_(states)] if states else []))

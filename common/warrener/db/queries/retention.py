@@ -1,4 +1,4 @@
-"""SQL queries that read the rows of finished runs for archiving, and delete them in bounded batches."""
+"""SQL queries that find the rows of finished runs, and delete them in bounded batches."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from sqlalchemy import ColumnElement, Table, bindparam, delete, exists, select, 
 from warrener.core.ids import RunId
 from warrener.db.queries.base import BaseQueries, build_in_condition
 from warrener.db.queries.run_commands import has_pending_command
-from warrener.db.rows.retention import ArchiveRow, RunOutcomeRow
+from warrener.db.rows.retention import ExpiredRow, RunOutcomeRow
 from warrener.db.rows.schedules import build_schedule_name
 from warrener.db.tables import (
     alerts,
@@ -80,41 +80,36 @@ _TABLES = {table.name: table for table in (*_RUN_CHILD_TABLES, runs)}
 
 
 class RunRetentionQueries(BaseQueries):
-    """Queries that archive and delete the rows of finished runs."""
+    """Queries that delete the rows of finished runs."""
 
-    def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ArchiveRow]:
+    def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ExpiredRow]:
         """Return about `limit` rows of a shard's runs that finished before the given time, earliest first.
 
-        Runs with pending commands are skipped. A run's own row and a copy of its definition come after all of its other
-        rows.
+        Runs with pending commands are skipped. A run's own row comes after all of its other rows.
         """
         finished = self._connection.execute(
-            select(runs.c.id, runs.c.finished_at, runs.c.tasks)
+            select(runs.c.id, runs.c.tasks)
             .where(runs.c.shard == shard, runs.c.finished_at.is_not(None), runs.c.finished_at < before)
             .where(~has_pending_command())
             .order_by(runs.c.finished_at, runs.c.id)
             .limit(limit)
         ).all()
-        finish_times: dict[str, datetime] = {}
+        run_ids: list[RunId] = []
         expected = 0
-        for run, finished_at, number in finished:
+        for run, number in finished:
             expected += number + 1
-            if finish_times and expected > limit:
+            if run_ids and expected > limit:
                 break
-            finish_times[run] = finished_at
-        found: list[ArchiveRow] = []
+            run_ids.append(run)
+        found: list[ExpiredRow] = []
         for table in _RUN_CHILD_TABLES:
             left = limit - len(found)
-            found += self._read_rows(table, table.c.run, finish_times, left + 1)
+            found += self._read_keys(table, table.c.run, run_ids, left + 1)
             if len(found) > limit:
                 return found[:limit]  # A later call returns the remaining rows and the runs themselves.
-        return [
-            *found,
-            *self._read_definitions(finish_times),
-            *self._read_rows(runs, runs.c.id, finish_times, len(finish_times)),
-        ]
+        return [*found, *self._read_keys(runs, runs.c.id, run_ids, len(run_ids))]
 
-    def delete_rows(self, rows: Sequence[ArchiveRow], before: datetime) -> None:
+    def delete_rows(self, rows: Sequence[ExpiredRow], before: datetime) -> None:
         """Delete these rows of runs that finished before `before`, unless their run has been retried meanwhile.
 
         Workflow definitions are not deleted.
@@ -127,7 +122,7 @@ class RunRetentionQueries(BaseQueries):
             is_held = self._is_in(results.c.holder_run, run_ids)
             self._connection.execute(delete(results).where(is_held, results.c.due_at.is_(None)))
         for name, table in _TABLES.items():
-            keys = [_get_primary_key(table, row) for row in rows if row.table == name and row.run in finished]
+            keys = [row.key for row in rows if row.table == name and row.run in finished]
             if keys:
                 found, bound = build_in_condition(table, self._dialect, (*table.primary_key.columns.keys(),))
                 self._connection.execute(delete(table).where(found), bound.bind(keys))
@@ -240,33 +235,15 @@ class RunRetentionQueries(BaseQueries):
             # one page.
             self._connection.exec_driver_sql("PRAGMA incremental_vacuum(1)")
 
-    def _read_rows(
-        self, table: Table, run_column: ColumnElement[Any], finish_times: dict[str, datetime], limit: int
-    ) -> list[ArchiveRow]:
-        if not finish_times:
+    def _read_keys(
+        self, table: Table, run_column: ColumnElement[Any], run_ids: Collection[RunId], limit: int
+    ) -> list[ExpiredRow]:
+        if not run_ids:
             return []
-        found = self._is_in(run_column, finish_times)
-        query = select(table).where(found).order_by(*table.primary_key.columns).limit(limit)
-        column_name = str(run_column.key)
-        return [
-            ArchiveRow(table.name, RunId(row[column_name]), finish_times[row[column_name]], _serialize_row(table, row))
-            for row in self._connection.execute(query).mappings()
-        ]
-
-    def _read_definitions(self, finish_times: dict[str, datetime]) -> list[ArchiveRow]:
-        """Return copies of the runs' definitions for the archive. The originals stay in the database."""
-        if not finish_times:
-            return []
-        columns = [column for column in workflows.c if column is not workflows.c.plan]  # The plan is derived data.
-        query = select(runs.c.id.label("run"), *columns).join(workflows, workflows.c.digest == runs.c.digest)
-        found: dict[str, ArchiveRow] = {}
-        condition = self._is_in(runs.c.id, finish_times)
-        for row in self._connection.execute(query.where(condition)).mappings():
-            fields = _serialize_row(workflows, {**row, "plan": None})
-            found.setdefault(
-                row["digest"], ArchiveRow(workflows.name, RunId(row["run"]), finish_times[row["run"]], fields)
-            )
-        return list(found.values())
+        key_columns = table.primary_key.columns
+        query = select(run_column.label("run_id"), *key_columns).where(self._is_in(run_column, run_ids))
+        rows = self._connection.execute(query.order_by(*key_columns).limit(limit))
+        return [ExpiredRow(table.name, run, tuple(key)) for run, *key in rows]
 
     def _lock_finished_runs(self, ids: Collection[RunId], before: datetime) -> set[str]:
         """Return those of the runs that may still be deleted, and lock them until the commit.
@@ -276,13 +253,3 @@ class RunRetentionQueries(BaseQueries):
         condition = self._is_in(runs.c.id, ids)
         query = select(runs.c.id).where(condition, runs.c.finished_at < before, ~has_pending_command())
         return set(self._connection.scalars(query.order_by(runs.c.id).with_for_update(of=runs)))
-
-
-def _serialize_row(table: Table, row: Any) -> dict[str, Any]:
-    """Convert a row to JSON-compatible values, with timestamps in ISO 8601 format."""
-    fields = {column.name: row[column.name] for column in table.columns}
-    return {name: value.isoformat() if isinstance(value, datetime) else value for name, value in fields.items()}
-
-
-def _get_primary_key(table: Table, row: ArchiveRow) -> tuple[Any, ...]:
-    return tuple(row.fields[column.name] for column in table.primary_key.columns)

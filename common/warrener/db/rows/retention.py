@@ -1,8 +1,7 @@
-"""Row types for archiving and deleting finished runs."""
+"""Row types for deleting finished runs."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -14,13 +13,12 @@ DIGEST_CACHE_TTL = timedelta(seconds=10)
 
 
 @dataclass(frozen=True, slots=True)
-class ArchiveRow:
-    """A row of a finished run, with JSON-compatible values. `finished_at` is the time at which the run ended."""
+class ExpiredRow:
+    """A row of a run whose retention period has ended. `key` holds the values of its primary key."""
 
     table: str
     run: RunId
-    finished_at: datetime
-    fields: Mapping[str, Any]
+    key: tuple[Any, ...]
 
 
 class RunOutcomeRow(NamedTuple):

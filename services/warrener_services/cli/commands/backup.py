@@ -17,7 +17,7 @@ _BACKUP_EPILOG = """
 [bold]Example[/bold]
   warrener admin backup /backups/monday
 
-A backup contains the database, the keys and this host's archive. Keep it secret, because of the keys. On the \
+A backup contains the database and the keys. Keep it secret, because of the keys. On the \
 server of an installation file, it also has the configuration and the stored files, and DIR is optional.
 """
 _RESTORE_EPILOG = """

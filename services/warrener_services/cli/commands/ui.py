@@ -103,5 +103,5 @@ def _find_page(client: Client, run: str, task: str | None) -> str:
     except NotFoundError:
         if not is_run_id(run):
             raise
-        return build_run_path(run)  # The page says where to find an archived run.
+        return build_run_path(run)  # The page shows the outcome of a deleted run.
     return build_run_path(run) if task is None else build_task_path(run, client.get_task(run, task).name)

@@ -52,8 +52,6 @@ class DirectoryDiagnostics:
     """The time it took to write and sync a small file."""
     error: str
     """The reason why the directory is not writable, or an empty string if it is writable."""
-    used_bytes: int = 0
-    """The total size of the archive files. It is measured only for the archive directory."""
 
 
 async def check_keys(settings: Settings) -> list[DoctorFinding]:
@@ -93,9 +91,9 @@ async def check_stage_roots(settings: Settings) -> list[DoctorFinding]:
 
 
 async def check_directory(purpose: str, settings: Settings) -> list[DoctorFinding]:
-    """Check the free space and permissions of the state, site or archive directory, as named by `purpose`.
+    """Check the free space and permissions of the state or site directory, as named by `purpose`.
 
-    If several purposes share a directory, only the first of them gets findings.
+    If both purposes share a directory, only the first of them gets findings.
     """
     paths = _get_directories(settings)
     first = next(name for name, path in paths.items() if path == paths[purpose])
@@ -133,7 +131,7 @@ DoctorCheck = Callable[[Settings], Coroutine[Any, Any, list[DoctorFinding]]]
 HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
     ("keys", check_keys),
     ("secrets", check_secrets),
-    *((f"{kind} directory", partial(check_directory, kind)) for kind in ("state", "site", "archive")),
+    *((f"{kind} directory", partial(check_directory, kind)) for kind in ("state", "site")),
     ("workflow files", check_stage_roots),
     ("executables", check_executables),
     ("sandbox", check_sandbox),
@@ -146,7 +144,7 @@ HOST_CHECKS: Sequence[tuple[str, DoctorCheck]] = (
 
 
 def _get_directories(settings: Settings) -> Mapping[str, Path]:
-    return {"state": settings.state, "site": settings.site_dir, "archive": settings.archive_dir}
+    return {"state": settings.state, "site": settings.site_dir}
 
 
 def _inspect_directory(purpose: str, path: Path) -> DirectoryDiagnostics:
@@ -161,12 +159,7 @@ def _inspect_directory(purpose: str, path: Path) -> DirectoryDiagnostics:
         file_system=_get_file_system_type(existing_dir),
         fsync_s=fsync_s,
         error=error,
-        used_bytes=_measure_archive_bytes(path) if purpose == "archive" else 0,
     )
-
-
-def _measure_archive_bytes(directory: Path) -> int:
-    return sum(path.stat().st_size for path in directory.glob("*.gz")) if directory.is_dir() else 0
 
 
 def _measure_fsync(existing_dir: Path) -> tuple[float | None, str]:
@@ -195,8 +188,6 @@ def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[DoctorFind
     """Yield findings on whether a directory is writable, has enough free space, and is on a fast, persistent disk."""
     subject = f"{diagnostics.purpose} directory"
     space = f"{diagnostics.free_bytes / 1024**3:.1f} GiB free"
-    if diagnostics.used_bytes:
-        space = f"{diagnostics.used_bytes / 1024**2:,.1f} MiB of files, {space}"
     if diagnostics.error:
         yield fault(
             subject,
@@ -230,7 +221,7 @@ def evaluate_directory(diagnostics: DirectoryDiagnostics) -> Iterator[DoctorFind
 
 
 def _get_setting_variable(purpose: str) -> str:
-    return {"state": "WARRENER_STATE", "site": "WARRENER_SITE_ROOT", "archive": "WARRENER_ARCHIVE"}[purpose]
+    return {"state": "WARRENER_STATE", "site": "WARRENER_SITE_ROOT"}[purpose]
 
 
 # Keys and secrets

@@ -31,7 +31,7 @@ from warrener_services.cli.installation.host import is_worker_host, list_pool_un
 from warrener_services.cli.local_settings import is_server_selected, may_set_up_host, read_settings
 
 _CHECK_TIMEOUT_S = 30.0
-_SUBJECT_WIDTH = len("archive directory")
+_SUBJECT_WIDTH = 17
 _TIMEOUT_REMEDY = "it seems to hang; check its log and load, or the server from which its file system is mounted"
 _STATUS_SYMBOLS = {
     DoctorCheckStatus.OK: ("✓", "green"),

@@ -112,7 +112,7 @@ def restore_server(backup: VerifiedBackup) -> int:
         )
         installation = load_installation(read_applied_file(applied), backup.directory / "keys")
         configured = layout.build_root_settings(installation)
-        settings = Settings.read(**{key: configured.get(key) for key in ("state", "keys", "store", "archive")})
+        settings = Settings.read(**{key: configured.get(key) for key in ("state", "keys", "store")})
         run("systemctl", "stop", "warrener-pool-*", *(f"warrener-{name}.*" for name in layout.SERVICES))
         for archive in sorted(source.rglob("*.tar")):
             state = layout.STATE_DIR / archive.relative_to(source).with_suffix("")
@@ -123,8 +123,6 @@ def restore_server(backup: VerifiedBackup) -> int:
                 run("tar", "--extract", "--preserve-permissions", "-C", state, user=user, stdin=file)
         create_database()
         number = asyncio.run(restore_backup(settings, backup))
-        if settings.archive_dir.exists():
-            run("chown", "--recursive", f"{layout.SERVICE_USER}:", settings.archive_dir)
         write_file(layout.APPLIED_FILE, HostFile(applied.read_text(), "root"))
         pools = update_services(update, installation)
         try:

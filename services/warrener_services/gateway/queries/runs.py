@@ -18,8 +18,8 @@ from pydantic import ValidationError
 
 from warrener.api.runs import (
     MAX_OUTPUT_ITEMS,
-    ArchivedRunView,
     AuditEntryView,
+    DeletedRunView,
     RunDetailView,
     RunFailureView,
     RunPage,
@@ -224,7 +224,7 @@ def _build_listed_run_view(run: RunRow, failure: RunFailureView | None = None) -
 
 
 def load_run_views(tx: Transaction, ids: Collection[str]) -> dict[str, RunView]:
-    """Return the summaries of some runs by ID, without those that have been archived."""
+    """Return the summaries of some runs by ID, without those that have been deleted."""
     rows = tx.runs.load([RunId(run) for run in ids]).values()
     return {view.id: view for view in build_views(rows, _build_listed_run_view)}
 
@@ -343,12 +343,12 @@ def _read_task_fields(tx: Transaction, run: RunRow, max_tasks: int | None) -> di
     }
 
 
-def build_archived_run_view(tx: Transaction, name: str) -> ArchivedRunView:
+def build_deleted_run_view(tx: Transaction, name: str) -> DeletedRunView:
     """Return what is known about a run that has left the database. Raise `NotFoundError` if nothing is."""
     if (outcome := tx.retention.get_outcome(RunId(name)) if is_run_id(name) else None) is None:
         raise NotFoundError(format_run_not_found(format_name(name)))
     project, _, workflow = outcome.workflow.partition("/")
-    return ArchivedRunView.from_row(outcome, id=outcome.run, project=project, workflow=workflow)
+    return DeletedRunView.from_row(outcome, id=outcome.run, project=project, workflow=workflow)
 
 
 def _describe_interruption(run: RunRow, audit_entries: Iterable[RunAuditEntry], *, has_scheduler: bool) -> str:

@@ -22,7 +22,7 @@ RequestModel.prepare_for_routes()
 _KIND_PREFIX = "kind:"
 
 ROUTE_MODULES = {
-    "runs": r"archived-runs|runs(/[^/]+(/(params|outputs|dependencies|explanation|cancel))?)?$",
+    "runs": r"deleted-runs|runs(/[^/]+(/(params|outputs|dependencies|explanation|cancel))?)?$",
     "run_commands": r"runs/[^/]+/(rerun|check-inputs|change|skip|throttle|approve|drive)",
     "run_files": r"runs/[^/]+/(files|file-pages|file-origin|task-inputs|directory)",
     "run_graphs": r"runs/[^/]+/(graph|timeline|resources)",

@@ -12,9 +12,9 @@ from pydantic import AfterValidator, Field, PlainValidator
 
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.runs import (
-    ArchivedRunView,
     BulkCommandRequest,
     BulkCommandResult,
+    DeletedRunView,
     PollResultsRequest,
     RerunRequest,
     RunDetailView,
@@ -46,7 +46,7 @@ from warrener_services.gateway.explain.tasks import MAX_EXPLAINED
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import (
     add_progress,
-    build_archived_run_view,
+    build_deleted_run_view,
     build_listed_run_views,
     build_run_detail,
     build_run_page,
@@ -221,15 +221,15 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     return detail
 
 
-@router.get("/archived-runs/{run}", summary="Get the outcome of an archived run")
-async def get_archived_run(
+@router.get("/deleted-runs/{run}", summary="Get the outcome of a deleted run")
+async def get_deleted_run(
     run: Annotated[str, Path(description="The run's full ID.")], gateway: GatewayDep
-) -> ArchivedRunView:
-    """Return the workflow and the final state of a run that has been archived or purged.
+) -> DeletedRunView:
+    """Return the workflow and the final state of a run that has been deleted.
 
     They are kept for the latest runs of each workflow.
     """
-    return await gateway.read(lambda tx: build_archived_run_view(tx, run))
+    return await gateway.read(lambda tx: build_deleted_run_view(tx, run))
 
 
 @router.get("/runs/{run}/params", summary="Get the parameters of a run, including defaults")

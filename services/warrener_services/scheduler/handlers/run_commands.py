@@ -346,7 +346,7 @@ def _load_complete_graph(tick: Tick, run: RunRow) -> RunGraph:
         )
     graph = load_run_graph(tick, run)
     if len(graph.rows) < run.tasks:
-        raise InvalidStateError("the run is being archived or deleted")
+        raise InvalidStateError("the run is being deleted")
     return graph
 
 

@@ -213,7 +213,7 @@ def _check_origin(tick: Tick, run: RunRow) -> None:
     if name in tick.runs.schedules_to_refresh:
         return
     if (row := tick.tx.schedules.load([name]).get(name)) is None:
-        # The schedule does not exist here, because the run was restored from another installation's archive.
+        # The run's schedule does not exist, so only its concurrency key can delay it.
         _check_key(tick, run)
         return
     if tick.owns(row.shard):

@@ -1,4 +1,4 @@
-"""Archives and deletes finished runs and old diagnostics according to the retention policy.
+"""Deletes finished runs and old diagnostics according to the retention policy.
 
 Each scheduler purges its own shards, a few hundred rows at a time. After each batch it sleeps for several times the
 batch's duration, so that scheduling has priority. A run's own row is deleted last, so that another shard leader can
@@ -24,9 +24,8 @@ from warrener.core.clock import Clock
 from warrener.core.durations import MAX_DURATION
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.configuration import get_setting_values
-from warrener.db.rows.retention import DIGEST_CACHE_TTL, ArchiveRow
+from warrener.db.rows.retention import DIGEST_CACHE_TTL, ExpiredRow
 from warrener.db.rows.schedules import COMPACT_AFTER
-from warrener.maintenance.archive import ArchiveWriter
 
 log = structlog.get_logger(__name__)
 
@@ -38,34 +37,28 @@ _FIRST_SHARD = 0
 _MAX_COMPACTION_STEPS = 200
 _DEFINITION_PURGE_INTERVAL_S = 3600.0
 _UNUSED_UPLOAD_RETENTION = timedelta(days=7)
-_POLICY_SETTINGS = frozenset({"run_retention", "old_runs", "dead_letter_retention", "archive_retention"})
+_POLICY_SETTINGS = frozenset({"run_retention", "dead_letter_retention"})
 
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """How long finished runs, archive files and diagnostics are kept.
+    """How long finished runs and diagnostics are kept.
 
     Attributes:
         run_retention: How long finished runs stay in the database. None keeps them forever.
-        archive: Where expired runs are written. None deletes them without a copy.
         dead_letter_retention: How long dead letters and stale reports are kept.
-        archive_retention: How long archive files are kept. None keeps them forever.
         audit_retention: How long audit events are kept. None keeps them forever.
     """
 
     run_retention: timedelta | None = None
-    archive: ArchiveWriter | None = None
     dead_letter_retention: timedelta = timedelta(days=90)
-    archive_retention: timedelta | None = None
     audit_retention: timedelta | None = None
 
     @classmethod
-    def from_settings(
-        cls, settings: SchedulerSettings, archive: ArchiveWriter, configured: Mapping[str, str]
-    ) -> RetentionPolicy:
+    def from_settings(cls, settings: SchedulerSettings, configured: Mapping[str, str]) -> RetentionPolicy:
         """Build the policy from the scheduler's local settings and the configuration in the database.
 
-        If a configured value is invalid, a newer version may have written it. Runs and archives are then kept, and
+        If a configured value is invalid, a newer version may have written it. Runs are then kept, and
         diagnostics are kept for the maximum time.
         """
         try:
@@ -77,15 +70,13 @@ class RetentionPolicy:
             return cls(dead_letter_retention=MAX_DURATION)
         return cls(
             effective.run_retention,
-            archive if effective.old_runs == "archive" else None,
             effective.dead_letter_retention,
-            effective.archive_retention,
             settings.audit_retention,  # It is not configurable through the API, so that no caller can erase the log.
         )
 
 
 class RetentionCleaner:
-    """A background job that archives and deletes expired rows."""
+    """A background job that deletes expired rows."""
 
     def __init__(self, store: Store, clock: Clock, get_policy: Callable[[Mapping[str, str]], RetentionPolicy]) -> None:
         """Create a cleaner. `get_policy` builds the policy from the configured values.
@@ -104,13 +95,10 @@ class RetentionCleaner:
         """
         while True:
             await asyncio.sleep(_PURGE_INTERVAL_S)
-            try:
-                await self.purge(epochs)
-            except OSError as error:
-                log.error("cannot archive finished runs, keeping them in the database", reason=str(error))
+            await self.purge(epochs)
 
     async def purge(self, epochs: Mapping[int, int]) -> int:
-        """Archive or delete all expired rows, and return how many rows were removed."""
+        """Delete all expired rows, and return how many rows were removed."""
         self._policy = await self._load_policy()
         now, deleted = self._clock.now(), 0
         before = now - self._policy.dead_letter_retention
@@ -131,12 +119,8 @@ class RetentionCleaner:
                         log.info("purge stopped because retention settings changed", rows=deleted)
                         return deleted
             deleted += await self._purge_definitions(epochs, self._policy.run_retention)
-        if self._policy.archive is not None and self._policy.archive_retention is not None:
-            old = await asyncio.to_thread(self._policy.archive.delete_expired, now, self._policy.archive_retention)
-            if old:
-                log.info("deleted expired archive files", files=[path.name for path in old])
         if deleted:
-            log.info("purged finished runs from the database", rows=deleted, archived=self._policy.archive is not None)
+            log.info("purged finished runs from the database", rows=deleted)
         return deleted
 
     async def _compact_occurrences(self, epoch: int, before: datetime) -> None:
@@ -180,8 +164,6 @@ class RetentionCleaner:
     async def _purge_batch(self, shard: int, epoch: int, before: datetime) -> int:
         rows = await self._store.read(lambda tx: tx.retention.find_expired_rows(shard, before, PURGE_BATCH_ROWS))
         if rows:
-            if self._policy.archive is not None:
-                await asyncio.to_thread(self._policy.archive.append, rows)
             await self._store.transact(lambda tx: _delete_rows(tx, {shard: epoch}, rows, before))
         return len(rows)
 
@@ -194,6 +176,6 @@ async def _run_throttled(step: Awaitable[int]) -> int:
     return number
 
 
-def _delete_rows(tx: Transaction, epochs: Mapping[int, int], rows: Sequence[ArchiveRow], before: datetime) -> None:
+def _delete_rows(tx: Transaction, epochs: Mapping[int, int], rows: Sequence[ExpiredRow], before: datetime) -> None:
     tx.shards.fence(epochs)
     tx.retention.delete_rows(rows, before)

@@ -405,8 +405,8 @@ async def test_pages_say_that_no_scheduler_is_running(ui_server: UiServer, monke
 
 
 @pytest.mark.slow
-async def test_archived_run_shows_its_workflow_and_state(sample: UiServer, sample_server):
-    run = sample_server.runs["archived"]
+async def test_deleted_run_shows_its_workflow_and_state(sample: UiServer, sample_server):
+    run = sample_server.runs["deleted"]
     for path in (f"/runs/{run}", build_task_path(run, "load")):
         page = await sample.fetch(path)
         assert (get_text(page, "h1"), get_text(page, ".page-title .state")) == ("daily-sales", "Failed")

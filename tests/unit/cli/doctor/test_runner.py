@@ -99,8 +99,8 @@ def test_hung_file_system_is_reported_and_does_not_block_other_checks(
 async def test_directory_used_for_two_settings_is_reported_once(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host, "_SLOW_FSYNC_S", 60.0)  # A busy disk would add a finding.
     given = Settings(state=home, site_root=home)
-    assert [finding.subject for name, check in host.HOST_CHECKS[2:5] for finding in await check(given) if name] == [
-        "state directory", "archive directory"
+    assert [finding.subject for name, check in host.HOST_CHECKS[2:4] for finding in await check(given) if name] == [
+        "state directory"
     ]  # fmt: skip
 
 

@@ -57,14 +57,14 @@ def test_status_without_tasks_differs_only_in_the_task_fields(harness: EventsHar
     assert {name for name, value in whole if value != getattr(brief, name)} == {"tasks", "counts", "etag"}
 
 
-def test_archived_run_keeps_its_workflow_and_state(harness: EventsHarness) -> None:
+def test_deleted_run_keeps_its_workflow_and_state(harness: EventsHarness) -> None:
     run = harness.start_run({"a": call()}, name="nightly")
     harness.finish_attempts()
     with pytest.raises(InvalidRequestError, match="404"):
-        harness.client.get_archived_run(run)
+        harness.client.get_deleted_run(run)
     harness.advance_and_settle()
-    harness.archive(run)
-    view = harness.client.get_archived_run(run)
+    harness.purge(run)
+    view = harness.client.get_deleted_run(run)
     assert (view.id, view.project, view.workflow, view.state) == (run, "default", "nightly", "succeeded")
 
 

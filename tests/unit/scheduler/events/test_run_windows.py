@@ -90,7 +90,7 @@ def test_skipped_occurrence_ends_wait_according_to_rule(events_harness: EventsHa
     ("cause", "skipped", "end", "state"),
     [("error", "ok", "failed", "upstream_failed"), (None, "fail", "succeeded", "dispatched")],
 )
-def test_archived_run_counts_with_its_final_state(
+def test_deleted_run_counts_with_its_final_state(
     events_harness: EventsHarness, cause: str | None, skipped: str, end: str, state: str
 ) -> None:
     events_harness.deploy_workflow("up", schedule="30 * * * *")
@@ -98,7 +98,7 @@ def test_archived_run_counts_with_its_final_state(
     events_harness.finish_attempts(**({"cause": cause} if cause else {}))
     events_harness.advance_to("13:00")
     (occurrence,) = events_harness.client.list_occurrences("up").occurrences
-    events_harness.archive(occurrence.run)
+    events_harness.purge(occurrence.run)
     assert events_harness.get_task(start_waiting_run(events_harness, "HOUR-1", skipped=skipped)).state == state
     assert events_harness.client.list_occurrences("up").occurrences[0].run_state == end
 

@@ -356,7 +356,7 @@ def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:
         cluster.try_submit({"a": sleep_job(1, fails=True, retries=0)})
     cluster.run_for(10)
     imported = [*cluster.first_scheduler.transact(lambda tx: tx.runs.list(RunFilter()))]
-    for run in imported:  # Simulate runs imported from the archive of an installation where a schedule started them.
+    for run in imported:  # Simulate runs of a schedule that does not exist.
         run.origin_type = "schedule"
     cluster.first_scheduler.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=imported))))
 

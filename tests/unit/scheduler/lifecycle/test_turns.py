@@ -264,7 +264,7 @@ def test_history_is_deleted_when_the_function_ends(run: PythonRun, turn: dict[st
     run.take_turn(**turn)
     run.harness.deliver(late)
     run.harness.advance_and_settle(seconds=10)
-    run.harness.archive(run.id)
+    run.harness.purge(run.id)
     assert run.list_stored_entries() == []
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from pathlib import Path
 
 import pytest
 
@@ -13,7 +12,6 @@ from warrener.config.settings import Settings
 from warrener.core.clock import SystemClock
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.runs import WorkflowDefinitionRow
-from warrener.maintenance.archive import ArchiveWriter
 from warrener_services.scheduler.loop.retention import RetentionCleaner, RetentionPolicy
 
 
@@ -34,16 +32,14 @@ async def test_unused_definition_is_deleted_by_leader_of_first_shard(
     ("name", "value", "is_retained"),
     [
         ("run_retention", "forever", True),
-        ("old_runs", "of a newer version", True),
+        ("dead_letter_retention", "of a newer version", True),
         ("log", "of a newer version", False),
     ],
 )
 async def test_retention_uses_database_configuration_before_gossip_delivers_it(
-    tmp_path: Path, name: str, value: str, is_retained: bool
+    name: str, value: str, is_retained: bool
 ) -> None:
-    policy = partial(
-        RetentionPolicy.from_settings, Settings(run_retention=timedelta(days=30)), ArchiveWriter(tmp_path, "one")
-    )
+    policy = partial(RetentionPolicy.from_settings, Settings(run_retention=timedelta(days=30)))
     with memory_store() as store:
         await store.migrate(shards=4)
         unused = WorkflowDefinitionRow("d", "{}")
@@ -53,7 +49,7 @@ async def test_retention_uses_database_configuration_before_gossip_delivers_it(
         assert (await store.read(lambda tx: tx.runs.get_definition("d")) is not None) is is_retained
 
 
-async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_purge_stops_when_retention_policy_changes(monkeypatch: pytest.MonkeyPatch) -> None:
     steps = [500, 500, 0]
 
     async def step(*_: object) -> int:
@@ -61,9 +57,7 @@ async def test_purge_stops_when_retention_policy_changes(tmp_path: Path, monkeyp
         return steps.pop(0)
 
     monkeypatch.setattr(RetentionCleaner, "_purge_batch", step)
-    policy = partial(
-        RetentionPolicy.from_settings, Settings(run_retention=timedelta(hours=1)), ArchiveWriter(tmp_path, "one")
-    )
+    policy = partial(RetentionPolicy.from_settings, Settings(run_retention=timedelta(hours=1)))
     with memory_store() as store:
         await store.migrate(shards=4)
         assert await RetentionCleaner(store, SystemClock(), policy).purge({0: 0}) == 500

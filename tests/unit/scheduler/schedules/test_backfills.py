@@ -197,7 +197,7 @@ def test_backfill_skips_time_whose_older_run_is_retried() -> None:
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
     events_harness.advance_and_settle()
     for run in (occurrence.run for occurrence in events_harness.list_occurrences() if occurrence.run):
-        events_harness.archive(run)
+        events_harness.purge(run)
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
 
 

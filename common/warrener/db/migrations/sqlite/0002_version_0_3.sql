@@ -147,3 +147,6 @@ ALTER TABLE runs DROP COLUMN parent_n;
 ALTER TABLE runs DROP COLUMN origin_workflow;
 ALTER TABLE runs DROP COLUMN retry_class;
 ALTER TABLE tasks DROP COLUMN child_run;
+
+-- Runs are no longer archived. The rows stay, because the highest version in this table must not decrease.
+UPDATE configuration SET value = NULL WHERE name IN ('old_runs', 'archive_retention');

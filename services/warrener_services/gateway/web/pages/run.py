@@ -99,7 +99,7 @@ async def show_run(
     try:
         detail = await load_run(gateway, run)
     except NotFoundError:
-        return await show_archived_run(request, gateway, run)
+        return await show_deleted_run(request, gateway, run)
     if detail.id != run:
         # A live page for `last` would turn into the page of another run, together with its buttons.
         query = f"?{request.url.query}" if request.url.query else ""
@@ -176,9 +176,9 @@ async def load_run(gateway: GatewayContext, run: str) -> RunDetailView:
     return detail
 
 
-async def show_archived_run(request: Request, gateway: GatewayContext, run: str) -> Response:
+async def show_deleted_run(request: Request, gateway: GatewayContext, run: str) -> Response:
     """Show what is left of a run that is not in the database. Raise `NotFoundError` if nothing is."""
-    return render(request, "archived_run.html", run=await runs.get_archived_run(run, gateway))
+    return render(request, "deleted_run.html", run=await runs.get_deleted_run(run, gateway))
 
 
 def list_overrides(run: RunDetailView) -> list[AuditEntryView]:

@@ -27,7 +27,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.routes.tasks import AttemptParam
 from warrener_services.gateway.web.formatting import get_task_state
 from warrener_services.gateway.web.log_viewer import load_log
-from warrener_services.gateway.web.pages.run import list_overrides, load_run, show_archived_run
+from warrener_services.gateway.web.pages.run import list_overrides, load_run, show_deleted_run
 from warrener_services.gateway.web.previews import Preview, preview_value, simplify_value
 from warrener_services.gateway.web.rendering import get_base_path, render
 
@@ -75,7 +75,7 @@ async def show_task(
     try:
         detail = await load_run(gateway, run)
     except NotFoundError:
-        return await show_archived_run(request, gateway, run)
+        return await show_deleted_run(request, gateway, run)
     if detail.id != run:
         return RedirectResponse(get_base_path(request) + build_task_path(detail.id, name, attempt))
     task = await tasks.get_task(run, name, gateway, item_outputs=False)

@@ -5,7 +5,7 @@ or one run of a workflow that has no schedule. Scheduler ticks write concurrentl
 cursor first, then the occurrences, and then the runs. Each is thus at least as recent as the previous one.
 
 Only a successful run satisfies a member, unless the condition says otherwise. Retention must not change that decision,
-so the outcomes of archived runs and the times of compacted occurrences count like the rows that they replace. A member
+so the outcomes of deleted runs and the times of compacted occurrences count like the rows that they replace. A member
 whose outcome is no longer known never satisfies the window.
 """
 
@@ -293,7 +293,7 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
     ):
         occurrence_states[time].add(state)
     first = journal.tx.occurrences.get_first_scheduled_time(row.name) or row.next_at
-    found = {**_get_archived_runs(history), **{item.run: item for item in journal.rows.list_runs_between(*span)}}
+    found = {**_get_deleted_runs(history), **{item.run: item for item in journal.rows.list_runs_between(*span)}}
     runs = {item.time: item for item in sorted(found.values(), key=_get_run_rank)}
     member_states: dict[str, _Member] = {}
     for text, time in zip(texts, times, strict=True):
@@ -310,7 +310,7 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
     return member_states
 
 
-def _get_archived_runs(occurrences: Sequence[ScheduleOccurrenceRow]) -> dict[RunId, RunWithLogicalTime]:
+def _get_deleted_runs(occurrences: Sequence[ScheduleOccurrenceRow]) -> dict[RunId, RunWithLogicalTime]:
     return {
         occurrence.run: RunWithLogicalTime(
             occurrence.logical_time, occurrence.run, occurrence.run_state, occurrence.run_finished_at
