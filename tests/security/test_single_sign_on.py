@@ -276,6 +276,23 @@ async def test_missing_claims_come_from_user_info_of_same_subject(fleet: Fleet, 
     await fleet.assert_refused(response, "does not belong")
 
 
+@pytest.mark.parametrize(
+    ("claims", "expected"),
+    [
+        ({"email": "ada@example.org", "email_verified": True}, {"ada": "ada@example.org"}),
+        ({"email": "ada@example.org", "email_verified": False}, {}),
+        ({"email": "ada@example.org"}, {}),
+        ({"email": "ada@example.org\nBcc: eve@example.org", "email_verified": True}, {}),
+    ],
+)
+async def test_login_stores_only_a_valid_and_verified_email_address(
+    fleet: Fleet, glewlwyd: GlewlwydServer, claims: dict[str, Any], expected: dict[str, str]
+) -> None:
+    await log_in_with_id_token(fleet, sign_again(glewlwyd.key, **claims))
+    assert await fleet.get_identity() == ADA
+    assert await fleet.store.read(lambda tx: tx.email_addresses.get_by_owners(["ada"])) == expected
+
+
 async def test_groups_claim_may_be_nested_or_a_single_name(fleet: Fleet, glewlwyd: GlewlwydServer) -> None:
     fleet.restart(oidc_groups_claim="realm.roles")
     for roles, expected in [(["chemists", {}, "\x00"], ADA), ("chemists", ADA), ({"chemists": 1}, ("ada", {}))]:

@@ -158,20 +158,20 @@ async def test_limited_token_and_its_session_cannot_get_more_permissions(gateway
         me = await gateway.call(credential, "GET /me")
         assert (me["is_admin"], me["roles"], me["project"]) == (False, {"red": "maintainer"}, "red")
         await gateway.call(credential, "POST /tokens", 403, name="longer", project="red")
-        await gateway.call(credential, "POST /email-addresses", 403, address="eve@example.org")
+        await gateway.call(credential, "POST /email-addresses", 403, address="eve@example.org", owner="eve")
         await gateway.call(credential, f"DELETE /tokens/{(await gateway.call(full, 'GET /me'))['token_id']}", 404)
         assert [item["id"] for item in await gateway.call(credential, "GET /tokens")] == [limited["id"]]
 
 
-async def test_users_manage_only_their_own_tokens_and_addresses(gateway: Gateway) -> None:
+async def test_users_manage_only_their_own_tokens_and_see_only_their_own_address(gateway: Gateway) -> None:
     ada, bob = await create_user(gateway.store, "ada", {"red": "viewer"}), await create_user(gateway.store, "bob")
     await gateway.call(bob, "GET /tokens?user=ada", 403)
     await gateway.call(bob, "POST /tokens", 403, name="x", user="ada")
     await gateway.call(bob, "POST /tokens", 404, name="x", project="red")
     await gateway.call(bob, "POST /tokens", 422, name="x", lifetime="367d")
     await gateway.call(bob, f"DELETE /tokens/{(await gateway.call(ada, 'GET /me'))['token_id']}", 404)
-    assert (await gateway.call(ada, "POST /email-addresses", 202, address="ada@example.org"))["owner"] == "ada"
-    await gateway.call(ada, "POST /email-addresses", 409, address="ada@example.org")
+    await gateway.call(ada, "POST /email-addresses", 403, address="ada@example.org", owner="ada")
+    await gateway.call(TOKEN, "POST /email-addresses", address="ada@example.org", owner="ada")
     await gateway.call(bob, "POST /email-addresses", 403, address="bob@example.org", owner="ada")
     await gateway.call(bob, "DELETE /email-addresses/ada", 403)
     assert [len(await gateway.call(token, "GET /email-addresses")) for token in (ada, bob, TOKEN)] == [1, 0, 1]

@@ -147,7 +147,7 @@ class TwoProjects:
         return str((await self.call("admin", "POST /tokens", {"name": "spare", "user": "owner"}))["id"])
 
     async def new_email_owner(self) -> str:
-        row = EmailAddressRow("owner", f"{MARKER}@example.org", None, None, datetime.now(UTC) - timedelta(days=1))
+        row = EmailAddressRow("owner", f"{MARKER}@example.org")
         await self.store.transact(lambda tx: tx.email_addresses.put(row))
         return "owner"
 

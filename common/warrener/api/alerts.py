@@ -118,21 +118,11 @@ class SetEmailAddressRequest(RequestModel):
     """A request to set the address that receives an owner's `notify` emails."""
 
     address: str = Field(max_length=320)
-    owner: NameText | None = Field(default=None, description="The owner of the address. The default is the caller.")
-
-
-class ConfirmEmailAddressRequest(RequestModel):
-    """A request to confirm an email address with the code that was sent to it."""
-
-    code: str = Field(max_length=100)
+    owner: NameText
 
 
 class EmailAddressView(ResponseModel):
-    """An owner's email address, and any new address that awaits confirmation."""
+    """The address that receives the emails about an owner's runs."""
 
     owner: LongString
-    address: LongString | None = Field(default=None, description="The confirmed address, which receives the emails.")
-    pending_address: LongString | None = Field(
-        default=None, description="A new address that has not been confirmed yet."
-    )
-    outcome: LongString = Field(default="", description="The delivery status of the confirmation email.")
+    address: LongString

@@ -270,7 +270,6 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     send_test_alert = blocking(_CombinedClientApi.send_test_alert)
     list_email_addresses = blocking(_CombinedClientApi.list_email_addresses)
     set_email_address = blocking(_CombinedClientApi.set_email_address)
-    confirm_email_address = blocking(_CombinedClientApi.confirm_email_address)
     remove_email_address = blocking(_CombinedClientApi.remove_email_address)
 
     # Datasets and events

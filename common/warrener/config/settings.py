@@ -595,7 +595,7 @@ class GatewaySettings(CommonSettings):
     """The gateway's client ID at the provider."""
     oidc_client_secret: str = Field(default="", repr=False)
     """The gateway's client secret at the provider."""
-    oidc_scopes: CommaList = ("profile",)
+    oidc_scopes: CommaList = ("profile", "email")
     """A comma-separated list of the scopes to request besides `openid`. Some providers need `groups` as well."""
     oidc_username_claim: str = "preferred_username"
     """The claim from which a new user gets a name. Use one that people cannot choose themselves."""

@@ -27,13 +27,12 @@ PRIVATE_HOST_MESSAGE = (
 def find_addresses(
     tx: Transaction, recipients: Sequence[str], owner: str, *, is_trusted: bool
 ) -> dict[str, str | None]:
-    """Return the email address for each recipient that is not a webhook, or `None` if it has no confirmed one."""
+    """Return the email address for each recipient that is not a webhook, or `None` if it has no registered one."""
     written = [recipient for recipient in recipients if recipient != OWNER and not is_webhook(recipient)]
-    allowed = written if is_trusted else tx.email_addresses.filter_confirmed(written)
+    allowed = written if is_trusted else tx.email_addresses.filter_registered(written)
     found = {address: address if address in allowed else None for address in written}
     if OWNER in recipients:
-        row = tx.email_addresses.get_by_owners([owner]).get(owner)
-        found[OWNER] = None if row is None else row.address
+        found[OWNER] = tx.email_addresses.get_by_owners([owner]).get(owner)
     return found
 
 

@@ -100,7 +100,7 @@ class AlertKind(StrEnum):
     MEMBERSHIP_UNAVAILABLE = "gossip-unavailable"  # Resolved when the Serf agent is available again.
     NO_SCHEDULER = "no-scheduler"  # No scheduler renews its shard leases. Resolved when one does.
     DISK_LOW = "disk-low"  # A disk is nearly full. Resolved when it has clearly more space than the threshold.
-    # An owner has failed tasks, but no email address. Resolved when the owner confirms one.
+    # An owner has failed tasks, but no email address. Resolved when the owner gets one.
     OWNER_UNREACHABLE = "owner-unreachable"
     CLOCK_SKEW = "clock-skew"  # The clock of a scheduler's host is or was wrong. Resolved when it is correct.
     # The token of an administrator or a service account expires soon. Resolved when it is replaced or revoked.

@@ -73,7 +73,6 @@ class IncidentDigest:
     resolved: list[int] = field(default_factory=list)
     # For each alert kind, the numbers of incidents that started and that ended.
     counts: dict[str, list[int]] = field(default_factory=dict)
-    code: str = ""  # The code for confirming an owner's address, which is sent instead of alerts.
     reports: dict[int, RunReport] = field(default_factory=dict)  # By the ID of the incident.
 
     def add(self, change: IncidentChange) -> None:

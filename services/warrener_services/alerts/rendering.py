@@ -16,7 +16,7 @@ from email.utils import format_datetime
 from html import escape
 from typing import Any
 
-from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, AlertRow, NotificationRow
+from warrener.db.rows.alerts import AlertRow, NotificationRow
 from warrener.scheduling.alerts import (
     MAX_EXCERPT_BYTES,
     OWNER_ALERT_KINDS,
@@ -35,14 +35,6 @@ _COLOURS = {
     Severity.INFO: "#1d4ed8",
 }
 _RESOLVED_COLOUR = "#15803d"
-_CONFIRM_TEMPLATE = """\
-An administrator has asked to send emails about the runs of {owner} to this address.
-To confirm, run this command within one day:
-
-  warrener admin emails confirm {code}
-
-Otherwise, ignore this email.
-"""
 _REPORT_FIELDS = ("run", "workflow", "logical_time", "params", "failed_task", "error", "url")
 _COMMAND_DETAILS = ("Investigate", "Acknowledge", "Open the page")
 _LINK_DETAIL = "Page"
@@ -94,8 +86,6 @@ def list_alert_ids(content: IncidentDigest) -> list[int]:
 
 def format_headline(notification: NotificationWithAlerts) -> str:
     """Return a one-line summary of a notification."""
-    if notification.content.code:
-        return "Confirm your address"
     row = notification.single_alert
     if row is None:
         return ", ".join(_format_counts(notification.content)) or "nothing"
@@ -284,13 +274,6 @@ def build_email(notification: NotificationWithAlerts, *, sender: str, recipient:
     message["X-Warrener-Severity"] = str(notification.severity)
     if notification.severity is Severity.CRITICAL:
         message["Importance"] = "high"
-    if notification.content.code:
-        message.set_content(
-            _CONFIRM_TEMPLATE.format(
-                owner=notification.row.group.removeprefix(CONFIRMATION_GROUP_PREFIX), code=notification.content.code
-            )
-        )
-        return message
     message.set_content(render_text(notification), cte="quoted-printable")
     message.add_alternative(render_html(notification), subtype="html", cte="quoted-printable")
     # The default is random, but a resent email should be identical.

@@ -51,7 +51,7 @@ def add_run_reports(
     Args:
         tx: The transaction.
         changes: The incidents that started or ended.
-        is_trusted: Whether email addresses need no confirmation.
+        is_trusted: Whether workflows may send email to addresses that belong to no owner.
         ui_url: The base URL of the web UI, or an empty string for reports without links.
 
     Returns:
@@ -76,8 +76,7 @@ def add_run_reports(
         if alert.kind in OWNER_ALERT_KINDS or (alert.kind in _DEADLINE_KINDS and run.notify_late):
             recipients[alert] = _list_recipients(tx, run, is_trusted=is_trusted)
         elif alert.kind in TASK_FAILURE_KINDS and run.owner in owners:
-            address = owners[run.owner].address
-            recipients[alert] = [] if address is None else [address]
+            recipients[alert] = [owners[run.owner]]
     return reported, recipients
 
 
@@ -89,7 +88,8 @@ def build_unreachable_owner_alerts(unsent: Iterable[Alert]) -> list[Alert]:
             AlertKind.OWNER_UNREACHABLE,
             owner,
             f"Tasks of {owner} have failed, and nobody was notified. Further failures are listed among the alerts.",
-            cause=f"{owner} has no confirmed email address, and no alert route has this owner.",
+            cause=f"{owner} has no email address, and no alert route has this owner. An administrator can set one, "
+            "and single sign-on does so if the identity provider sends a verified address.",
             suggested_command=f"warrener admin emails set ADDRESS --owner {quote(owner)}",
         )
         for owner in sorted(owners)

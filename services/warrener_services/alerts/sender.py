@@ -21,7 +21,7 @@ from warrener.core.clock import Clock
 from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import StoreUnavailableError
 from warrener.db.base import Store, Transaction
-from warrener.db.rows.alerts import CONFIRMATION_GROUP_PREFIX, AlertRow, NotificationRow
+from warrener.db.rows.alerts import AlertRow, NotificationRow
 from warrener.membership.health_listener import HealthListener, OutageTracker
 from warrener.runtime.crash_points import crash_point, register_crash_points
 from warrener.scheduling.alerts import Alert, AlertKind
@@ -263,9 +263,7 @@ class NotificationSender:
         if result.status in ("sent", "skipped") or notification.group.startswith(f"{AlertKind.TEST}:"):
             tx.notifications.finish(notification, now, _format_outcome(result))
         elif (
-            result.status == "rejected"
-            or notification.webhook
-            or notification.group.startswith(CONFIRMATION_GROUP_PREFIX)
+            result.status == "rejected" or notification.webhook
         ) and now - notification.due_at >= _REJECTED_GIVE_UP_AFTER:
             tx.notifications.finish(notification, now, f"given up: {result.detail}")
         else:

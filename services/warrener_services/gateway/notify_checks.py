@@ -28,11 +28,11 @@ async def check_recipients(gateway: GatewayContext, recipients: Sequence[str], o
     """Return a warning for each reason why one of the recipients of an owner's runs would not be notified."""
     addresses = await gateway.read(lambda tx: find_addresses(tx, recipients, owner, is_trusted=gateway.is_single_user))
     problems = [
-        f"{owner} has no confirmed email address yet; "
+        f"{owner} has no email address yet; "
         "write an address in notify, or ask an administrator to run `warrener admin emails set ADDRESS "
         f"--owner {owner}`"
         if recipient == OWNER
-        else f"{recipient} gets no email until it is confirmed; "
+        else f"{recipient} gets no email until it is registered; "
         f"ask an administrator to run `warrener admin emails set {recipient} --owner NAME`"
         for recipient, address in addresses.items()
         if address is None

@@ -197,9 +197,8 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/login": PUBLIC,
     "POST /api/v1/login-codes": ANY_USER,
     "GET /api/v1/email-addresses": ANY_USER,
-    "POST /api/v1/email-addresses": ANY_USER,
-    "POST /api/v1/email-addresses/confirm": ANY_USER,
-    "DELETE /api/v1/email-addresses/{owner}": ANY_USER,
+    "POST /api/v1/email-addresses": ADMIN,
+    "DELETE /api/v1/email-addresses/{owner}": ADMIN,
     # Pages
     "GET /login": PUBLIC,
     "POST /login": PUBLIC,

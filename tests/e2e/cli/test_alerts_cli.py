@@ -147,9 +147,7 @@ async def test_invalid_email_settings_are_reported_at_startup(testbed: AlertsTes
     assert "WARRENER_MAIL_SERVERS: mail.example.org: email without TLS is allowed only to this host" in error
 
 
-async def test_owner_with_confirmed_address_receives_requested_notifications(
-    testbed: AlertsTestbed, server: MailServer
-) -> None:
+async def test_owner_with_address_receives_requested_notifications(testbed: AlertsTestbed, server: MailServer) -> None:
     def flow(name: str, on: str, command: str, **more: str) -> dict[str, object]:
         return {"workflow": name, "notify": {"on": [on]}, "tasks": {"t": {"shell": command, **more}}}
 
@@ -158,12 +156,9 @@ async def test_owner_with_confirmed_address_receives_requested_notifications(
 
     testbed.environment["WARRENER_ALERT_WINDOW"] = "0.2s"
     async with testbed.up(), AsyncClient(f"unix:{testbed.directory}/state/gateway.sock") as client:
-        for owner in ("bob", "eve"):
-            await client.set_email_address(f"{owner}@example.org", owner=owner)
-        await server.wait_for_mails(2)
-        code = read_emails("bob").partition("admin emails confirm ")[2].split()[0]
-        assert "sent to bob@example.org" in (await testbed.run("admin", "emails", "confirm", code))[1]
-        with pytest.warns(NotificationWarning, match="eve has no confirmed email address"):
+        _, output, _ = await testbed.run("admin", "emails", "set", "bob@example.org", "--owner", "bob")
+        assert "sent to bob@example.org" in output
+        with pytest.warns(NotificationWarning, match="eve has no email address"):
             await client.submit(flow("untold", "ended", "true"), owner="eve")
         await (await client.submit(flow("untold", "failed", "sleep 0.1", deadline="0.01s"), owner="bob")).wait()
         await client.submit_many(flow("fine", "ended", "true"), [{}] * 6, owner="bob")

@@ -37,6 +37,7 @@ from warrener_services.alerts.processor import AlertProcessor
 from warrener_services.alerts.routing import load_alert_router
 from warrener_services.alerts.smtp import SmtpSender
 from warrener_services.gateway import notify_checks
+from warrener_services.gateway.email_addresses import store_email_address
 
 ADA, EVE = "ada@example.org", "eve@example.org"
 SHARED = {"listen": "http://127.0.0.1:8000"}
@@ -131,11 +132,11 @@ async def test_alerts_and_notifications_name_workflow_and_parameters_and_link_to
 
 
 @pytest.mark.slow
-async def test_shared_server_notifies_only_confirmed_addresses_and_allowed_hosts(
+async def test_shared_server_notifies_only_registered_addresses_and_allowed_hosts(
     tmp_path: Path, web: WebServer
 ) -> None:
     harness, _ = start_failing_run([ADA, EVE, "owner", web.url("/canary")])
-    harness.transact(lambda tx: tx.email_addresses.put(EmailAddressRow("me", ADA, EVE, "code", harness.now)))
+    harness.transact(lambda tx: tx.email_addresses.put(EmailAddressRow("me", ADA)))
     async with run_mail_server() as mail:
         settings = make_settings(tmp_path, mail_servers=(f"plain://127.0.0.1:{mail.port}",), **SHARED)
         (pending,) = await deliver(harness, settings)
@@ -144,16 +145,16 @@ async def test_shared_server_notifies_only_confirmed_addresses_and_allowed_hosts
 
 
 @pytest.mark.parametrize(
-    ("address", "recipient", "subject"),
-    [(ADA, ADA, "2 tasks failed"), (None, EVE, "Owner without an email address: me")],
+    ("owner", "recipient", "subject"),
+    [("me", ADA, "2 tasks failed"), ("other", EVE, "Owner without an email address: me")],
 )
 async def test_failed_tasks_go_to_their_owner_and_administrators_only_learn_of_a_missing_address(
-    tmp_path: Path, address: str | None, recipient: str, subject: str
+    tmp_path: Path, owner: str, recipient: str, subject: str
 ) -> None:
     harness = SchedulerHarness()
     worker = FakeWorker("w1")
     harness.add_workers(worker)
-    harness.transact(lambda tx: tx.email_addresses.put(EmailAddressRow("me", address, None, None, harness.now)))
+    harness.transact(lambda tx: tx.email_addresses.put(EmailAddressRow(owner, ADA)))
     for key in ("a", "b"):
         harness.submit({"load": call()}, RunSubmission(key=key))
         harness.deliver(worker.report(harness.last_dispatch("load"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
@@ -163,6 +164,23 @@ async def test_failed_tasks_go_to_their_owner_and_administrators_only_learn_of_a
 
     assert mail.recipients == [recipient]
     assert mail.mails[0]["Subject"] == f"[warrener] {subject}"
+
+
+async def test_alert_about_a_missing_address_names_the_command_and_is_resolved_by_an_address(tmp_path: Path) -> None:
+    harness = SchedulerHarness()
+    worker = FakeWorker("w1")
+    harness.add_workers(worker)
+    harness.submit({"load": call()})
+    harness.deliver(worker.report(harness.last_dispatch("load"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
+    async with run_mail_server() as mail:
+        settings = make_settings(tmp_path, mail_servers=(f"plain://127.0.0.1:{mail.port}",), mail_to=(EVE,), **SHARED)
+        await deliver(harness, settings)
+        harness.transact(lambda tx: store_email_address(tx, "me", ADA, harness.now))
+        await deliver(harness, settings)
+
+    raised, resolved = mail.mails
+    assert "warrener admin emails set ADDRESS --owner me" in raised.get_body("plain").get_content()
+    assert resolved["Subject"] == "[warrener] Owner without an email address: me (resolved)"
 
 
 async def test_webhook_connects_to_the_checked_address_and_follows_no_redirect(tmp_path: Path, web: WebServer) -> None:
@@ -214,8 +232,12 @@ async def test_client_warns_of_recipients_that_cannot_be_reached(
     async with run_gateway(shared) as client:
         with pytest.warns(NotificationWarning) as caught:
             await client.submit(build([ADA, "http://127.0.0.1:1/canary", "secret://chat"]))
-    unconfirmed, private = (str(warning.message) for warning in caught)
-    assert ("until it is confirmed" in unconfirmed, "no public" in private, "canary" in private) == (True, True, False)
+    unregistered, private = (str(warning.message) for warning in caught)
+    assert ("until it is registered" in unregistered, "no public" in private, "canary" in private) == (
+        True,
+        True,
+        False,
+    )
 
 
 @pytest.mark.slow

@@ -180,28 +180,18 @@ class AdminApi(ClientApiBase):
         """List up to 1,000 email addresses, sorted by owner and starting after the owner `after`."""
         return await self._get(list[api.alerts.EmailAddressView], "/email-addresses", after=after)
 
-    async def set_email_address(self, address: str, *, owner: str | None = None) -> api.alerts.EmailAddressView:
-        """Set a new email address for an owner, and send a confirmation code to it. This is for administrators.
+    async def set_email_address(self, address: str, *, owner: str) -> api.alerts.EmailAddressView:
+        """Set the address that receives the emails about an owner's runs. This is for administrators.
 
         Raises:
-            InvalidRequestError: If the request is rejected, for example because `owner` is missing.
+            InvalidRequestError: If the address is invalid.
         """
         return await self._post(
             api.alerts.EmailAddressView, "/email-addresses", {"address": address, "owner": owner}, idempotent=False
         )
 
-    async def confirm_email_address(self, code: str) -> api.alerts.EmailAddressView:
-        """Confirm an email address with the code that was sent to it, so that it receives its owner's emails.
-
-        Raises:
-            NotFoundError: If the code is unknown.
-        """
-        return await self._post(
-            api.alerts.EmailAddressView, "/email-addresses/confirm", {"code": code}, idempotent=False
-        )
-
     async def remove_email_address(self, owner: str) -> api.alerts.EmailAddressView:
-        """Delete an owner's confirmed and pending email addresses. This is for administrators.
+        """Delete an owner's email address. This is for administrators.
 
         Raises:
             NotFoundError: If the owner has no address.

@@ -358,25 +358,21 @@ class NotificationQueries(BaseQueries):
 class EmailAddressQueries(BaseQueries):
     """Queries for owners' email addresses. Writers must call `NotificationQueries.lock` first."""
 
-    def get_by_owners(self, owners: Collection[str]) -> dict[str, EmailAddressRow]:
+    def get_by_owners(self, owners: Collection[str]) -> dict[str, str]:
+        """Return the address of each of these owners who has one."""
         query = select(email_addresses).where(email_addresses.c.owner.in_(sorted(owners)))
-        return {row.owner: EmailAddressRow(*row) for row in self._connection.execute(query)} if owners else {}
+        return {row.owner: row.address for row in self._connection.execute(query)} if owners else {}
 
     def list_page(self, after: str, limit: int) -> Sequence[EmailAddressRow]:
         query = select(email_addresses).where(email_addresses.c.owner > after)
         return self._fetch_all(EmailAddressRow, query.order_by(email_addresses.c.owner).limit(limit))
 
-    def filter_confirmed(self, addresses: Collection[str]) -> set[str]:
-        """Return those of the addresses that some owner has confirmed, ignoring case."""
+    def filter_registered(self, addresses: Collection[str]) -> set[str]:
+        """Return those of the addresses that belong to some owner, ignoring case."""
         stored = func.lower(email_addresses.c.address)
         query = select(stored).where(stored.in_(sorted(address.lower() for address in addresses)))
-        confirmed = set(self._connection.scalars(query)) if addresses else set()
-        return {address for address in addresses if address.lower() in confirmed}
-
-    def find_by_code(self, digest: str) -> EmailAddressRow | None:
-        return self._fetch_first(
-            EmailAddressRow, select(email_addresses).where(email_addresses.c.code_digest == digest)
-        )
+        registered = set(self._connection.scalars(query)) if addresses else set()
+        return {address for address in addresses if address.lower() in registered}
 
     def put(self, row: EmailAddressRow) -> None:
         self._upsert(email_addresses, [asdict(row)])

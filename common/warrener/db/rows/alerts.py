@@ -104,19 +104,12 @@ class ProcessedAlerts:
     resolved: list[tuple[int, datetime, str]] = field(default_factory=list)
 
 
-CONFIRMATION_GROUP_PREFIX = "code:"
-"""The group of a notification with an email confirmation code is this prefix followed by the owner's name."""
-
-
 @dataclass(frozen=True, slots=True)
 class EmailAddressRow:
-    """An owner's confirmed email `address`, and a new address (`pending_address`) that awaits its confirmation code."""
+    """The address that receives the emails about an owner's runs."""
 
     owner: str
-    address: str | None
-    pending_address: str | None
-    code_digest: str | None
-    set_at: datetime
+    address: str
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 OWNER = "owner"
-"""The recipient that stands for the confirmed address of a run's owner."""
+"""The recipient that stands for the address of a run's owner."""
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
 _MAX_URL_LENGTH = 2_000
 _URL_PATTERN = re.compile(r"https?://\S+")

@@ -12,12 +12,11 @@ from warrener_services.cli.options import JsonOption, fetch_all_pages, open_clie
 
 _EPILOG = r"""
 [bold]Request emails in a workflow[/bold]
-  notify: ada@example.org    # must be confirmed only on a shared server
+  notify: ada@example.org    # must be registered only on a shared server
   notify: {on: \[ended, failed, late], to: owner}
 
 [bold]Register each owner's address once[/bold]
-  warrener admin emails set ada@example.org --owner ada   # emails a code
-  warrener admin emails confirm CODE                      # by the recipient
+  warrener admin emails set ada@example.org --owner ada
 """
 
 emails = create_group("Manage the email addresses for run notifications.", _EPILOG)
@@ -25,51 +24,30 @@ emails = create_group("Manage the email addresses for run notifications.", _EPIL
 
 @emails.command("list")
 def list_addresses(*, as_json: JsonOption = False) -> None:
-    """List the owners' confirmed and pending addresses.
+    """List the owners' addresses. Users see only their own.
 
     Example: warrener admin emails list
     """
     with open_client() as client:
         found = fetch_all_pages(lambda after: client.list_email_addresses(after=after), lambda item: item.owner)
-    rows = [(item.owner, item.address or "", item.pending_address or "", item.outcome) for item in found]
+    rows = [(item.owner, item.address) for item in found]
     empty = "No email addresses are registered. To add one: warrener admin emails set ADDRESS --owner NAME"
-    print_list(found, ("OWNER", "ADDRESS", "PENDING ADDRESS", "CODE DELIVERY"), rows, empty=empty, as_json=as_json)
+    print_list(found, ("OWNER", "ADDRESS"), rows, empty=empty, as_json=as_json)
 
 
 @emails.command("set")
 def set_address(
     address: Annotated[str, typer.Argument(metavar="ADDRESS", help="For example, ada@example.org.")],
     *,
-    owner: Annotated[str | None, typer.Option(help="The owner whose address this is. Default: you.")] = None,
+    owner: Annotated[str, typer.Option(help="The owner whose address this is.")],
     as_json: JsonOption = False,
 ) -> None:
-    """Set an owner's address, and email it a confirmation code.
-
-    The previous address stays in use until the new one is confirmed.
+    """Set an owner's address. Only administrators can do this.
 
     Example: warrener admin emails set ada@example.org --owner ada
     """
     with open_client() as client:
         view = client.set_email_address(address, owner=owner)
-    message = (
-        f"Sending a code for `warrener admin emails confirm` to {address}. "
-        "`warrener admin emails list` shows the delivery status."
-    )
-    print_result(view, message, as_json=as_json)
-
-
-@emails.command()
-def confirm(
-    code: Annotated[str, typer.Argument(metavar="CODE", help="The code from the email.")],
-    *,
-    as_json: JsonOption = False,
-) -> None:
-    """Confirm an address with the code that was emailed to it.
-
-    Example: warrener admin emails confirm CODE
-    """
-    with open_client() as client:
-        view = client.confirm_email_address(code)
     print_result(view, f"Emails about the runs of {view.owner} are now sent to {view.address}.", as_json=as_json)
 
 
@@ -77,7 +55,7 @@ def confirm(
 def delete(
     owner: Annotated[str, typer.Argument(metavar="OWNER", help="The owner's name.")], *, as_json: JsonOption = False
 ) -> None:
-    """Delete an owner's addresses.
+    """Delete an owner's address.
 
     Example: warrener admin emails delete ada
     """

@@ -28,6 +28,7 @@ from warrener.db.rows.users import UserRow
 from warrener.plugins import require_extra
 from warrener_services.gateway.audit import set_audit_user
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.email_addresses import store_email_address
 from warrener_services.gateway.oidc.models import LOGIN_TIMEOUT, Identity, LoginRejectedError, PendingLogin
 
 log = structlog.get_logger(__name__)
@@ -113,7 +114,7 @@ def _compute_digest(code: str, challenge: str) -> str:
 
 
 def record_login(tx: Transaction, identity: Identity, now: datetime, lifetime: timedelta) -> str:
-    """Return the name of an identity's user, who is created at the first login, and replace the user's groups.
+    """Return the name of an identity's user, who is created at the first login, and update the groups and address.
 
     Only the issuer and the subject select an existing user. A name proves nothing, because providers let people change
     theirs, and give old names to new people.
@@ -131,6 +132,8 @@ def record_login(tx: Transaction, identity: Identity, now: datetime, lifetime: t
     if user.is_disabled:
         raise LoginRejectedError(f"The user {user.name} is disabled. Ask an administrator to enable it.")
     tx.users.update(user.name, oidc_groups=json.dumps(sorted(identity.groups)), groups_expire_at=now + lifetime)
+    if identity.email:
+        store_email_address(tx, user.name, identity.email, now)
     return user.name
 
 

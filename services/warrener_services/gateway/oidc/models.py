@@ -43,12 +43,14 @@ class Identity:
         subject: The provider's permanent ID of the person.
         name: The value of the user name claim, or an empty string. People may be able to choose it freely.
         groups: The person's groups.
+        email: The address that the provider has verified, or an empty string.
     """
 
     issuer: str
     subject: str
     name: str
     groups: frozenset[str]
+    email: str
 
 
 @dataclass(frozen=True, slots=True)

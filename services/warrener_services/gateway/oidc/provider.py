@@ -28,6 +28,7 @@ from warrener.config.http_clients import create_http_client
 from warrener.config.settings import GatewaySettings
 from warrener.config.transport_security import TransportSecurity, create_https_context, get_transport_security
 from warrener.core.errors import describe_error
+from warrener.core.field_types import validate_email_address
 from warrener_services.gateway.oidc.models import (
     CALLBACK_PATH,
     Identity,
@@ -94,18 +95,23 @@ class OidcProvider:
         keys = await self._request("GET", metadata.jwks_uri)
         claims = self._verify_id_token(tokens, keys, login, now)
         wanted = (settings.oidc_username_claim, settings.oidc_groups_claim)
-        if metadata.userinfo_endpoint and any(name and _get_claim(claims, name) is None for name in wanted):
+        email = _get_verified_email(claims)
+        lacks_email = "email" in settings.oidc_scopes and "email" not in claims
+        lacks_wanted = any(name and _get_claim(claims, name) is None for name in wanted)
+        if metadata.userinfo_endpoint and (lacks_email or lacks_wanted):
             headers = {"Authorization": f"Bearer {tokens.get('access_token')}"}
             user_info = await self._request("GET", metadata.userinfo_endpoint, headers=headers)
             if user_info.get("sub") != claims["sub"]:
                 raise LoginRejectedError("The identity provider's user information does not belong to its ID token.")
             claims = user_info | claims
+            email = email or _get_verified_email(user_info)
         name, groups = (_get_claim(claims, name) for name in wanted)
         return Identity(
             settings.oidc_issuer,
             claims["sub"],
             name if isinstance(name, str) else "",
             frozenset(filter(_is_printable_text, groups if isinstance(groups, list) else [groups])),
+            email,
         )
 
     async def _fetch_tokens(self, metadata: _ProviderMetadata, login: PendingLogin, code: str) -> dict[str, Any]:
@@ -200,6 +206,19 @@ class OidcProvider:
             f"The identity provider has sent an unexpected response with status {response.status_code} from {url}. "
             "Try again later, or ask an administrator to check the WARRENER_OIDC_ settings."
         )
+
+
+def _get_verified_email(claims: Mapping[str, Any]) -> str:
+    """Return the claim `email` if it is valid and verified, or else an empty string.
+
+    Many providers let people enter any address, and workflows may send email to every stored one.
+    """
+    if claims.get("email_verified") is not True or not isinstance(claims.get("email"), str):
+        return ""
+    try:
+        return validate_email_address(claims["email"])
+    except ValueError:
+        return ""
 
 
 def _get_claim(claims: Mapping[str, Any], name: str) -> Any:

@@ -148,3 +148,9 @@ ALTER TABLE tasks DROP COLUMN child_run;
 
 -- Runs are no longer archived. The rows stay, because the highest version in this table must not decrease.
 UPDATE configuration SET value = NULL WHERE name IN ('old_runs', 'archive_retention');
+
+-- Email addresses are no longer confirmed with a code. An address that still awaits its code is dropped.
+DELETE FROM notifications WHERE "group" LIKE 'code:%';
+DELETE FROM email_addresses WHERE address IS NULL;
+ALTER TABLE email_addresses DROP COLUMN pending_address, DROP COLUMN code_digest, DROP COLUMN set_at;
+ALTER TABLE email_addresses ALTER COLUMN address SET NOT NULL;

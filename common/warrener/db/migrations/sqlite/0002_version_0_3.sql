@@ -150,3 +150,15 @@ ALTER TABLE tasks DROP COLUMN child_run;
 
 -- Runs are no longer archived. The rows stay, because the highest version in this table must not decrease.
 UPDATE configuration SET value = NULL WHERE name IN ('old_runs', 'archive_retention');
+
+-- Email addresses are no longer confirmed with a code. An address that still awaits its code is dropped.
+DELETE FROM notifications WHERE "group" LIKE 'code:%';
+DELETE FROM email_addresses WHERE address IS NULL;
+ALTER TABLE email_addresses RENAME TO old_email_addresses;
+CREATE TABLE email_addresses (
+    owner TEXT NOT NULL,
+    address TEXT NOT NULL,
+    PRIMARY KEY (owner)
+);
+INSERT INTO email_addresses SELECT owner, address FROM old_email_addresses;
+DROP TABLE old_email_addresses;
