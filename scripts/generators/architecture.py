@@ -29,7 +29,7 @@ def get_layers(container: str) -> list[list[str]]:
 def render_diagram() -> str:
     """Return one diagram of the plug-ins, the services, the scheduler's layers, and the library's layers."""
     services = sorted(path.name for path in SOURCES["warrener_services"].iterdir() if (path / "__init__.py").exists())
-    plugins = sorted(path.parent.name for path in PLUGINS.glob("*/__init__.py") if path.parent.name != "testing")
+    plugins = sorted(path.parent.name for path in PLUGINS.glob("*/__init__.py"))
     compact = '%%{init: {"flowchart": {"rankSpacing": 20, "nodeSpacing": 20, "padding": 6}}}%%'
     lines = ["```mermaid", compact, "flowchart LR"]
     lines.append(f'    plugins["plug-ins: {" · ".join(plugins)}"]')

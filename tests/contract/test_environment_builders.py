@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.environment_builders import EnvironmentBuilderTestCase, EnvironmentBuilderTestSuite
 from tests.support.plugins import register_plugin
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
@@ -26,7 +27,6 @@ from warrener.worker.startup import get_site
 from warrener.worker.targets import create_provider
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_plugins.testing.environment_builders import EnvironmentBuilderTestCase, EnvironmentBuilderTestSuite
 
 
 @pytest.mark.integration

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from tests.contract.suites.placement import PlacementStrategyTestSuite, check_placement, generate_problem
 from tests.support.sampling import sample
 from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch, itemize_cost_ms
 from warrener.scheduling.placement.greedy_placement import PlacementCostTable
@@ -13,7 +14,6 @@ from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.placement.strategies import IdenticalTaskGroup, place_greedily
 from warrener_plugins.mincost import strategy
 from warrener_plugins.mincost.strategy import MinCostPlacementStrategy, improve_placement
-from warrener_plugins.testing.placement import PlacementStrategyTestSuite, check_placement, generate_problem
 
 needs_solver = pytest.mark.skipif(not strategy.has_solver(), reason="OR-Tools has no wheel for this version of Python")
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.stores import ContentStoreTestSuite, Damage
 from warrener.files.base import ContentStore
 from warrener.files.run_files import LocalStore
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
-from warrener_plugins.testing.stores import ContentStoreTestSuite, Damage
 
 
 class TestLocalStore(ContentStoreTestSuite):

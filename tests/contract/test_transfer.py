@@ -7,6 +7,15 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.transfers import (
+    DATA,
+    DIGEST,
+    RUN,
+    TransferTestLocation,
+    TransferTestSuite,
+    make_source,
+    read_file,
+)
 from tests.support.mail_server import CertificateAuthority
 from tests.support.servers.s3 import Bucket, SeaweedServer
 from tests.support.servers.sshd import SshServer
@@ -16,15 +25,6 @@ from tests.support.web_server import FakeResponse, WebServer
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.transfers.base import TRANSFERS, DirectoryCapableTransfer, Transfer, WritableTransfer
 from warrener.fs.site_layout import SiteLayout
-from warrener_plugins.testing.transfers import (
-    DATA,
-    DIGEST,
-    RUN,
-    TransferTestLocation,
-    TransferTestSuite,
-    make_source,
-    read_file,
-)
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 

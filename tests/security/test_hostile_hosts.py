@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.targets import REF
 from warrener.files.base import AbsoluteInputs
 from warrener.files.directory_store import DigestMismatchError
 from warrener.files.manifest import Entry
@@ -21,7 +22,6 @@ from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.store import SshContentStore, SshJobHost, StoreConnection
 from warrener_plugins.hpc.remote.store_server import CHUNK_BYTES
 from warrener_plugins.hpc.remote.target import RemoteTarget
-from warrener_plugins.testing.targets import REF
 
 
 class HostileChannel:

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.targets import start_job
 from warrener.core.errors import TaskFailedError
 from warrener.targets import attempt_dir
 from warrener.targets.base import JobHandle, JobLost
 from warrener.targets.local import LocalTarget
-from warrener_plugins.testing.targets import start_job
 
 
 def python(program: str) -> tuple[str, str, str]:

@@ -19,7 +19,10 @@ _BLOCK = re.compile(r"^(?:<!-- test:((?:(?!-->).)*)-->\n+)?```(\w*)\n(.*?)^```$"
 
 
 class Instructions(BaseModel):
-    """The content of the comment `<!-- test: … -->` before an example. Scripts run in bash, in its directory."""
+    """The content of the comment `<!-- test: … -->` before an example.
+
+    Scripts run in bash, in the example's directory. `$CHECKOUT` is the root of this repository.
+    """
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 

@@ -1,8 +1,7 @@
 import zipfile
 
 import pytest
-
-from warrener_plugins.testing.transfers import TransferTestLocation, TransferTestSuite
+from suites.transfers import TransferTestLocation, TransferTestSuite
 
 
 class TestZipTransfer(TransferTestSuite):

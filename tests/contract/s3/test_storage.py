@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.stores import ContentStoreTestSuite, Damage, write_contents
 from tests.support.servers.s3 import Bucket
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
@@ -19,7 +20,6 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.targets.site_files import open_site_files
 from warrener_plugins.s3.client import S3Client
 from warrener_plugins.s3.storage import S3Storage
-from warrener_plugins.testing.stores import ContentStoreTestSuite, Damage, write_contents
 
 
 @pytest.fixture

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.contract.suites.transfers import DATA, RUN, make_source, read_file
 from tests.support.transfers import open_transfers
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -22,7 +23,6 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_plugins.s3.client import S3Client, S3Error, S3Object, split_url
 from warrener_plugins.s3.transfer import S3Transfer
-from warrener_plugins.testing.transfers import DATA, RUN, make_source, read_file
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 

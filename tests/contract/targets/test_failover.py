@@ -9,14 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.servers.sshd import SshServer
-from tests.support.slurm import get_shared_slurm, make_batch_target
-from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
-from warrener.files.workspace import WorkspacePlan
-from warrener.targets.active_worker_lease import FailoverLeaseDirectory
-from warrener.targets.base import FailoverStore, Job, Target
-from warrener_plugins.hpc.remote.target import RemoteTarget
-from warrener_plugins.testing.targets import (
+from tests.contract.suites.targets import (
     ENV,
     REF,
     FailoverStoreTestSuite,
@@ -25,6 +18,13 @@ from warrener_plugins.testing.targets import (
     start_job,
     wait_for_end,
 )
+from tests.support.servers.sshd import SshServer
+from tests.support.slurm import get_shared_slurm, make_batch_target
+from tests.support.ssh import close_hosts, get_shared_sshd, make_remote_target
+from warrener.files.workspace import WorkspacePlan
+from warrener.targets.active_worker_lease import FailoverLeaseDirectory
+from warrener.targets.base import FailoverStore, Job, Target
+from warrener_plugins.hpc.remote.target import RemoteTarget
 
 
 def make_ssh_worker(directory: Path) -> tuple[RemoteTarget, RemoteTarget]:

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.stores import ContentStoreTestSuite, Damage
+from tests.contract.suites.targets import JobHostTestSuite
 from tests.support.servers.sshd import SshServer
 from tests.support.ssh import make_ssh_settings
 from warrener.files.base import ContentStore, JobHost
@@ -20,8 +22,6 @@ from warrener.targets.local import LocalTarget
 from warrener.targets.provider import TargetProvider
 from warrener.worker.startup import get_site
 from warrener.worker.targets import create_provider
-from warrener_plugins.testing.stores import ContentStoreTestSuite, Damage
-from warrener_plugins.testing.targets import JobHostTestSuite
 from warrener_services.job_submission.factory import open_remote_host
 from warrener_services.job_submission.local_host import LocalJobHost
 

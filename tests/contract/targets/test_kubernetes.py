@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.targets import FailoverStoreTestSuite, TargetTestbed, TargetTestSuite, WorkerFactory
 from tests.support.kubernetes import ApiRelay, build_config, close_providers, make_provider, make_target
 from tests.support.servers.kubernetes import KubernetesCluster, Namespace
-from warrener_plugins.testing.targets import FailoverStoreTestSuite, TargetTestbed, TargetTestSuite, WorkerFactory
 
 
 @pytest.fixture(scope="module")

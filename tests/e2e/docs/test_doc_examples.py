@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.doc_examples import CURRENT_PAGES, DOCS, Example, Instructions, list_examples
+from tests.support.doc_examples import CURRENT_PAGES, DOCS, ROOT, Example, Instructions, list_examples
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
@@ -49,6 +49,7 @@ def installation() -> Iterator[Installation]:
             root / "server",
             WARRENER_SECRETS=str(root / "secrets"),
             WARRENER_STAGE_HOSTS="127.0.0.1",
+            CHECKOUT=str(ROOT),
             PYTEST_DEBUG_TEMPROOT=name,  # Otherwise an example's pytest deletes gigabytes from earlier test runs.
             PATH=f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
         )

@@ -33,7 +33,8 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
 
 @pytest.mark.slow
 def test_example_passes_conformance_suite(installed: dict[str, str], tmp_path: Path) -> None:
-    source = shutil.copytree(EXAMPLE, tmp_path / "source")
+    source = shutil.copytree(EXAMPLE, tmp_path / "examples/transfer-plugin")
+    shutil.copytree(EXAMPLE.parents[1] / "tests/contract/suites", tmp_path / "tests/contract/suites")
     command = [sys.executable, "-m", "pytest", "-q", "-W", "error", f"--basetemp={tmp_path / 'tmp'}"]
     done = subprocess.run(command, cwd=source, env=os.environ | installed, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.transfers import read_file
 from tests.support.staging import store_directory, write_outputs
 from tests.support.transfers import open_transfers
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -21,7 +22,6 @@ from warrener.messages.sensors import SensorCheck
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener_plugins.testing.transfers import read_file
 from warrener_services.data_staging.executor import StageExecutor
 
 RUN, LATER_RUN = RunId("0123456789abcdef"), RunId("0123456799abcdef")

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.environment_builders import open_local_host
 from warrener.config.settings import Settings
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId, RunId
@@ -20,7 +21,6 @@ from warrener.targets.environments.store import BuiltEnvironment, get_or_build
 from warrener.worker.environment_executor import EnvironmentTaskExecutor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider
-from warrener_plugins.testing.environment_builders import open_local_host
 from warrener_services.env_setup.builders.pip import PipBuilder
 
 

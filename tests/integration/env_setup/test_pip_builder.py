@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.environment_builders import open_local_host
 from tests.support.waiting import wait_until_sync
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.system import ProcessStatus
 from warrener.targets.environments.store import BuiltEnvironment, get_or_build
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec
-from warrener_plugins.testing.environment_builders import open_local_host
 from warrener_services.env_setup.builders.pip import InstallerChoice, PipBuilder
 
 LOCK = "six==1.16.0 --hash=sha256:8abb2f1d86890a2dfb989f9a77cfcfd3e47c2a354b01111771326f8aa26e0254\n"

@@ -17,6 +17,7 @@ import httpx
 import pytest
 from sqlalchemy import update
 
+from tests.contract.suites.stores import ContentStoreTestSuite, Damage
 from tests.support.databases import POSTGRESQL
 from tests.support.gateway import TOKEN, WORKFLOW, make_http_client, make_settings, run_gateway
 from tests.support.sampling import sample
@@ -36,7 +37,6 @@ from warrener.files.uploads import UploadStore
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import UploadDownloadLink
 from warrener.packaging.uploads import Upload, read_directory
-from warrener_plugins.testing.stores import ContentStoreTestSuite, Damage
 
 DATA = os.urandom(CHUNK_BYTES + 1_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()

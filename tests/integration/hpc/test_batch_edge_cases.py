@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 from tests.support.attempts import is_alive, python, read_text_or_empty
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
@@ -40,7 +41,6 @@ from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.target import BatchTarget
-from warrener_plugins.testing.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 
 WAIT_FOR_GO_SCRIPT = "echo ran >> count; while [ ! -e go ]; do sleep 0.1; done; wc -l < count"
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.sampling import sample
 from tests.support.servers.process import run_server
@@ -34,7 +35,6 @@ from warrener.targets.host_checks import HostCommandResult
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
-from warrener_plugins.testing.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 
 
 @pytest.fixture

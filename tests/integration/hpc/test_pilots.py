@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.targets import REF, read_output, start_job, wait_for_end
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, make_batch_target
 from tests.support.waiting import wait_until
 from warrener.core.pilots import PilotConfig
 from warrener.targets.base import Job, JobHandle, JobLost, JobResources
-from warrener_plugins.testing.targets import REF, read_output, start_job, wait_for_end
 
 WAITS = "touch started; until [ -e go ]; do sleep 0.1; done"
 GROWS = "{ head -c 300M /dev/zero; sleep 60; } | tail"

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.targets import REF, read_output, start_job, wait_for_end
 from tests.support.account import get_ordinary_account
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
@@ -34,7 +35,6 @@ from warrener.targets.host_checks import HostCommandResult
 from warrener.worker.targets import create_provider
 from warrener_plugins.hpc.batch.base import BatchSystemCommand
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
-from warrener_plugins.testing.targets import REF, read_output, start_job, wait_for_end
 from warrener_services.cli.doctor.targets import run_test_job
 
 KILLS_ITS_RUNNER = "kill -KILL $PPID"

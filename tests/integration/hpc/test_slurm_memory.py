@@ -14,12 +14,12 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from tests.contract.suites.targets import REF, start_job, wait_for_end
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, has_slurm, make_batch_target
 from warrener.core.pilots import PilotConfig
 from warrener.targets.base import Job, JobResources
-from warrener_plugins.testing.targets import REF, start_job, wait_for_end
 
 TIMEOUTS = FAST_TIMEOUTS._replace(report_wait_s=60)
 GROWS = "head -c 300M /dev/zero | tail >/dev/null"

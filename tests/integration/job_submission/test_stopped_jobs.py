@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.targets import REF, cancel_all
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.sshd import SshServer
 from tests.support.slurm import make_batch_target
@@ -22,7 +23,6 @@ from warrener.targets.host_checks import HostCommandResult
 from warrener.worker.attempt_runner import AttemptRunner
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.models import ActiveAttempt
-from warrener_plugins.testing.targets import REF, cancel_all
 from warrener_services.job_submission import executor
 
 SEVEN = 'echo 7 > "$WARRENER_OUTPUT"'

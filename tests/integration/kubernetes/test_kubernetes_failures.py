@@ -12,6 +12,15 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.targets import (
+    REF,
+    is_running,
+    output_contains,
+    read_output,
+    shell,
+    start_job,
+    wait_for_end,
+)
 from tests.support.kubernetes import ApiRelay, build_config, close_providers, evict_pod, make_provider
 from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
 from tests.support.waiting import wait_until
@@ -31,15 +40,6 @@ from warrener_plugins.kubernetes.api import KubernetesError
 from warrener_plugins.kubernetes.protocol import SCRATCH_DIR
 from warrener_plugins.kubernetes.provider import KubernetesTargetProvider
 from warrener_plugins.kubernetes.target import KubernetesTarget
-from warrener_plugins.testing.targets import (
-    REF,
-    is_running,
-    output_contains,
-    read_output,
-    shell,
-    start_job,
-    wait_for_end,
-)
 
 MIB = 1024 * 1024
 TIMEOUT_S = 200

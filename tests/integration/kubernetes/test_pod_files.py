@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.stores import write_contents
 from tests.support.servers.s3 import ACCESS_KEY, SECRET_KEY, Bucket
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
@@ -24,7 +25,6 @@ from warrener_plugins.kubernetes.config import KubernetesConfig
 from warrener_plugins.kubernetes.job_host import PodHost, check_storage, parse_report
 from warrener_plugins.kubernetes.pod_files import PodFilesReport, stage_in, stage_out
 from warrener_plugins.s3.storage import S3Storage
-from warrener_plugins.testing.stores import write_contents
 
 REF = AttemptRef(RunId("run"), 1, 1)
 INPUT = Entry("data/input", "file", 0o750, 10**18, 4, hashlib.sha256(b"data").hexdigest())

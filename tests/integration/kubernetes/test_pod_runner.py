@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.targets import is_running, output_contains, read_output, shell, start_job, wait_for_end
 from tests.support.kubernetes import build_config, close_providers, evict_pod, make_target
 from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
 from tests.support.waiting import wait_until
 from warrener.targets.base import Job, JobHandle, JobLost, Target
 from warrener_plugins.kubernetes import protocol
-from warrener_plugins.testing.targets import is_running, output_contains, read_output, shell, start_job, wait_for_end
 
 
 @pytest.fixture

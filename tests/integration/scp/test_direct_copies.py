@@ -19,13 +19,13 @@ import pytest
 import structlog
 from structlog.testing import capture_logs
 
+from tests.contract.suites.transfers import OWNER
 from tests.support.servers.sshd import SshServer
 from tests.support.ssh import get_noisy_sshd, replace_program
 from tests.support.waiting import wait_until
 from warrener.files.transfers.base import TransferSourceFile
 from warrener.ssh.connections import SshConnectionPool
 from warrener_plugins.scp.direct_copy import _build_from_option
-from warrener_plugins.testing.transfers import OWNER
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.sftp.transfer import SftpTransfer
 

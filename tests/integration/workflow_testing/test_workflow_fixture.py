@@ -297,7 +297,7 @@ def test_timeout_explains_the_wait_and_stops_the_jobs(run_workflow, tmp_path):
 def test_loading_the_plugin_imports_nothing_of_the_engine():
     code = "import sys, warrener_plugins.workflow_testing.plugin; print(*sys.modules)"
     modules = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split()
-    assert not {"warrener", "warrener_services", "warrener_plugins.testing", "pydantic"} & {*modules}
+    assert not {"warrener", "warrener_services", "pydantic"} & {*modules}
 
 
 @pytest.mark.slow

@@ -10,10 +10,10 @@ import pytest
 import typer
 from typer.testing import CliRunner
 
+from tests.contract.suites.commands import CliCommandTestSuite, _find_module, _list_heavy_imports
 from tests.support.plugins import register_documented_plugin, register_plugin
 from warrener.client.sync_client import Client
 from warrener.plugins import PluginError
-from warrener_plugins.testing.commands import CliCommandTestSuite, _find_module, _list_heavy_imports
 from warrener_services.cli.__main__ import app
 from warrener_services.cli.command_groups import COMMANDS, list_command_names
 

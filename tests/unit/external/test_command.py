@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.contract.suites.external_adapters import ExternalAdapterTestSuite
 from tests.support.external_job_harness import ExternalJobHarness, read_doc_example
 from tests.support.gateway import write_secret
 from warrener.config.settings import Settings
@@ -17,7 +18,6 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.external.base import ADAPTERS
 from warrener.messages.reports import AttemptOutcome
 from warrener_plugins.external import executor
-from warrener_plugins.testing.external_adapters import ExternalAdapterTestSuite
 
 NAP = yaml.safe_load(read_doc_example("yaml", "systems:"))["systems"]["command-nap"]
 

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
+from tests.contract.suites.external_adapters import ExternalAdapterTestSuite
 from tests.support.external_job_harness import ExternalJobHarness
 from tests.support.gateway import write_secret
 from warrener.client.requests import HttpRequest
 from warrener.config.settings import Settings
 from warrener.external.base import ADAPTERS
-from warrener_plugins.testing.external_adapters import ExternalAdapterTestSuite
 
 
 class JobApiHandler(BaseHTTPRequestHandler):

@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.contract.suites.targets import REF
 from warrener.config.config_file import load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError, TaskFailedError
@@ -21,7 +22,6 @@ from warrener_plugins.kubernetes.logs import PodLog, PodOutputReader
 from warrener_plugins.kubernetes.manifests import build_job_manifest
 from warrener_plugins.kubernetes.protocol import LogRecord
 from warrener_plugins.kubernetes.status import get_final_status
-from warrener_plugins.testing.targets import REF
 from warrener_services.cli.launch.target_workers import get_target_name
 
 

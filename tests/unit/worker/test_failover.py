@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.targets import REF
 from tests.support.waiting import wait_until
 from warrener.core.clock import SystemClock
 from warrener.core.errors import FencedError
@@ -22,7 +23,6 @@ from warrener.targets import active_worker_lease
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.processes import ProcessIdentity
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator, WorkerFailoverLeaseRecord
-from warrener_plugins.testing.targets import REF
 
 LEASE_S = 0.6
 

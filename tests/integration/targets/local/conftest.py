@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.targets import ENV, cancel_all
 from warrener.targets.base import Job
 from warrener.targets.local import LocalTarget
-from warrener_plugins.testing.targets import ENV, cancel_all
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ import signal
 
 import pytest
 
+from tests.contract.suites.targets import start_job, wait_for_end
 from tests.support.waiting import wait_until
 from warrener.targets.base import CheckpointConfig
-from warrener_plugins.testing.targets import start_job, wait_for_end
 
 
 @pytest.fixture

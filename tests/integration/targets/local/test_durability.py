@@ -6,8 +6,8 @@ import math
 
 import pytest
 
+from tests.contract.suites.targets import REF, shell, start_job, wait_for_end
 from warrener.targets import local
-from warrener_plugins.testing.targets import REF, shell, start_job, wait_for_end
 
 TRACING_SERVER = """
 import _socket, os, sys

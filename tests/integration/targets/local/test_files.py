@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from tests.contract.suites.targets import REF, get_deadline_s, read_output, shell, start_job, wait_for_end
 from tests.support.attempts import (
     find_pids_with_env,
     get_command_pid,
@@ -18,7 +19,6 @@ from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
 from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
-from warrener_plugins.testing.targets import REF, get_deadline_s, read_output, shell, start_job, wait_for_end
 
 
 @pytest.mark.slow

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.contract.suites.targets import REF, read_output, shell, start_job, wait_for_end
 from tests.support.attempts import get_runner_pid, is_alive
 from tests.support.waiting import wait_until
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.targets import local
-from warrener_plugins.testing.targets import REF, read_output, shell, start_job, wait_for_end
 
 NEXT = AttemptRef(REF.run, REF.n, REF.attempt + 1)
 BREAKS = f"""

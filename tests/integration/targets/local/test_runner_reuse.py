@@ -13,12 +13,12 @@ from random import Random
 import psutil
 import pytest
 
+from tests.contract.suites.targets import REF, read_output, shell, start_job, wait_for_end
 from tests.support.attempts import get_runner_pid, is_alive, python
 from tests.support.waiting import wait_until
 from warrener.targets import attempt_dir, local
 from warrener.targets.base import JobLost, JobResources
 from warrener.targets.local import LocalTarget
-from warrener_plugins.testing.targets import REF, read_output, shell, start_job, wait_for_end
 
 WAIT_FOR_GO = shell("until [ -e go ]; do sleep 0.02; done")
 DESCRIBE_SELF = shell(

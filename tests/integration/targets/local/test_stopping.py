@@ -9,6 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.contract.suites.targets import get_deadline_s, shell, start_job, wait_for_end
 from tests.support.attempts import (
     find_pids_with_env,
     get_command_pid,
@@ -22,7 +23,6 @@ from tests.support.attempts import (
 from tests.support.waiting import wait_until
 from warrener.targets.base import JobLost
 from warrener.targets.local import LocalTarget
-from warrener_plugins.testing.targets import get_deadline_s, shell, start_job, wait_for_end
 
 
 class TestStops:

@@ -76,5 +76,5 @@ def _iter_commands(command: Any) -> Iterator[Any]:
 @cache
 def _list_heavy_imports(module: str) -> list[str]:
     code = f"import sys; sys.path = {sys.path!r}; import {module}; print(*sys.modules)"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)  # noqa: S603 - our code
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     return [name for name in _HEAVY_MODULES if name in done.stdout.split()]

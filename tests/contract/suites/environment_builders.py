@@ -66,7 +66,7 @@ class EnvironmentBuilderTestSuite:
 
     @pytest.mark.parametrize("requirement", ["", "--index-url=https://example.org", "a\n--no-verify"])
     async def test_requirement_cannot_inject_options(self, builder: EnvironmentBuilder, requirement: str) -> None:
-        with pytest.raises(ValueError):  # noqa: PT011 - each builder has its own message
+        with pytest.raises(ValueError):
             builder.validate_requirement(requirement)
 
     async def test_platform_does_not_change_between_plans(
@@ -102,7 +102,7 @@ class EnvironmentBuilderTestSuite:
         self, builder: EnvironmentBuilder, case: EnvironmentBuilderTestCase, tmp_path: Path
     ) -> None:
         building = asyncio.create_task(_build(builder, case.request, tmp_path))
-        while not (building.done() or _list_environments(tmp_path)):  # noqa: ASYNC110 - there is no event for it
+        while not (building.done() or _list_environments(tmp_path)):
             await asyncio.sleep(0)
         building.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -33,7 +33,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
-DATA = Random(0).randbytes(300_000)  # noqa: S311 - test data
+DATA = Random(0).randbytes(300_000)
 DIGEST = hashlib.sha256(DATA).hexdigest()
 RUN = RunId("0123456789abcdef")
 OWNER = TransferOwner("0123456789abcdef")

@@ -36,7 +36,7 @@ def write_contents(directory: Path, *contents: bytes) -> dict[str, Path]:
 
 
 def _generate(size_bytes: int, seed: int = 0) -> bytes:
-    return Random(seed).randbytes(size_bytes)  # noqa: S311 - test data
+    return Random(seed).randbytes(size_bytes)
 
 
 def _ignore(_size_bytes: int) -> None:
@@ -153,7 +153,7 @@ class ContentStoreTestSuite:
 
     @pytest.mark.parametrize("key", ["", "../" + "0" * 64, "0" * 64 + "/../other", "0" * 64 + "\n"])
     async def test_malformed_key_is_rejected(self, store: ContentStore, received: DirectoryStore, key: str) -> None:
-        with pytest.raises(OSError):  # noqa: PT011 - each store has its own message
+        with pytest.raises(OSError):
             await store.get([key], received, _ignore)
 
     async def test_listing_has_the_size_and_time_of_each_content(

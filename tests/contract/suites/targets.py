@@ -147,7 +147,7 @@ async def output_contains(target: Target, started: JobHandle, text: str) -> bool
 async def wait_for_output(target: Target, started: JobHandle, text: str) -> None:
     """Wait until a job's standard output contains a text."""
     async with asyncio.timeout(_WAIT_TIMEOUT_S):
-        while not await output_contains(target, started, text):  # noqa: ASYNC110 - there is no event
+        while not await output_contains(target, started, text):
             await asyncio.sleep(_POLL_INTERVAL_S)
 
 
@@ -397,7 +397,7 @@ class TargetTestSuite(_JobFixtures):
         with testbed.make_unresponsive():
             assert isinstance((await target.poll([started], timeout_s))[REF], JobStatusUnknown)
         async with asyncio.timeout(_WAIT_TIMEOUT_S):
-            while not is_running((await target.poll([started], 0))[REF]):  # noqa: ASYNC110 - there is no event
+            while not is_running((await target.poll([started], 0))[REF]):
                 await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def test_finished_job_reports_exit_code_and_duration(self, target: Target, job: JobFactory) -> None:
@@ -446,7 +446,7 @@ class TargetTestSuite(_JobFixtures):
         started = await start_job(target, job(*shell(script), timeout_s=expiry.timeout_s), lease_s=expiry.lease_s)
         started_s = get_deadline_s(0)
         await wait_for_output(target, started, "started")
-        time.sleep(max(0.0, started_s + _EXPIRY_S + 2.0 - get_deadline_s(0)))  # noqa: ASYNC251 - freezes the worker
+        time.sleep(max(0.0, started_s + _EXPIRY_S + 2.0 - get_deadline_s(0)))
         ended = await _wait_for_result(target, started)
         assert (ended.stop_reason, ended.exit_code) == (expiry.stop_reason, 5 if expiry.timeout_s else -signal.SIGKILL)
 

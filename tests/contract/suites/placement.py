@@ -33,7 +33,7 @@ def generate_problem(
 
     With `is_mixed`, the groups need different amounts of resources.
     """
-    rng = Random(seed)  # noqa: S311 - test data
+    rng = Random(seed)
     requirements = [parse_requirement(text) for text in ("ssd", "cpus >= 8", "not ssd")]
     nodes = [
         PlacementNode(
