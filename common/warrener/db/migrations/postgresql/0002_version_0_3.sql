@@ -116,6 +116,7 @@ WHERE runs.finished_at IS NULL AND runs.tasks > 0 AND (
         SELECT 1 FROM jsonb_each(CAST(definition AS JSONB) -> 'tasks') AS task
         WHERE task.value ?| ARRAY['repeat', 'generates_tasks', 'abort_on', 'sets_result']
             OR (task.value -> 'retries') ?| ARRAY['change', 'child']
+            OR (task.value -> 'external') ?| ARRAY['reads', 'writes']
     )
 );
 INSERT INTO inbox_items (type, subject, body, at)

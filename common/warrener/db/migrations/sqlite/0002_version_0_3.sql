@@ -118,6 +118,8 @@ WHERE runs.finished_at IS NULL AND runs.tasks > 0 AND (
         WHERE field.key IN ('repeat', 'generates_tasks', 'abort_on', 'sets_result')
             OR json_type(task.value, '$.retries.change') IS NOT NULL
             OR json_type(task.value, '$.retries.child') IS NOT NULL
+            OR json_type(task.value, '$.external.reads') IS NOT NULL
+            OR json_type(task.value, '$.external.writes') IS NOT NULL
     )
 );
 INSERT INTO inbox_items (type, subject, body, at)
