@@ -4383,21 +4383,6 @@ components:
           - type: 'null'
           default: null
           title: Exit Code
-        parent:
-          anyOf:
-          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
-            type: string
-          - type: 'null'
-          default: null
-          title: Parent
-        parent_n:
-          anyOf:
-          - maximum: 2147483647
-            minimum: 0
-            type: integer
-          - type: 'null'
-          default: null
-          title: Parent N
         paused:
           default: false
           title: Paused
@@ -4697,7 +4682,6 @@ components:
       - job
       - call
       - switch
-      - workflow
       - approve
       - wait
       - driver
