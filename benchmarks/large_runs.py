@@ -43,7 +43,7 @@ class _LatencyProbe:
 
 
 async def large(installation: BenchmarkInstallation, tasks: int) -> dict[str, object]:
-    """Measure others' latency while a run and a map of `--tasks` are expanded, paused, resumed, cancelled and rerun."""
+    """Measure others' latency while a run and a map of `--tasks` are expanded, paused, resumed and cancelled."""
     found: dict[str, object] = {"tasks": tasks}
     items = {"over": [*range(tasks)], "max_items": tasks}
     workflows: dict[str, dict[str, Any]] = {
@@ -97,7 +97,6 @@ async def _run_operations(
         ("pause", {RunState.RUNNING}, lambda states: TaskState.READY not in states),
         ("resume", {RunState.RUNNING}, lambda states: TaskState.WAITING not in states),
         ("cancel", {RunState.CANCELLED}, lambda states: states.keys() <= FINAL_TASK_STATES),
-        ("rerun", {RunState.RUNNING}, lambda states: states.keys() <= {TaskState.READY, TaskState.DEFERRED}),
     ]
     for action, run_states, is_done in steps:
         started_s = time.monotonic()

@@ -12,7 +12,6 @@ from random import Random
 from typing import Any, Literal, TypeVar
 from weakref import finalize
 
-import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from sqlalchemy import Connection
 from sqlalchemy import Engine as SqlEngine
@@ -66,7 +65,7 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
-from warrener_services.scheduler.handlers import chunked_writes, run_commands
+from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
 from warrener_services.scheduler.loop.limit_allocator import draw_tokens, rebalance_allocations
 from warrener_services.scheduler.state.polling import BUSY_PERIOD, POLL_INTERVAL
 from warrener_services.scheduler.tick.activity import TickActivity
@@ -384,7 +383,7 @@ class SchedulerHarness:
     def expand_run(self, run: RunId) -> None:
         """Plan a large run, as the scheduler loop does outside of the ticks."""
         expansion = self.engine.state.runs.expansions[run]
-        expansion.chunks.extend(self.transact_quietly(self.engine.build_planning_job(run, expansion, self.now).plan))
+        expansion.chunks.extend(self.transact_quietly(NewRunPlanningJob(run, self.now).plan))
         self.engine.state.schedule_poll(self.now)
 
     def advance(self, **duration: float) -> None:
@@ -598,7 +597,7 @@ def _check_run(run: RunRow, rows: list[TaskRow]) -> None:
     assert run.unfinished == missing + sum(row.finished_at is None for row in rows)
     assert run.failed == sum(row.has_failed and not row.excused for row in rows)
     assert run.cancelled == counted[TaskState.CANCELLED]
-    assert run.rerun_pending or ((run.previous_state or run.state) in final) == (run.unfinished == 0)
+    assert (run.state in final) == (run.unfinished == 0)
     assert (run.state in final) == (run.finished_at is not None)
 
 
@@ -659,12 +658,3 @@ def finish_call(harness: SchedulerHarness, worker: FakeWorker, name: str, *, cod
         )
     else:
         harness.deliver(worker.report(dispatch, output=output))
-
-
-@contextmanager
-def force_chunking(monkeypatch: pytest.MonkeyPatch, max_tasks: int = 0) -> Iterator[None]:
-    """Treat finished runs with more than `max_tasks` tasks as large, so that they resume in chunks of one task."""
-    with monkeypatch.context() as patch:
-        patch.setattr(run_commands, "LARGE_RUN_TASKS", max_tasks)
-        patch.setattr(chunked_writes, "CHUNK_TASKS", 1)
-        yield

@@ -42,7 +42,7 @@ class RunCommandRequest(RequestModel):
 
 
 class RerunRequest(RunCommandRequest):
-    """A request to run some tasks of a run again or to start a linked run."""
+    """A request to start a linked run, which continues a finished one."""
 
     tasks: list[TaskNameText] = Field(
         default=[],
@@ -53,15 +53,12 @@ class RerunRequest(RunCommandRequest):
     skip_downstream: bool = Field(
         default=False, description="Rerun only the named tasks, without their downstream tasks."
     )
-    cancel: bool = Field(
-        default=False, description="Cancel the current attempts of these tasks instead of rejecting the request."
+    workflow: dict[str, Json] | None = Field(default=None, description="An edited definition.")
+    params: dict[str, Json] = Field(default={}, description="New values for some parameters.")
+    key: KeyText | None = Field(default=None, description="An idempotency key for the linked run.")
+    max_parallel: int | None = Field(
+        default=None, ge=1, le=MAX_PARALLEL, description="Replaces the `max_parallel` of the earlier run."
     )
-    fresh_items: bool = Field(
-        default=False, description="Make maps among these tasks determine their items again and rerun all of them."
-    )
-    workflow: dict[str, Json] | None = Field(default=None, description="An edited definition for a linked run.")
-    params: dict[str, Json] = Field(default={}, description="New values for some parameters of a linked run.")
-    key: KeyText | None = Field(default=None, description="An idempotency key for a linked run.")
 
 
 class ChangeRunRequest(RunCommandRequest):
@@ -119,6 +116,7 @@ class AuditEntryView(ResponseModel):
     `actor` is the authenticated user or, for the built-in administrator, a text like `token (claims to be 'ada')`.
     """
 
+    run: LongString
     action: LongString
     at: UtcDatetime
     actor: LongString | None = None
@@ -130,6 +128,8 @@ class AuditEntryView(ResponseModel):
     )
 
 
+MAX_LISTED_CHAIN = 100
+"""The maximum number of runs of a chain that are listed with one of them."""
 MAX_BULK_RUNS = 10_000
 """The maximum number of runs that one request can name."""
 
@@ -321,22 +321,22 @@ class RunView(ResponseModel):
     )
     site: LongString | None = None
     continues: LongString | None = Field(default=None, description="For a linked run, the ID of the run it continues.")
+    first_run: LongString | None = Field(
+        default=None, description="For a linked run, the first run of its chain, whose ID is `run.id` in templates."
+    )
+    latest_run: LongString | None = Field(
+        default=None, description="If a linked run continues this one, the latest run of the chain."
+    )
     accepted_at: UtcDatetime
     finished_at: UtcDatetime | None = None
     task_count: Int64 = Field(
         default=0,
-        description="The number of tasks, including replaced map items. It is 0 until a scheduler starts the run.",
+        description="The number of tasks. It is 0 until a scheduler starts the run.",
     )
     unfinished: Int64 = 0
     failed: Int64 = 0
     cancelled: Int64 = 0
-    paused_at: UtcDatetime | None = Field(
-        default=None, description="When the run was paused. On a finished run, it means that the run is being reopened."
-    )
-    resume_pending: bool = Field(
-        default=False,
-        description="The run has finished, but a rerun or skip is waiting for its scheduler. Not set in lists of runs.",
-    )
+    paused_at: UtcDatetime | None = Field(default=None, description="When the run was paused.")
     failure: RunFailureView | None = Field(
         default=None, description="Why a failed run failed. It is set in lists of runs and in a run's details."
     )
@@ -357,8 +357,7 @@ class RunView(ResponseModel):
 
     @property
     def is_finished(self) -> bool:
-        """Whether the run has ended and is not about to be reopened."""
-        return self.state in FINAL_RUN_STATES and self.paused_at is None and not self.resume_pending
+        return self.state in FINAL_RUN_STATES
 
     def _get_cells(self) -> dict[str, object]:
         failure = self.failure
@@ -383,6 +382,7 @@ class BulkCommandResult(ResponseModel):
 
     run: LongString
     problem: LongString = Field(default="", description="Why the request has no effect on this run.")
+    linked_run: LongString | None = Field(default=None, description="For a rerun, the run that has been started.")
     summary: RunView | None = Field(
         default=None, description="In a dry run, the run as lists show it, unless it does not exist."
     )
@@ -400,7 +400,7 @@ class CheckInputsRequest(RunCommandRequest):
 
 
 class ChangedInputs(ResponseModel):
-    """The tasks whose results a rerun would not keep, because their inputs have changed."""
+    """The changes to the inputs that a run's tasks have read."""
 
     summary: LongString = Field(default="", description="Names the first few changes. Empty if there are none.")
 
@@ -430,7 +430,10 @@ class RunDetailView(RunView):
         default=0, description="The number of tasks that were omitted because of the requested limit."
     )
     audit_log: ResponseList[AuditEntryView] = Field(
-        default=[], description="The run's audit log of user commands, oldest first."
+        default=[], description="The user commands for the run and the earlier runs of its chain, oldest first."
+    )
+    chain: ResponseList[RunView] = Field(
+        default=[], description="If the run is linked to others, the latest runs of their chain, oldest first."
     )
     interruption: LongString = Field(
         default="",

@@ -86,10 +86,7 @@ class Run(BlockingWrapper[AsyncRun]):
     explain = blocking(AsyncRun.explain)
 
     def rerun(self) -> RunCommandResponse:
-        """Run the failed and cancelled tasks of the run again.
-
-        A Python workflow continues in a linked run, to which this handle then refers.
-        """
+        """Run the failed and cancelled tasks again in a linked run, to which this handle then refers."""
         response = get_result(self._wrapped.rerun())
         self.id, self.key = response.id, response.key
         return response

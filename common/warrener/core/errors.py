@@ -157,6 +157,10 @@ class DependentWriteError(WarrenerError):
     """A database change was not written, because it depends on an earlier change that could not be written."""
 
 
+class InvalidStateError(Exception):
+    """A command is not possible in its run's current state. The scheduler records the message in the audit log."""
+
+
 class IllegalTransitionError(WarrenerError):
     """The requested state change is not allowed from the current state of the task or run."""
 

@@ -33,6 +33,9 @@ DEFAULT_PROJECT = "default"
 ITEM_NAME_PATTERN = r"(?:[^/\[]+\[[^\]]*\])+"
 """The pattern of a map item's name, `map[key]`. The key may contain any character except a closing bracket."""
 
+WORK_TAG_PREFIX = "work:"
+"""Starts the tag by which `warrener run` finds the runs with the same definition and parameters."""
+
 LAST_RUN_NAME = "last"
 """The name of the most recently submitted run. It cannot be an ID prefix, because IDs contain no `l`."""
 

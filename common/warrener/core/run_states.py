@@ -32,16 +32,20 @@ class RunTransition(StrEnum):
     SUCCEED = "succeed"
     FAIL = "fail"  # A task failed, or the run cannot be planned.
     CONFIRM_CANCEL = "confirm_cancel"  # All tasks have finished, and some of them were cancelled.
-    REOPEN = "reopen"  # A user retries the run.
-    REPLAN = "replan"  # A user retries a run that ended before it had any tasks.
-    QUEUE = "queue"  # A user restarts the run, and it must pass admission first.
+
+
+class RerunMode(StrEnum):
+    """What a linked run does with the tasks that a user has selected."""
+
+    FROM = "from"  # They run again, and so do the tasks downstream.
+    ONLY = "only"  # They run again, and all other tasks keep their results.
+    SKIP = "skip"  # They get the result that the user has given, and the tasks downstream run.
 
 
 S, M = RunState, RunTransition
 
 RUN_TRANSITIONS: dict[tuple[RunState, RunTransition], RunState] = {
     (S.ACCEPTED, M.EXPAND): S.RUNNING,
-    (S.ACCEPTED, M.SUCCEED): S.SUCCEEDED,  # A queued restart returns to its previous final state.
     (S.ACCEPTED, M.FAIL): S.FAILED,  # The run cannot be planned.
     (S.ACCEPTED, M.CONFIRM_CANCEL): S.CANCELLED,  # The run has no tasks yet.
     (S.RUNNING, M.CANCEL): S.CANCELLING,
@@ -52,18 +56,10 @@ RUN_TRANSITIONS: dict[tuple[RunState, RunTransition], RunState] = {
     (S.CANCELLING, M.SUCCEED): S.SUCCEEDED,  # The run finished before the cancellation took effect.
     (S.CANCELLING, M.FAIL): S.FAILED,
     (S.CANCELLING, M.CONFIRM_CANCEL): S.CANCELLED,
-    (S.SUCCEEDED, M.REOPEN): S.RUNNING,
-    (S.SUCCEEDED, M.QUEUE): S.ACCEPTED,
-    (S.FAILED, M.REOPEN): S.RUNNING,
-    (S.FAILED, M.REPLAN): S.ACCEPTED,
-    (S.FAILED, M.QUEUE): S.ACCEPTED,
-    (S.CANCELLED, M.REOPEN): S.RUNNING,
-    (S.CANCELLED, M.REPLAN): S.ACCEPTED,
-    (S.CANCELLED, M.QUEUE): S.ACCEPTED,
 }
 
 FINAL_RUN_STATES = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED})
-"""The states of a finished run. Only a user's command moves a run out of them."""
+"""The states of a finished run. No transition leaves them; a linked run continues the work instead."""
 
 INTERRUPTED = "the command that started the run was interrupted"
 """The reason with which `warrener run` cancels its run after Ctrl-C. Repeating the command resumes such a run."""

@@ -47,7 +47,7 @@ class TaskTransition(StrEnum):
     RETRY = "retry"  # The attempt failed, and the task has retries left.
     REPEAT = "repeat"  # Another attempt follows after a delay, without using up a retry.
     SUCCEED = "succeed"
-    HOLD = "hold"  # The run is paused, or the task is restarted.
+    HOLD = "hold"  # The run is paused, or the task is about to be skipped.
     DEFER = "defer"  # The task starts to wait for other work.
     UNDEFER = "undefer"  # The event that the deferred task was waiting for has occurred.
     RESOLVE = "resolve"  # A task that needs no worker has completed.
@@ -57,7 +57,6 @@ class TaskTransition(StrEnum):
     EXPIRE = "expire"
     SKIP = "skip"  # The run takes another branch.
     UPSTREAM_FAIL = "upstream_fail"
-    REOPEN = "reopen"  # A user retries the run.
 
 
 class TaskFlag(IntFlag):
@@ -65,14 +64,15 @@ class TaskFlag(IntFlag):
 
     NONE = 0
     SURVIVES_WORKER = 4  # The attempt keeps running without its worker and without a lease, as a batch job does.
-    APPROVED = 8  # The task was approved, so its further attempts need no approval. A rerun clears this flag.
+    PASSED_GATE = 8  # The task's delay is over and it was approved, so its further attempts wait for neither.
     CACHE_HIT = 16  # The task succeeded with a cached result.
     HAS_NOTE = 32  # The task succeeded, but its message is a warning.
-    FORCED = 128  # A user has rerun the task, so it does not take a cached result. Nor do its items.
+    FORCED = 128  # A user has selected the task in a rerun, so it takes no earlier or cached result.
     TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted.
-    IRREPRODUCIBLE = 1024  # Its missing outputs were created again with other contents, so it must be rerun.
     HELPER = 2048  # The task only works on the files or the environment of its parent, or of a batch of tasks.
     UNCOUNTED = 4096  # The task executes a workflow function, or only gives it the time or its state.
+    OVERRIDDEN = 8192  # A user has skipped the task, or has marked it as succeeded.
+    NOT_REPEATED = 16384  # The task has failed without running, because its linked run does not repeat it.
 
 
 class DeferredWaitType(StrEnum):
@@ -170,19 +170,10 @@ TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
     (S.CANCELLING, M.SUCCEED): S.SUCCEEDED,  # The attempt finished before it could be killed.
     (S.CANCELLING, M.DEFER): S.DEFERRED,  # The attempt launched an external job, which must be killed.
     (S.CANCELLING, M.CONFIRM_CANCEL): S.CANCELLED,
-    (S.FAILED, M.REOPEN): S.WAITING,
-    (S.CANCELLED, M.REOPEN): S.WAITING,
-    (S.EXPIRED, M.REOPEN): S.WAITING,
-    (S.UPSTREAM_FAILED, M.REOPEN): S.WAITING,
-    (S.SUCCEEDED, M.REOPEN): S.WAITING,  # An upstream task is being reopened.
-    (S.SKIPPED, M.REOPEN): S.WAITING,
 }
 
 FINAL_TASK_STATES = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED, S.EXPIRED, S.SKIPPED, S.UPSTREAM_FAILED})
-"""The states of a finished task.
-
-Only `REOPEN` leaves these states, when a user retries, reruns or skips a task. A message never does.
-"""
+"""The states of a finished task. No transition leaves them."""
 
 IN_FLIGHT_STATES = frozenset({S.DISPATCHED, *MONITORED_STATES, S.UNREACHABLE, S.CANCELLING})
 """The states in which an attempt is in flight: its dispatch is on its way, or a worker holds it."""

@@ -211,7 +211,7 @@ _SUBMISSION_COLUMNS = (
 )
 _CONCURRENCY_COLUMNS = ("concurrency", "max_runs", "origin_type", "origin_id", "origin_max")
 _TIMER_COLUMNS = ("deadline_base_at", "not_before", "expires_at")
-_ADMISSION_COLUMNS = ("waits_for", "queue_priority", "previous_state", "previous_finished_at", "rerun_pending")
+_ADMISSION_COLUMNS = ("waits_for", "queue_priority")
 _RUN_CHANGES = (
     "state",
     "tasks",
@@ -251,7 +251,9 @@ _RUN_EDITS = (
             ("paused_at",),
             _RUN_RULE_COLUMNS,
             ("groups", "max_parallel"),
-            ("force", "check_inputs", "trigger_chain", "target", "submitted_by", "continues", "repeated_tasks"),
+            ("force", "check_inputs", "trigger_chain", "target", "submitted_by"),
+            ("continues", "first_run", "first_accepted_at", "latest_run"),
+            ("rerun_mode", "selected_tasks", "skip_output"),
             ("env_id", "waits_for_env"),
             _SUBMISSION_COLUMNS,
             _TIMER_COLUMNS,
@@ -275,6 +277,7 @@ _RUN_EDITS = (
             _REVISION_COLUMNS,
         ),
     ),
+    _TableWriteSpec("runs.continued", "update", runs, ("id", "latest_run"), tuple, guards=1),
     _build_insert_edit("runs.annotations", run_annotations, tuple),
 )
 
@@ -301,7 +304,6 @@ _TASK_CHANGES = (
     "join_verdicts",
     "excused",
     "queued_at",
-    "first_attempt",
     "requeues",
     "flags",
     "wait_type",
@@ -319,7 +321,7 @@ _TASK_CHANGES = (
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")
 _FAILURE_COLUMNS = ("cause", "message", "exit_code")
-_BRANCH_COLUMNS = ("join_verdicts", "excused", "first_attempt")
+_BRANCH_COLUMNS = ("join_verdicts", "excused")
 _FLAG_COLUMNS = ("flags",)
 _WAIT_COLUMNS = ("wait_type", "wait_state", "files", "cache_miss")
 _SPEC_COLUMNS = (
@@ -468,10 +470,9 @@ _MESSAGE_EDITS = (
 
 
 _COMMAND_EDITS = (
-    _build_insert_edit("commands.new", run_commands, lambda command: (get_run_shard(command.run), *command, None)),
+    _build_insert_edit("commands.new", run_commands, lambda command: (get_run_shard(command.run), *command)),
     _build_insert_edit("commands.audit_entries", audit_entries),
     _TableWriteSpec("commands.done", "delete", run_commands, ("id",), lambda key: (key,)),
-    _TableWriteSpec("commands.deferred", "update", run_commands, ("id", "deferred"), tuple, guards=1),
 )
 
 # Workers
@@ -480,7 +481,6 @@ _COMMAND_EDITS = (
 _WORKER_EDITS = (
     _build_insert_edit("workers.crashes", worker_crashes, ignore_conflicts=True),
     _TableWriteSpec("workers.revived", "delete", worker_crashes, ("worker", "instance_id"), tuple),
-    _TableWriteSpec("workers.cleared_crash_counts", "delete", worker_crashes, ("run",), lambda key: (key,)),
     _TableWriteSpec("workers.progressed", "delete", worker_crashes, ("run", "n"), tuple),
     _build_insert_edit("workers.quarantines", quarantines, upsert=True),
     _TableWriteSpec("workers.cleared_quarantines", "delete", quarantines, ("host",), lambda key: (key,)),

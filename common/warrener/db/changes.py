@@ -42,6 +42,7 @@ class RunChanges:
     new: Sequence[RunRow] = ()
     updated: Sequence[RunRow] = ()
     annotations: list[RunTagOrNoteRow] = field(default_factory=list)  # Tags and notes of new runs.
+    continued: Sequence[tuple[RunId, RunId]] = ()  # Finished runs, each with its new `latest_run`.
 
 
 @dataclass(slots=True)
@@ -103,7 +104,6 @@ class RunCommandChanges:
 
     new: list[NewRunCommand] = field(default_factory=list)
     done: list[int] = field(default_factory=list)  # IDs of commands that were executed.
-    deferred: Sequence[tuple[int, bool]] = ()  # Command IDs, each with its new `deferred` flag.
     audit_entries: list[RunAuditEntry] = field(default_factory=list)
 
 
@@ -114,7 +114,6 @@ class WorkerFailureChanges:
     crashes: list[WorkerCrashRow] = field(default_factory=list)
     revived: list[tuple[WorkerName, InstanceId]] = field(default_factory=list)
     """Worker instances that were presumed dead but have responded again. Their crash records are deleted."""
-    cleared_crash_counts: list[RunId] = field(default_factory=list)
     """Runs that a user is retrying. The crash records of their tasks are deleted."""
     progressed: list[TaskRef] = field(default_factory=list)
     """Drivers that have completed a turn. Their crash records are deleted."""

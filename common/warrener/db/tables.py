@@ -178,13 +178,12 @@ IS_UNSUCCESSFUL = text("finished_at IS NOT NULL AND state <> 'succeeded'")
 IS_DELAYED = text("(state = 'deferred' OR (state = 'waiting' AND due_at IS NOT NULL))")
 IS_HELD = text("state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL")
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
-# A finished run that is paused is being reopened in several transactions, and holds its slots during that time.
-IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
-HOLDS_ORIGIN_SLOT = text("origin_type IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
+IS_CONCURRENT = text("concurrency IS NOT NULL AND finished_at IS NULL")
+HOLDS_ORIGIN_SLOT = text("origin_type IS NOT NULL AND finished_at IS NULL")
 IS_QUEUED = text(
-    "blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin_type IS NOT NULL OR is_backfill)"
+    "blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill)"
 )
-IS_PENDING = text("deferred IS NOT TRUE")
+IS_LINKED = text("first_run IS NOT NULL")
 IS_GRANT = text("action = 'admit'")
 IS_WAITING = text("state = 'waiting'")
 IS_OPEN = text("is_open")
@@ -356,6 +355,9 @@ runs = _build_table(
     _build_partial_index("runs_concurrent", IS_CONCURRENT, "concurrency", "blocked", "accepted_at", "id"),
     _build_partial_index("runs_paused", text("paused_at IS NOT NULL"), "shard"),
     UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
+    _build_partial_index("runs_chain", IS_LINKED, "first_run"),
+    # Two gateways cannot continue the same run.
+    Index("runs_continues", "continues", unique=True, sqlite_where=IS_LINKED, postgresql_where=IS_LINKED),
     Index("runs_created", text(format_creation_key("id"))),
     _build_partial_index("runs_accepted", IS_ACCEPTED, text(format_creation_key("id"))),
     _build_partial_index("runs_finished", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
@@ -420,7 +422,6 @@ tasks = Table(
     _build_project_column(),  # Copied from the run.
     Column("join_verdicts", SmallInteger),  # The dependency results that the task's join rule has recorded.
     Column("excused", Boolean),  # Whether the run may succeed although this task failed.
-    Column("first_attempt", Integer),  # Earlier attempts did different work and are never resumed. NULL means 1.
     Column("parent", Integer),  # The task number of the map, if this task is a map item.
     Column("flags", SmallInteger, nullable=False, server_default=text("0")),  # A combination of `TaskFlag` values.
     Column("wait_type", Text),  # The `DeferredWaitType` of a deferred task.
@@ -595,13 +596,12 @@ run_commands = Table(
     _build_id_column(),
     Column("shard", SmallInteger, nullable=False),
     Column("run", Text, nullable=False),
-    Column("action", Text, nullable=False),  # The action, such as cancel, retry, rerun, skip, pause or resume.
+    Column("action", Text, nullable=False),  # The action, such as cancel, skip, pause or resume.
     Column("at", TimestampColumnType, nullable=False),
     Column("reason", Text),
     Column("detail", Text),  # The affected tasks and further options, as JSON.
     Column("actor", Text),
-    Column("deferred", Boolean),  # Whether the command is postponed until its run is admitted.
-    _build_partial_index("run_commands_shard", IS_PENDING, "shard", "id"),
+    Index("run_commands_shard", "shard", "id"),
     _build_partial_index("run_commands_grants", IS_GRANT, "id"),
     Index("run_commands_run", "run", "id"),
 )

@@ -59,7 +59,6 @@ class RunWindowMemberState(StrEnum):
     EXPECTED = "expected"
     SKIPPED = "skipped"
     PURGED = "purged"
-    RESTARTING = "restarting"
 
 
 @dataclass(frozen=True, kw_only=True)

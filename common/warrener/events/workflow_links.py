@@ -223,7 +223,7 @@ def validate_run_windows(tx: Transaction, run: RunRow, windows: Sequence[AwaitsO
             tx,
             build_schedule_name(run.project, window_ref.fields["workflow"]),
             window_ref.fields,
-            run.logical_time or run.accepted_at,
+            run.nominal_time,
         ):
             yield f"{format_location(window_ref.path)}: {message}"
 

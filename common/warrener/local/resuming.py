@@ -14,8 +14,8 @@ ends, and the file is removed once the run's end has been seen. This gives three
     there is no file        the run is detached, or was started on another host
 
 Ctrl-C releases the command's lock and then stops the abandoned runs of the directory. Every command does the same
-before it starts a run. Stopping a run is a cancellation with `INTERRUPTED` as its reason, and resuming is a rerun.
-For a Python workflow, that starts a linked run, which gets the key and the tags that a new run would get.
+before it starts a run. Stopping a run is a cancellation with `INTERRUPTED` as its reason, and resuming starts a
+linked run, which gets the key and the tags that a new run would get.
 """
 
 from __future__ import annotations
@@ -36,8 +36,9 @@ from warrener.api.runs import RunDetailView, RunView
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.client.sync_client import Client, Run
-from warrener.client.workflow_files import LoadedWorkflow, has_driver
+from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import ConflictError, WarrenerError
+from warrener.core.ids import WORK_TAG_PREFIX
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import LOCAL_TARGET
@@ -214,7 +215,7 @@ class RunStarter:
             check_publish_bucket(destination)
         with self._locks.exclusive():
             self._locks.release()
-            previous = self._find_latest(f"work:{self._work}")
+            previous = self._find_latest(WORK_TAG_PREFIX + self._work)
             while True:
                 is_own = previous is not None and previous.key.endswith(self._nonce)
                 if previous is not None and (is_own or not force) and self._can_continue(previous):
@@ -285,7 +286,7 @@ class RunStarter:
 
     def _list_runs(self, tag: str, states: Sequence[str] = (), limit: int = 1) -> list[RunView]:
         project = self._options.get("project")
-        runs = self._client.list_runs(tags=[tag], state=states, limit=limit, project=project).runs
+        runs = self._client.list_runs(tags=[tag], state=states, limit=limit, project=project, continued=True).runs
         # Any member of the project can put these tags on a run.
         return [run for run in runs if self._identity is None or self._identity.user in (run.owner, run.submitted_by)]
 
@@ -294,6 +295,8 @@ class RunStarter:
 
     def _can_continue(self, run: RunDetailView) -> bool:
         """Return whether a run of the same work has a result that no command has reported yet."""
+        if run.latest_run is not None:
+            return False  # A linked run with an edited workflow or other parameters has taken over.
         if run.state == RunState.CANCELLING:
             self._follower.notify(f"Waiting for run {run.id} to stop.")
             run = self._wait_for_end(run.id)
@@ -350,28 +353,32 @@ class RunStarter:
             self._follower.notify(f"Resuming run {run.id} of {run.workflow}{self._describe_target(run.target)}.")
         else:
             self._follower.notify(f"Run {run.id} of {run.workflow} is already doing the same work.")
-        if (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
-            self._client.throttle(run.id, jobs or MAX_PARALLEL)
-        current = self._resume(run) if run.is_finished and run.state == RunState.CANCELLED else run
+        current: RunView = run
+        if run.state == RunState.CANCELLED:
+            current = self._resume(run, jobs or MAX_PARALLEL)
+        elif not run.is_finished and (takes_over or jobs is not None) and run.max_parallel != (jobs or MAX_PARALLEL):
+            with suppress(ConflictError):  # The run has just finished.
+                self._client.throttle(run.id, jobs or MAX_PARALLEL)
         if detach:
             self._locks.remove(current.key)
         return StartedRun(current.id, current.key, is_new=False)
 
-    def _resume(self, run: RunView) -> RunView:
-        """Rerun an interrupted run, and return the run that now does its work."""
-        key = None
-        # A run that was stopped before it had any task is rerun in place.
-        if has_driver(self._workflow.definition.definition) and self._client.get_status(run.id, max_tasks=1).tasks:
-            self._locks.hold(key := self._build_key(run.id))
-            self._locks.remove(run.key)
+    def _resume(self, run: RunView, max_parallel: int) -> RunView:
+        """Continue an interrupted run in a linked run, and return that."""
+        key = self._build_key(run.id)
+        self._locks.hold(key)
+        self._locks.remove(run.key)
         try:
-            resumed = self._run = self._client.rerun(run.id, key=key, reason="its command was repeated")
+            resumed = self._client.rerun(run.id, key=key, max_parallel=max_parallel, reason="its command was repeated")
         except ConflictError:
-            if self._client.get_status(run.id, max_tasks=0).is_finished:
+            self._locks.release()
+            self._locks.remove(key)
+            if (latest := self._client.get_status(run.id, max_tasks=0).latest_run) is None:
                 raise
-            return run  # A command on another host has resumed it.
-        if resumed.id != run.id:
-            self._follower.notify(f"It continues as run {resumed.id}.")
+            self._run = self._client.get_status(latest, max_tasks=0)  # A command on another host has resumed it.
+            return self._run
+        self._run = resumed
+        self._follower.notify(f"It continues as run {resumed.id}.")
         if resumed.changes:
             self._follower.notify(f"Finished work is repeated, because {resumed.changes}.")
         return resumed
@@ -380,7 +387,7 @@ class RunStarter:
         others = self._list_runs(f"dir:{self._place}", _UNFINISHED_STATES, limit=100)
         if not detach:
             self._locks.hold(key)  # This comes first, because the command may be killed during the submission.
-        tags = [*self._options.get("tags", ()), f"dir:{self._place}", f"work:{self._work}"]
+        tags = [*self._options.get("tags", ()), f"dir:{self._place}", WORK_TAG_PREFIX + self._work]
         # Every run gets a limit, because a run without one cannot be given one when it is resumed.
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
         run = self._run = submit_workflow(self._client, self._workflow, self._follower.notify, **options)

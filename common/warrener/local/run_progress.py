@@ -165,24 +165,16 @@ def get_display_state(task: TaskView) -> str:
     return TaskState.QUEUED if task.state in (TaskState.READY, TaskState.DISPATCHED) else task.state
 
 
-def _get_start_time(run: RunDetailView) -> datetime:
-    """Return when a run was accepted, or when it was last resumed or rerun."""
-    reruns = (entry.at for entry in run.audit_log if entry.action == "rerun" and not entry.problem)
-    return max(reruns, default=run.accepted_at)
-
-
 def format_run_time(run: RunDetailView) -> str:
-    """Format how long a run has taken, without the time before it was last resumed."""
-    return format_elapsed(_get_start_time(run), run.finished_at)
+    """Format how long a run has taken."""
+    return format_elapsed(run.accepted_at, run.finished_at)
 
 
-def format_task_time(run: RunDetailView, task: TaskView) -> str:
+def format_task_time(task: TaskView) -> str:
     """Format how long a task or map has taken. The text is empty if it has not run."""
     started_at = task.items.started_at if task.items else task.started_at
     if started_at is None or get_display_state(task) == "cached":
         return ""
-    if task.items and (task.finished_at is None or task.finished_at > _get_start_time(run)):
-        started_at = max(started_at, _get_start_time(run))
     return format_elapsed(started_at, task.finished_at)
 
 
@@ -500,7 +492,7 @@ class _WaitExplainer:
         active = {function for task, function in calls if task.state in (TaskState.DISPATCHED, TaskState.RUNNING)}
         queued = {task.n for task, function in calls if task.state is TaskState.READY and function in active}
         blocked: dict[str, TaskView | None] = {t.name: t for t in run.tasks if t.n not in queued and _is_blocked(t)}
-        if run.state == RunState.ACCEPTED or run.paused_at is not None or run.resume_pending:
+        if run.state == RunState.ACCEPTED or run.paused_at is not None:
             blocked = {"": None}
         previous, self._waits = self._waits, {name: _identify_wait(task) for name, task in blocked.items()}
         same = {name for name, wait in self._waits.items() if name in previous and previous[name] == wait}
@@ -595,7 +587,7 @@ class ProgressPrinter:
             has_ended = task.state in FINAL_TASK_STATES
             # A workflow function prints after the calls for which it has waited, and before the next ones.
             yield from output.pop(task.name, ()) if has_ended else output.pop(drivers[0], ()) if drivers else ()
-            yield from self._describe_task(run, task) if run is not None and self._is_shown(run, task) else ()
+            yield from self._describe_task(task) if run is not None and self._is_shown(run, task) else ()
         for lines in output.values():
             yield from lines
         yield from progress.notices
@@ -619,14 +611,14 @@ class ProgressPrinter:
         self._has_hidden_calls |= task.name not in shown
         return task.name in shown
 
-    def _describe_task(self, run: RunDetailView, task: TaskView) -> Iterator[str]:
+    def _describe_task(self, task: TaskView) -> Iterator[str]:
         state, has_ended = get_display_state(task), task.state in FINAL_TASK_STATES
         counts = format_map_progress(task.items) if task.items else ""
         line = f"{task.name} {state.replace('_', ' ')}"
         if (has_ended or state == TaskState.RUNNING) and self._states.get(task.name) != state:
             self._states[task.name] = state
             self._counts[task.name] = (f"{line}: {counts}", time.monotonic())
-            took = format_task_time(run, task) if has_ended else ""
+            took = format_task_time(task) if has_ended else ""
             is_unsuccessful = has_ended and task.state not in (TaskState.SUCCEEDED, TaskState.CANCELLED)
             message = (task.message or "") if is_unsuccessful or task.has_note else ""
             note = counts or message.partition("\n")[0]

@@ -9,7 +9,7 @@ from pydantic import Field
 
 from warrener.core.errors import FailureCause
 from warrener.core.field_types import MAX_INT32, MessageText, Seconds, SequenceNumber, ShortString, UtcDatetime
-from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS
+from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS, RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.base import (
@@ -21,6 +21,7 @@ from warrener.messages.base import (
     MessageBody,
     MessageModel,
     NameText,
+    RunIdText,
     Token,
     WorkerNameText,
 )
@@ -89,8 +90,10 @@ class Dispatch(AttemptScopedModel):
     """Whether the call must run in a separate process, because workers died or hung while running it."""
     progress: str = Field(default="", max_length=MAX_PROGRESS_LINE_LENGTH)
     """The previous attempt's last progress, as a line that `warrener.scheduling.attempt_progress` parses."""
-    first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
-    """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
+    first_run: RunIdText | None = None
+    """For a task of a linked run, the first run of its chain."""
+    checkpoint_owner: tuple[RunIdText, Annotated[int, Field(ge=0, le=MAX_INT32)]] | None = None
+    """The task of an earlier run from whose checkpoint the job continues."""
     layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
     """The manifests of the upstream tasks of a job or stage task. A later one takes precedence over an earlier one."""
     history: HistoryPage | None = None
@@ -113,6 +116,16 @@ class Dispatch(AttemptScopedModel):
     """The worker copies this from the grant too."""
     gpus: list[ShortString] | None = Field(default=None, max_length=1_000)
     """The GPUs that the worker assigned to the attempt, if it has any. Schedulers never set this field."""
+
+    @property
+    def chain_id(self) -> RunId:
+        """The run ID that the task's code sees. It is the same in all runs of a chain."""
+        return self.first_run or self.run
+
+    @property
+    def checkpoint_ref(self) -> TaskRef:
+        """The task after which the job's checkpoint is named."""
+        return TaskRef(*self.checkpoint_owner or (self.run, self.n))
 
 
 class DispatchBatch(MessageBody):

@@ -125,8 +125,8 @@ class InputDigests(MessageModel):
     """For a job that writes its outputs in the workflow's directory, the `content_digest` of what is there now."""
     missing: list[LayerTask] = Field(default=[], max_length=MAX_MISSING_TASKS)
     """The upstream tasks whose manifests are missing."""
-    change: MessageText = ""
-    """What has changed since the task read its inputs, if anything."""
+    change: MessageText | None = None
+    """For a query with `time_s`, what has changed since the task read its inputs. It is empty if nothing has."""
     problem: MessageText = ""
     is_task_error: bool = False
     """Whether `problem` would make the job fail, as a missing input does."""

@@ -23,6 +23,7 @@ from typing import Literal
 
 from pydantic import TypeAdapter
 
+from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 
 CacheOutcome = Literal["hits", "waited", "executed"]
@@ -132,11 +133,13 @@ class TaskWaitState:
     Attributes:
         ticket: The ticket of the wait that is in progress.
         conditions_met: Whether the task has passed its `awaits` conditions. Each iteration of a loop checks them again.
-        last_await: The latest wait for those conditions. It survives a revision of the task.
-        awaited: The values that met the conditions, as JSON. They also survive a revision.
+        last_await: The latest wait for those conditions.
+        awaited: The values that met the conditions, as JSON.
         input_digest: The `digest` of the job's `InputDigests`, which is a part of the cache key.
         input_parts: Their `parts`.
         project_outputs: Their `project_outputs`.
+        input_change: Their `change`, if a task of a linked run has asked what has changed since its predecessor ran.
+        checkpoint_owner: The task of an earlier run from whose checkpoint the job continues.
         is_uncacheable: Whether the inputs could not be hashed or have changed since, so that no result is stored.
         cache_key: The key that the task has looked up.
         first_lookup_at: When the task began to check the cache.
@@ -167,6 +170,8 @@ class TaskWaitState:
     input_digest: str | None = None
     input_parts: dict[str, str] | None = None
     project_outputs: str | None = None
+    input_change: str | None = None
+    checkpoint_owner: TaskRef | None = None
     is_uncacheable: bool = False
     cache_key: str | None = None
     first_lookup_at: datetime | None = None
@@ -201,11 +206,6 @@ class TaskWaitState:
     def has_waited(self) -> bool:
         """Whether the event processor may have a wait of the task."""
         return bool(self.ticket or self.last_await or self.first_lookup_at or self.defer_tokens or self.external_job_id)
-
-    @property
-    def history(self) -> TaskWaitState:
-        """A copy with only the last `awaits` wait and its values, which are kept when the task starts over."""
-        return TaskWaitState(last_await=self.last_await, awaited=self.awaited)
 
     @property
     def template_values(self) -> dict[str, Json]:

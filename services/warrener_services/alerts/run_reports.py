@@ -16,7 +16,7 @@ from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import RunId
 from warrener.core.json_utils import parse_json_object
 from warrener.core.redaction import redact_secrets
-from warrener.core.run_states import INTERRUPTED, RunState
+from warrener.core.run_states import INTERRUPTED
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertRow
 from warrener.db.rows.runs import RunRow
@@ -116,7 +116,7 @@ def _was_interrupted(tx: Transaction, run: RunRow, ended: AlertRow) -> bool:
     reasons = [
         entry.reason
         for entry in tx.commands.list_audit_entries(run.id)
-        if entry.action in ("cancel", "rerun") and not entry.problem and entry.at <= ended.at
+        if entry.action == "cancel" and not entry.problem and entry.at <= ended.at
     ]
     return reasons[-1:] == [INTERRUPTED]
 
@@ -145,7 +145,7 @@ def _add_task(tx: Transaction, report: RunReport, run: RunRow, alert: Alert, ui_
         if ui_url and task and not task.endswith("…"):  # A very long name was cut off.
             report = replace(report, url=ui_url + build_task_path(run.id, task))
         return replace(report, failed_task=task) if alert.kind in TASK_FAILURE_KINDS else report
-    has_failed = alert.kind == AlertKind.RUN_FAILED and run.state == RunState.FAILED  # It may have been rerun since.
+    has_failed = alert.kind == AlertKind.RUN_FAILED
     if not has_failed or (failure := tx.monitoring.find_failure(run.id)) is None:
         return report
     failure = replace(failure, message=redact_secrets(strip_control_characters(failure.message)))

@@ -272,7 +272,7 @@ class StageExecutor:
         assert spec.publish is not None
         to, publication = (
             spec.publish.destination,
-            describe_publication(spec, assignment.dispatch.workflow, assignment.ref.run),
+            describe_publication(spec, assignment.dispatch.workflow, assignment.dispatch.chain_id),
         )
         if spec.code is not None and not to.startswith("/") and not is_url(to):
             return await offer_to_client(to, publication, upstream, run)

@@ -1,7 +1,7 @@
-"""Finds the tasks of a run whose inputs have changed since they read them. A rerun must not keep their results.
+"""Describes how the inputs of a run's tasks have changed since they read them. Job workers compute the digests.
 
-The definition and the parameters of a run never change. The digest of a task's inputs is therefore the only part of its
-key that can, unless an upstream task runs again. Job workers compute the current digests.
+A linked run makes its own comparison, task by task. This one is for the questions that start nothing: whether an active
+or a succeeded run is still up to date.
 """
 
 from __future__ import annotations
@@ -17,12 +17,10 @@ from typing import NamedTuple
 
 from warrener.client.state_directory import find_project_state
 from warrener.core.errors import ConflictError, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_job_queue
 from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.base import Transaction
-from warrener.db.rows.run_commands import CHANGED_FIELD
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import WORK_STATES, TaskRow
 from warrener.messages.files import InputQuery, parse_task_files
@@ -39,30 +37,17 @@ _STARTED_STATES = (TaskState.SUCCEEDED, TaskState.FAILED, TaskState.CANCELLED, T
 
 
 class _Check(NamedTuple):
-    """A query about a task of `run`. Its `n` is the task to rerun, which may enclose that one."""
+    """A query about a task."""
 
     name: str
-    run: RunRow
     task_queue: str
     query: InputQuery
 
 
-class InputChanges(NamedTuple):
-    """The numbers of the tasks to rerun, and a text that names the first few changes."""
-
-    tasks: list[int]
-    summary: str
-
-    @property
-    def detail(self) -> dict[str, Json]:
-        """The fields of a `rerun` command that make the scheduler rerun the tasks."""
-        return {CHANGED_FIELD: self.tasks, "changes": self.summary} if self.tasks else {}
-
-
-async def find_changed_inputs(
+async def describe_changed_inputs(
     gateway: GatewayContext, run: RunRow, env_id: str | None = None, only: Collection[int] = ()
-) -> InputChanges:
-    """Return the succeeded or running tasks of a run that have read something that has changed.
+) -> str:
+    """Name the first few changes to what the succeeded or running tasks of a run have read, or return nothing.
 
     `env_id` identifies the variables of a local command. They apply if the run has finished, or has lost its own.
     `only` limits the check to the tasks with these numbers.
@@ -77,13 +62,13 @@ async def find_changed_inputs(
     env_id = env_id if env_id and run.env_id and (is_lost or run.is_finished) else run.env_id
     queues = sorted({check.task_queue for check in checks if check.task_queue})
     fallback = local if (local := get_job_queue(None)) in queues or gateway.local_server or not queues else queues[0]
-    groups: dict[tuple[str, object], list[_Check]] = defaultdict(list)
+    groups: dict[str, list[_Check]] = defaultdict(list)
     for check in checks:
-        groups[check.task_queue or fallback, check.run.location].append(check)
+        groups[check.task_queue or fallback].append(check)
     client, changes = SiteFileClient(gateway, run.project, env_id), defaultdict[str, list[_Check]](list)
-    for (task_queue, _), group in groups.items():
+    for task_queue, group in groups.items():
         try:
-            answers = await client.query_inputs([check.query for check in group], task_queue, group[0].run)
+            answers = await client.query_inputs([check.query for check in group], task_queue, run)
         except NoWorkerError as error:
             raise _build_error(run, group[0], str(error)) from error
         for check, answer in zip(group, answers, strict=True):
@@ -99,9 +84,13 @@ async def find_changed_inputs(
         for change, found in [*changes.items()][:_MAX_NAMED_CHANGES]
     ]
     more = [f"and {len(changes) - len(named):,} more"] if len(changes) > len(named) else []
-    return InputChanges(
-        sorted({check.query.n for found in changes.values() for check in found}), "; ".join(named + more)
-    )
+    return "; ".join(named + more)
+
+
+async def check_requested_files(gateway: GatewayContext, run: RunRow) -> None:
+    """Raise `ConflictError` if a run is for some requested files, and these may need other items now."""
+    if await gateway.read(partial(_is_selection, run)):
+        await describe_changed_inputs(gateway, run)
 
 
 async def check_definition(gateway: GatewayContext, run: RunRow, *, check_files: bool = True) -> None:
@@ -161,7 +150,7 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
             continue
         if row.kind == TaskKind.JOB and row.state in (*_STARTED_STATES, *WORK_STATES) and row.wait_state.awaited:
             users = [row, *(item for item in rows.values() if item.parent == n)] if row.for_each else [row]
-            yield from (_Check(name, run, "", query) for query in _build_sensor_queries(n, users))
+            yield from (_Check(name, "", query) for query in _build_sensor_queries(n, users))
         if row.for_each and row.state in _STARTED_STATES and n in readers:
             row = readers[n]
         files, is_job = parse_task_files(row.files), row.kind == TaskKind.JOB
@@ -177,7 +166,7 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
                 time_s=time.timestamp(),
                 recorded=recorded,
             )
-            yield _Check(name, run, row.task_queue if is_job else "", query)
+            yield _Check(name, row.task_queue if is_job else "", query)
 
 
 def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[InputQuery]:

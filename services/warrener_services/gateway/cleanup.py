@@ -50,7 +50,7 @@ log = structlog.get_logger(__name__)
 def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
     """Return the unfinished runs, each workflow's latest and latest successful runs, and the runs that those need.
 
-    A rerun makes an old run the one that has finished last, so both the start and the end count. A run for some
+    Both the start and the end count, and so does the start of a chain, by which its results rank. A run for some
     requested files replaces no other run, and is kept until the whole workflow has succeeded after it.
     """
     by_id, kept = {run.id: run for run in runs}, {run.id for run in runs if run.is_active}
@@ -61,12 +61,12 @@ def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
         run.id for run in runs if run.is_selection and run.accepted_at >= latest.get(run.workflow, run.accepted_at)
     )
     for candidates in (finished, succeeded):
-        for time in ("accepted_at", "finished_at"):
+        for time in ("accepted_at", "finished_at", "chain_accepted_at"):
             kept.update({run.workflow: run.id for run in sorted(candidates, key=attrgetter(time))}.values())
 
-    # A linked run takes results from the run that it continues, until all of its own tasks have succeeded.
-    incomplete = (run for run in map(by_id.__getitem__, kept) if run.is_active or run.state != RunState.SUCCEEDED)
-    return kept | {run.continues for run in incomplete if run.continues in by_id}
+    # A linked run takes results from the earlier runs of its chain, until all of its own tasks have succeeded.
+    incomplete = {run for run in kept if by_id[run].is_active or by_id[run].state != RunState.SUCCEEDED}
+    return kept | {run.id for run in runs if run.latest_run in incomplete}
 
 
 @dataclass
@@ -225,25 +225,28 @@ async def clean_project(
 
 
 async def delete_run(gateway: GatewayContext, run: RunRow) -> CleanupView:
-    """Delete a finished run, with its logs, cached results, files and code.
+    """Delete all runs of a chain, with their logs, cached results, files and code.
 
     Raises:
-        ConflictError: If the run is still needed by an unfinished one.
+        ConflictError: If one of them has not finished.
     """
     runs = await gateway.read(lambda tx: tx.file_references.list_runs(run.project))
-    if active := [other.id for other in runs if other.is_active and run.id in (other.id, other.continues)]:
+    chain = await gateway.read(lambda tx: tx.runs.list_chain(run))
+    ids = {member.id for member in chain}
+    if active := [other.id for other in runs if other.is_active and other.id in ids]:
         raise ConflictError(f"run {active[0]} has not finished; wait for it, or use `warrener cancel {active[0]}`")
-    done = await clean_project(gateway, run.project, MIN_DATETIME, deleted=[run.id])
-    await asyncio.sleep(min(DIGEST_CACHE_TTL, run.accepted_at + DIGEST_CACHE_TTL - gateway.clock.now()).total_seconds())
+    done = await clean_project(gateway, run.project, MIN_DATETIME, deleted=ids)
+    cached_until = chain[-1].accepted_at + DIGEST_CACHE_TTL
+    await asyncio.sleep(min(DIGEST_CACHE_TTL, cached_until - gateway.clock.now()).total_seconds())
 
     def delete(tx: Transaction) -> None:
-        if not tx.retention.delete_runs([run.id], gateway.clock.now()):
-            raise ConflictError(f"run {run.id} has just been restarted or deleted; see `warrener status {run.id}`")
-        tx.retention.delete_definitions([run.digest])
+        if len(tx.runs.list_chain(chain[-1])) > len(chain) or not tx.retention.delete_runs(ids, gateway.clock.now()):
+            raise ConflictError(f"run {run.id} has just been continued or deleted; see `warrener status {run.id}`")
+        tx.retention.delete_definitions([member.digest for member in chain])
 
     await gateway.write(delete)
-    packages = {other.package for other in runs if other.id == run.id and other.package}
-    if sharing := [other.id for other in runs if other.package in packages and other.id != run.id]:
+    packages = {other.package for other in runs if other.id in ids and other.package}
+    if sharing := [other.id for other in runs if other.package in packages and other.id not in ids]:
         done.warnings.append(f"kept its uploaded files, because other runs use them: {', '.join(sharing[:10])}")
     return done
 

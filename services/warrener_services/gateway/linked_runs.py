@@ -1,7 +1,7 @@
 """Starts a linked run, which continues a finished one. The scheduler decides which results it reuses.
 
-The tasks of a run never change, so an edited workflow or a new parameter needs a linked run. So does every rerun of a
-Python workflow, because its function may make other calls after a call that has run again.
+A finished task never starts again, so this is the only way to resume or rerun. The runs form a chain, in which only the
+latest can be continued.
 """
 
 from __future__ import annotations
@@ -9,89 +9,212 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
 
-from warrener.api.runs import RerunRequest, RunCommandResponse
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.runs import RerunRequest, RunCommandResponse, SkipTaskRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
-from warrener.core.ids import RunId, TaskRef
+from warrener.core.ids import WORK_TAG_PREFIX, RunId, TaskRef, new_run_id
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import RunState
+from warrener.core.run_states import RerunMode, RunState
 from warrener.core.task_queues import LOCAL_TARGET
+from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.base import Transaction
+from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.runs import RunRow
+from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
-from warrener_services.gateway.changed_inputs import check_definition
+from warrener_services.gateway.changed_inputs import check_definition, check_requested_files, describe_changed_inputs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import current_access
-from warrener_services.gateway.queries.runs import build_run_view, check_task_names, find_run, is_resume_pending
+from warrener_services.gateway.queries.runs import build_run_view, check_task_names, find_run, get_task
+from warrener_services.gateway.run_commands import format_actor
 from warrener_services.gateway.submission_admission import admit_submission, check_cluster_account, validate_submission
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
+FileKeeper = Callable[[GatewayContext, str, Json, Json, Json], Awaitable[Json]]
+"""Adds the files that were uploaded as parameters to an edited workflow."""
 
-def is_python_run(tx: Transaction, run: RunId) -> bool:
-    """Return whether a workflow function decides the tasks of a run. It is false until the run has tasks."""
-    return _load_driver(tx, run) is not None
+
+class _Selection(NamedTuple):
+    """The fields `rerun_mode` and `skip_output` of a linked run, and the detail of its audit entry."""
+
+    mode: RerunMode | None
+    detail: dict[str, Json]
+    skip_output: str | None = None
+
+
+async def rerun_in_linked_run(
+    gateway: GatewayContext, old: RunRow, request: RerunRequest, keep_files: FileKeeper | None = None
+) -> RunCommandResponse:
+    """Continue the latest run of a chain, as a user has requested.
+
+    Raises:
+        ConflictError: If the run cannot be continued, or has nothing left to do.
+        NotFoundError: If it lacks one of the selected tasks.
+    """
+    driver = await gateway.read(lambda tx: _check_can_continue(tx, old))
+    if request.skip_downstream and not request.tasks:
+        raise ConflictError("skip_downstream: requires the names of the tasks to rerun")
+    if request.skip_downstream and driver is not None:
+        raise ConflictError(f"the calls of a Python workflow are repeated in order; {_suggest_from(old)}")
+    await gateway.read(lambda tx: _check_selected_names(tx, old, request.tasks))
+    if request.workflow is None:
+        await check_definition(gateway, old, check_files=not request.skip_downstream)
+    if request.workflow is None and not request.skip_downstream:
+        await check_requested_files(gateway, old)
+    changes = "" if request.tasks else _describe_cleanup(driver)
+    if old.state == RunState.SUCCEEDED and not (request.tasks or request.workflow or request.params):
+        changes = "" if driver else await describe_changed_inputs(gateway, old)
+        if not changes:
+            raise ConflictError(f"run {old.id} has succeeded, so there is nothing to rerun; {_suggest_from(old)}")
+    mode = RerunMode.ONLY if request.skip_downstream else RerunMode.FROM
+    detail: dict[str, Json] = {"tasks": request.tasks, "skip_downstream": request.skip_downstream}
+    selection = _Selection(mode if request.tasks else None, detail)
+    response = await _start_linked_run(gateway, old, request, selection, keep_files)
+    return response.model_copy(update={"changes": changes})
+
+
+async def skip_in_linked_run(
+    gateway: GatewayContext, old: RunRow, request: SkipTaskRequest, output: Json
+) -> RunCommandResponse:
+    """Continue the latest run of a chain without one of its unsuccessful tasks. `output` is the validated output.
+
+    Raises:
+        ConflictError: If the run cannot be continued, or the task has succeeded.
+    """
+    if await gateway.read(lambda tx: _check_can_continue(tx, old)) is not None:
+        raise ConflictError(f"its workflow function decides which tasks run; use `warrener rerun {old.id}`")
+    task = await gateway.read(lambda tx: get_task(tx, old, request.task))
+    if task.state in (TaskState.SUCCEEDED, TaskState.SKIPPED):
+        raise ConflictError(f"only a waiting or failed task can be skipped; the state of {task.name} is {task.state}")
+    await gateway.read(lambda tx: _check_selected_names(tx, old, [task.name]))
+    await check_definition(gateway, old)
+    detail: dict[str, Json] = {"tasks": [task.name], "succeeded": request.succeeded, "output": output}
+    selection = _Selection(RerunMode.SKIP, detail, dump_json(output) if request.succeeded else None)
+    rerun = RerunRequest(tasks=[task.name], name=request.name, reason=request.reason)
+    return await _start_linked_run(gateway, old, rerun, selection)
+
+
+async def _start_linked_run(
+    gateway: GatewayContext,
+    old: RunRow,
+    request: RerunRequest,
+    selection: _Selection,
+    keep_files: FileKeeper | None = None,
+) -> RunCommandResponse:
+    submission = await _validate_linked_run(gateway, old, request, keep_files)
+    (row,) = submission.rows
+    _link(gateway, row, old)
+    row.rerun_mode = selection.mode
+    row.selected_tasks = dump_json(request.tasks) if request.tasks else None
+    row.skip_output = selection.skip_output
+    entry = RunAuditEntry(
+        row.id,
+        action="skip" if selection.mode is RerunMode.SKIP else "rerun",
+        at=row.accepted_at,
+        actor=format_actor(request.name),
+        reason=request.reason or None,
+        detail=dump_json(selection.detail),
+    )
+    occurrences = await gateway.read(lambda tx: _list_occurrences(tx, old))
+    submission = replace(
+        submission,
+        annotations=[annotation._replace(run=row.id) for annotation in submission.annotations],
+        audit_entries=[entry],
+        occurrences=[occurrence._replace(run=row.id) for occurrence in occurrences],
+    )
+    (submitted,) = (await admit_submission(gateway, submission)).runs
+    if not submitted.new:
+        row = await gateway.read(lambda tx: find_run(tx, submitted.id))
+        if row.key != request.key:
+            raise ConflictError(f"run {row.id} has just been started to continue run {old.id}")
+    return RunCommandResponse(**dict(build_run_view(row)))
+
+
+async def _validate_linked_run(
+    gateway: GatewayContext, old: RunRow, request: RerunRequest, keep_files: FileKeeper | None
+) -> ValidatedSubmission:
+    """Validate the submission of a linked run, which has the owner and the settings of the run that it continues."""
+    is_same_work = request.workflow is None and not request.params
+    if not is_same_work:
+        await check_cluster_account(gateway, old.owner)
+    text = await gateway.read(lambda tx: tx.runs.get_definition(old.digest))
+    if text is None:
+        raise NotFoundError(f"the definition of run {old.id} is missing from the database")
+    earlier = await asyncio.to_thread(json.loads, text)
+    definition = earlier if request.workflow is None else _merge_edited_definition(earlier, request.workflow)
+    declared = definition.get("params")
+    params = {
+        name: value for name, value in json.loads(old.params).items() if isinstance(declared, dict) and name in declared
+    }
+    params |= request.params
+    annotations = await gateway.read(lambda tx: tx.runs.list_annotations(old.id))
+    tags = [annotation.text for annotation in annotations if annotation.n]
+    fields: dict[str, Json] = {
+        "key": request.key,
+        "max_parallel": request.max_parallel or old.max_parallel,
+        "force": is_same_work and bool(old.force),
+        "check_inputs": bool(old.check_inputs),
+        "tags": [tag for tag in tags if is_same_work or not tag.startswith(WORK_TAG_PREFIX)],
+        "note": "".join(annotation.text for annotation in annotations if not annotation.n),
+    }
+    submission = await validate_like_run(gateway, old, definition, params, **fields)
+    if keep_files is None or request.workflow is None:
+        return submission
+    with_files = await keep_files(gateway, old.project, earlier, definition, params)
+    return await validate_like_run(gateway, old, with_files, params, **fields) if with_files else submission
+
+
+def _link(gateway: GatewayContext, row: RunRow, old: RunRow) -> None:
+    """Make a new run continue another one, under the same limits."""
+    caller = current_access.get().caller
+    row.submitted_by = None if caller.is_built_in or caller.user == old.owner else caller.user
+    row.continues = old.id
+    row.first_run = old.chain_id
+    row.first_accepted_at = old.first_accepted_at or old.accepted_at
+    row.env_id = old.env_id  # A local command has just given the old run its own variables.
+    row.trigger_chain = old.trigger_chain
+    row.when_full = None  # Old work waits for its turn, and neither replaces newer work nor is replaced by it.
+    row.origin = old.origin
+    row.origin_max = old.origin_max
+    row.waits_for = None if old.origin is None else "origin"
+    row.is_backfill = old.is_backfill
+    if old.is_backfill and row.concurrency in (None, old.concurrency):  # The backfill has chosen these.
+        row.concurrency = old.concurrency
+        row.max_runs = old.max_runs
+        row.shard = old.shard
+        row.id = new_run_id(row.accepted_at, row.shard, gateway.rng)  # The ID contains the shard.
+
+
+def _list_occurrences(tx: Transaction, run: RunRow) -> list[ScheduleOccurrenceRow]:
+    """Return the entry of a run in its schedule's history, if it has one."""
+    if run.logical_time is None:
+        return []
+    found = tx.occurrences.list_between(
+        run.origin_schedule, run.logical_time, run.logical_time + EPSILON, MAX_PAGE_SIZE
+    )
+    return [occurrence for occurrence in found if occurrence.run == run.id]
+
+
+def _check_can_continue(tx: Transaction, run: RunRow) -> TaskRow | None:
+    """Raise `ConflictError` if no run can be linked to a run. Return the task of its workflow function, if any."""
+    if (driver := tx.tasks.find_driver(run.id)) is not None:
+        raise ConflictError(f"{driver.name} decides which tasks run {run.id} has; start that program again instead")
+    if not run.is_finished:
+        raise ConflictError(f"run {run.id} has not finished; wait for it, or stop it with `warrener cancel {run.id}`")
+    return _load_driver(tx, run.id)
 
 
 def _load_driver(tx: Transaction, run: RunId) -> TaskRow | None:
     return next((row for row in tx.tasks.load([TaskRef(run, 0)]).values() if row.policy.is_driver), None)
 
 
-async def start_linked_run(
-    gateway: GatewayContext,
-    prefix: str,
-    request: RerunRequest,
-    keep_files: Callable[[GatewayContext, str, Json, Json, Json], Awaitable[Json]] | None = None,
-) -> RunCommandResponse:
-    """Submit a run that continues a finished one, with the same owner and settings.
-
-    It gets the tags only if it does the same work, because `warrener run` finds such runs by their tags.
-    `keep_files` adds the files that were uploaded as parameters to an edited workflow.
-    """
-    old, text = await gateway.read(lambda tx: _load_run_to_continue(tx, prefix))
-    driver = await gateway.read(lambda tx: _load_driver(tx, old.id))
-    is_same_work = request.workflow is None and not request.params
-    if request.skip_downstream or request.cancel or request.fresh_items or (request.tasks and driver is None):
-        raise ConflictError(
-            "an edited workflow or new parameters start a linked run, so you cannot also select or cancel tasks"
-            if driver is None
-            else f"the calls of a Python workflow are repeated in order; use `warrener rerun {old.id} --from TASK`"
-        )
-    is_retry = is_same_work and not request.tasks
-    if is_retry and old.state == RunState.SUCCEEDED:
-        raise ConflictError(f"run {old.id} has succeeded; to repeat a call and those after it, add --from TASK")
-    await gateway.read(lambda tx: _check_call_names(tx, old, request.tasks))
-    if not is_same_work:
-        await check_cluster_account(gateway, old.owner)
-    if request.workflow is None:
-        await check_definition(gateway, old)
-    definition = await asyncio.to_thread(_build_linked_definition, text, request.workflow)
-    declared = definition.get("params")
-    kept = {
-        name: value for name, value in json.loads(old.params).items() if isinstance(declared, dict) and name in declared
-    }
-    # A second retry of the same run would reuse calls whose effects the first one may have undone.
-    key = request.key or (f"rerun-of-{old.id}" if is_retry else None)
-    fields: dict[str, Json] = {"max_parallel": old.max_parallel, "note": request.reason, "key": key}
-    fields["check_inputs"] = bool(old.check_inputs)
-    if is_same_work:
-        annotations = await gateway.read(lambda tx: tx.runs.list_annotations(old.id))
-        fields |= {"tags": [one.text for one in annotations if one.n], "force": bool(old.force)}
-    submission = await validate_like_run(gateway, old, definition, params := kept | request.params, **fields)
-    if keep_files and request.workflow is not None:
-        earlier = await asyncio.to_thread(json.loads, text)
-        if with_files := await keep_files(gateway, old.project, earlier, definition, params):
-            submission = await validate_like_run(gateway, old, with_files, params, **fields)
-    (row,), caller = submission.rows, current_access.get().caller
-    row.continues, row.env_id = old.id, old.env_id  # A local command has just given the old run its own variables.
-    row.repeated_tasks = dump_json(request.tasks) if request.tasks else None
-    row.submitted_by = None if caller.is_built_in or caller.user == old.owner else caller.user
-    (submitted,) = (await admit_submission(gateway, submission)).runs
-    if not submitted.new and request.key is None:
-        raise ConflictError(f"run {submitted.id} already continues run {old.id}; rerun that one instead")
-    if not submitted.new:
-        row = await gateway.read(lambda tx: find_run(tx, submitted.id))
-    return RunCommandResponse(**dict(build_run_view(row)), changes="" if request.tasks else _describe_cleanup(driver))
+def _suggest_from(run: RunRow) -> str:
+    return f"to repeat a task and those after it, use `warrener rerun {run.id} --from TASK`"
 
 
 def _describe_cleanup(driver: TaskRow | None) -> str:
@@ -104,29 +227,24 @@ def _describe_cleanup(driver: TaskRow | None) -> str:
     )
 
 
-def _check_call_names(tx: Transaction, run: RunRow, names: Sequence[str]) -> None:
-    """Raise `NotFoundError` unless each name is that of a call or a map of a run."""
-    maps = {row.policy.group for row in tx.tasks.list_top_level(run.id)} if names else ()
-    check_task_names(tx, run, [name for name in names if name not in maps])
+def _check_selected_names(tx: Transaction, run: RunRow, names: Sequence[str]) -> None:
+    """Raise an error unless each name is that of a task, or of a map of calls, in some run of a chain."""
+    unknown = {*names}
+    for member in reversed(tx.runs.list_chain(run)) if names else ():
+        numbers = tx.tasks.get_numbers_by_name(member.id, unknown)
+        for row in tx.tasks.load([TaskRef(member.id, n) for n in numbers.values()]).values():
+            if TaskFlag.HELPER in row.flags:
+                raise ConflictError(f"{row.name} runs only on demand; select the task that it belongs to instead")
+        unknown -= numbers.keys()
+        if unknown:
+            unknown -= {row.policy.group for row in tx.tasks.list_top_level(member.id) if row.policy.is_call}
+        if not unknown:
+            return
+    check_task_names(tx, run, sorted(unknown))
 
 
-def _load_run_to_continue(tx: Transaction, prefix: str) -> tuple[RunRow, str]:
-    """Return a run with its definition, or raise `ConflictError` if no run can be linked to it."""
-    run = find_run(tx, prefix)
-    if (driver := tx.tasks.find_driver(run.id)) is not None:
-        raise ConflictError(f"{driver.name} decides which tasks run {run.id} has; start that program again instead")
-    if not run.is_finished or is_resume_pending(tx, run):
-        raise ConflictError(f"run {run.id} has not finished; wait for it, or stop it with `warrener cancel {run.id}`")
-    if (text := tx.runs.get_definition(run.digest)) is None:
-        raise NotFoundError(f"the definition of run {run.id} is missing from the database")
-    return run, text
-
-
-def _build_linked_definition(text: str, edited: Mapping[str, Json] | None) -> dict[str, Json]:
-    """Return the definition of a linked run. An edited one keeps the earlier code and values, unless it has its own."""
-    old = json.loads(text)
-    if edited is None:
-        return dict(old)
+def _merge_edited_definition(old: Mapping[str, Json], edited: Mapping[str, Json]) -> dict[str, Json]:
+    """Return an edited definition with the earlier code and values, unless it has its own."""
     if edited.get("workflow") != old["workflow"]:
         raise InvalidWorkflowError([f"workflow: the name must match the run's workflow, {old['workflow']}"])
     names = ("code", "values_for", *(() if "directory" in edited else WORKFLOW_DIRECTORY_FIELDS))

@@ -24,7 +24,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.runtime.crash_points import crash_point, register_crash_points
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import current_access
-from warrener_services.gateway.queries.runs import build_run_view, check_task_names, find_run, is_resume_pending
+from warrener_services.gateway.queries.runs import build_run_view, check_task_names, find_latest_run, find_run
 
 COMMAND_TIMEOUT_S = 5.0
 """How long the gateway waits for the scheduler. Clients wait 30 s for the gateway."""
@@ -43,9 +43,10 @@ async def submit_run_command(
     request: RunCommandRequest,
     detail: Mapping[str, Json] = {},
 ) -> RunCommandResponse:
-    """Store a command for a run, such as pause or rerun, and wait briefly for the run's scheduler to apply it.
+    """Store a command for a run, such as pause or skip, and wait briefly for the run's scheduler to apply it.
 
-    The response contains the run, and says why the command is still pending if it has not been applied.
+    It applies to the latest run of a chain. The response contains that run, and says why the command is still
+    pending if it has not been applied.
 
     Raises:
         NotFoundError: If the run, or one of the `tasks` in `detail`, does not exist.
@@ -56,14 +57,14 @@ async def submit_run_command(
     command_fields = (gateway.clock.now(), request.reason or None, dump_json({**detail, TICKET_FIELD: ticket}), actor)
 
     def write(tx: Transaction) -> tuple[RunRow, RunView, bool]:
-        run = find_run(tx, prefix)
+        run = find_latest_run(tx, prefix)
         if problem := check_run_state(run, action):
             raise ConflictError(problem)
         check_task_names(tx, run, detail.get("tasks", []))
         tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run.id, action, *command_fields)])))
         return (
             run,
-            _build_view(tx, run),
+            build_run_view(run),
             any(shard.shard == run.shard and shard.leader for shard in tx.shards.list_all()),
         )
 
@@ -76,7 +77,7 @@ async def submit_run_command(
     pending = await _wait_for_outcome(gateway, run.id, ticket)
     # The command is already stored. A client that was told to retry would store a duplicate.
     with suppress(UnavailableError):
-        view = await gateway.read(lambda tx: _build_view(tx, find_run(tx, run.id)))
+        view = await gateway.read(lambda tx: build_run_view(find_run(tx, run.id)))
     return RunCommandResponse(**dict(view), ticket=ticket, pending=pending)
 
 
@@ -89,23 +90,20 @@ def format_actor(name: str) -> str:
 
 def check_run_state(run: RunRow, action: CommandAction) -> str:
     """Return the reason why the run's state does not allow the action, or an empty string if it does."""
-    is_paused = run.paused_at is not None and not run.is_reopening
-    if action == "pause" and run.state in FINAL_RUN_STATES and not run.is_reopening:
+    is_paused = run.paused_at is not None
+    if action == "pause" and run.state in FINAL_RUN_STATES:
         return f"run {run.id} has already finished ({run.state}); there is nothing left to pause"
     if action == "pause" and is_paused:
         return f"run {run.id} is already paused"
     if action == "resume" and not is_paused:
         return f"run {run.id} is not paused"
-    state = run.previous_state or run.state  # A run that is queued for a restart still accepts commands.
-    if action == "rerun" and run.state in (RunState.FAILED, RunState.CANCELLED):
-        return ""  # This includes a run that ended before it had any tasks.
-    if action in ("rerun", "skip") and (state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
+    if action == "skip" and run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         return f"run {run.id} is {run.state}; wait until it is running or has finished"
     return ""
 
 
 async def _wait_for_outcome(gateway: GatewayContext, run: RunId, ticket: str) -> str:
-    """Wait up to `COMMAND_TIMEOUT_S` for a scheduler to apply, queue or reject the run command with ID `ticket`.
+    """Wait up to `COMMAND_TIMEOUT_S` for a scheduler to apply or reject the run command with ID `ticket`.
 
     Returns:
         Why the command is still pending, or an empty string if it has been applied.
@@ -120,29 +118,18 @@ async def _wait_for_outcome(gateway: GatewayContext, run: RunId, ticket: str) ->
         delay_s = min(2 * delay_s, _MAX_POLL_S)
         # The command is already stored. A client that was told to retry would store a duplicate.
         with suppress(UnavailableError):
-            if (pending := await gateway.read(partial(_read_outcome, run, ticket))) is not None:
-                return pending
+            if await gateway.read(partial(_is_applied, run, ticket)):
+                return ""
     return _format_unprocessed(run, "the scheduler is still busy")
 
 
-def _read_outcome(run: RunId, ticket: str, tx: Transaction) -> str | None:
-    """Check once whether a scheduler has processed the run command with ID `ticket`.
-
-    Return an empty string if it was applied, an explanation if the run is queued to restart, and `None` if there is no
-    outcome yet. Raise `ConflictError` if it was rejected.
-    """
+def _is_applied(run: RunId, ticket: str, tx: Transaction) -> bool:
+    """Return whether a scheduler has applied the command with ID `ticket`. Raise `ConflictError` if it was rejected."""
     commands, audit_entries = tx.commands.find_by_ticket([run], ticket)
     for entry in audit_entries:
         if entry.problem:
             raise ConflictError(f"run {run} was not changed: {entry.problem}")
-    if not commands:
-        return ""
-    if commands[0].deferred and find_run(tx, run).blocked:
-        return (
-            f"Run {run} is queued, and will restart as soon as its concurrency limits allow; "
-            f"`warrener why {run}` shows what it is waiting for."
-        )
-    return None
+    return not commands
 
 
 def _format_unprocessed(run: RunId, cause: str) -> str:
@@ -150,7 +137,3 @@ def _format_unprocessed(run: RunId, cause: str) -> str:
         f"The command was stored but has not been processed yet: {cause}. It may still be rejected; "
         f"check the result with `warrener status {run}`."
     )
-
-
-def _build_view(tx: Transaction, run: RunRow) -> RunView:
-    return build_run_view(run, resume_pending=is_resume_pending(tx, run))

@@ -75,8 +75,8 @@ class StoredCheckpoints:
 
 
 def _get_name(assignment: AssignedAttempt) -> str:
-    dispatch = assignment.dispatch
-    return f"checkpoints/{dispatch.project}/{dispatch.run}/{dispatch.n}-{dispatch.first_attempt}"
+    run, n = assignment.dispatch.checkpoint_ref
+    return f"checkpoints/{assignment.dispatch.project}/{run}/{n}"
 
 
 def _get_latest_mtime_ns(entries: list[Entry]) -> int:

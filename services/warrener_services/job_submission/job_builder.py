@@ -103,8 +103,8 @@ def extract_setup_error(ended: JobFinished, stderr_tail: str) -> tuple[JobFinish
 
 def get_checkpoint_dir(site: SiteLayout, dispatch: Dispatch) -> Path:
     """Return the directory in which an attempt finds and saves its checkpoint."""
-    run_dir = site.get_run_dir(dispatch.run, dispatch.project)
-    return run_dir / CHECKPOINTS_DIR / str(dispatch.n) / str(dispatch.first_attempt)
+    run, n = dispatch.checkpoint_ref
+    return site.get_run_dir(run, dispatch.project) / CHECKPOINTS_DIR / str(n) / "state"
 
 
 def build_job(
@@ -119,7 +119,7 @@ def build_job(
     trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
     env = {**trace_env, **spec.env}
     task_env = {
-        "WARRENER_RUN": dispatch.run,
+        "WARRENER_RUN": dispatch.chain_id,
         "WARRENER_TASK": dispatch.task_name,
         "WARRENER_ATTEMPT": str(dispatch.attempt),
     }

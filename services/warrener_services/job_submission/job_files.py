@@ -283,7 +283,7 @@ class JobFiles:
                 change = await run_in_thread(self._find_replaced_result, query, selected.project_dir)
             is_hidden = change and now.digest == query.recorded.input_digest  # The file is not an input.
             digest = _hash(change) if is_hidden else now.digest if change else query.recorded.input_digest
-            return now.to_answer(query.n, digest)
+            return now.to_answer(query.n, digest).model_copy(update={"change": change[:_MAX_PROBLEM_LENGTH]})
         assert query.time_s is not None
         try:
             change = await self._find_change(batch, query, query.time_s)

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
-from random import Random, SystemRandom
-from typing import cast
+from random import Random
 
-from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s, stopped_cpu_clock
+from warrener.core.cpu_limit import CpuClock, get_thread_cpu_s
 from warrener.core.ids import RunId, get_creation_key
 from warrener.db.base import BackupRestoreRecord
 from warrener.db.rows.tasks import TaskRow
@@ -52,15 +51,6 @@ class SchedulerConfig:
     is_only_scheduler: bool = False
     """Whether the broker is in this process, so that no other scheduler can be waiting to take over the shards."""
 
-    def copy_for_subprocess(self) -> SchedulerConfig:
-        """Return a picklable copy for the planning subprocess, without the keys, because that process signs nothing."""
-        is_seeded = not isinstance(self.rng, SystemRandom)
-        # seeded only in simulations
-        rng = Random(self.rng.getrandbits(64)) if is_seeded else _PicklableRandom()  # noqa: S311
-        return replace(
-            self, keys=cast("SchedulerKeys", None), rng=rng, cpu_clock=stopped_cpu_clock, is_run_sampled=None
-        )
-
     def get_next_attempt(self, row: TaskRow) -> int:
         """Return the number of a task's next attempt.
 
@@ -86,10 +76,3 @@ class SchedulerConfig:
         dead.
         """
         return now + (self.dispatch_timeout if is_shared else min(self.dispatch_timeout, HEARTBEAT_OVERDUE_AFTER))
-
-
-class _PicklableRandom(SystemRandom):
-    """A `SystemRandom` that can be pickled. The planning subprocess needs it to create tokens for `defer` tasks."""
-
-    def __reduce__(self) -> tuple[type[SystemRandom], tuple[()]]:
-        return SystemRandom, ()

@@ -26,7 +26,7 @@ outdated, and must go through `get_current`.
 
 **Propagate** applies the results of the tasks that have finished to their successors, maps, runs and parent tasks,
 until nothing changes any more. It may assume that the other causes of a result are over, so it reads the successors of
-all finished tasks together. (A command that reopens tasks propagates the earlier results itself.) Schedules and waiting
+all finished tasks together. Schedules and waiting
 runs come afterwards, because they need to know which runs have finished and freed a slot. Schedules can in turn start
 or cancel runs, so results are propagated again after them.
 
@@ -52,7 +52,7 @@ from datetime import datetime
 
 from warrener.broker.base import BrokerDelivery, Message
 from warrener.core.errors import InvalidMessageError, describe_error
-from warrener.core.ids import RunId, RunIdempotencyKey, get_run_shard
+from warrener.core.ids import RunId, RunIdempotencyKey
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.messages.base import MessageBody, decode
@@ -64,7 +64,6 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.dispatch.demand_publishing import publish_demand
 from warrener_services.scheduler.dispatch.dispatcher import dispatch_ready_tasks
 from warrener_services.scheduler.handlers import run_commands
-from warrener_services.scheduler.handlers.chunked_writes import RunReopenPlanningJob, write_next_chunk
 from warrener_services.scheduler.handlers.claims import handle_claims, process_pending_claims
 from warrener_services.scheduler.handlers.database_polling import (
     age_priorities,
@@ -83,17 +82,15 @@ from warrener_services.scheduler.handlers.reports import (
     handle_logs,
     handle_reports,
 )
-from warrener_services.scheduler.handlers.submissions import handle_submit
+from warrener_services.scheduler.handlers.submissions import handle_submit, write_next_chunk
 from warrener_services.scheduler.handlers.timers import expire_overdue
 from warrener_services.scheduler.lifecycle.admission import admit_next
-from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
 from warrener_services.scheduler.lifecycle.file_requests import send_input_queries
 from warrener_services.scheduler.lifecycle.requeue import requeue_lost_dispatches
 from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.site_pinning import unpin_lost_runs
 from warrener_services.scheduler.schedules.polling import request_schedule_refreshes, run_due_schedules
 from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
-from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 from warrener_services.scheduler.tick.activity import TickActivity
@@ -187,17 +184,6 @@ class SchedulerEngine:
         _propagate(tick, poll=poll)
         _dispatch(tick)
         return _commit(tick, sent, postponed)
-
-    def build_planning_job(
-        self, run: RunId, expansion: ChunkedRunExpansion, now: datetime
-    ) -> NewRunPlanningJob | RunReopenPlanningJob:
-        """Return the background job that creates the tasks of a new large run, or reopens those of a finished one."""
-        if expansion.command is None:
-            return NewRunPlanningJob(run, now)
-        shard = get_run_shard(run)
-        return RunReopenPlanningJob(
-            expansion.command, shard, self.state.epochs[shard], self._config.copy_for_subprocess(), now
-        )
 
     def record_lost_queue(self, queue: str, now: datetime) -> None:
         """Record that a broker queue was lost with its messages, so that the next ticks requeue its dispatches."""

@@ -48,6 +48,7 @@ class RunQueryApi(ClientApiBase):
         until: datetime | timedelta | None = None,
         before: str | None = None,
         limit: int = 50,
+        continued: bool = False,
         progress: bool = False,
         wait_reason: bool = False,
     ) -> RunPage:
@@ -71,6 +72,7 @@ class RunQueryApi(ClientApiBase):
             until: List only runs that ended before this time, or more than this long ago.
             before: The `next` value of the previous page.
             limit: The maximum number of runs.
+            continued: Whether to list the runs that a linked run continues, and not only the latest of each chain.
             progress: Whether to set each run's `progress`.
             wait_reason: Whether to set the `wait_reason` of the unfinished runs.
         """
@@ -87,6 +89,7 @@ class RunQueryApi(ClientApiBase):
             output=_format_pairs(outputs),
             since=format_past_time("since", since),
             until=format_past_time("until", until),
+            continued=continued or None,
             progress=progress or None,
             wait_reason=wait_reason or None,
         )

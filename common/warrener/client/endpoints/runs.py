@@ -280,38 +280,29 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         tasks: Sequence[str] = (),
         *,
         skip_downstream: bool = False,
-        cancel: bool = False,
-        fresh_items: bool = False,
         workflow: WorkflowSource | None = None,
         params: Mapping[str, Json] | None = None,
         key: str | None = None,
+        max_parallel: int | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
-        """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.
+        """Start a linked run that continues a finished one, and return the new run.
 
-        Like other run commands, this method waits briefly for the scheduler to execute the command. If the command is
-        only stored so far, the response's `pending` field explains why. In both cases, a later `wait` waits for the new
-        result of the run.
-
-        Succeeded tasks whose inputs have changed run again too, unless `skip_downstream` is set. The response's
-        `changes` names those inputs.
-
-        With `workflow` or `params`, and for a Python workflow, the run must have finished, and stays as it is. A new,
-        linked run continues it, and the response describes that run.
+        Succeeded tasks keep their results, unless their inputs have changed. `skip_downstream` omits that check. If the
+        run has already been continued, the latest run of its chain is.
 
         Args:
             run: The ID of the run.
             tasks: The names of the tasks. The default is all failed and cancelled tasks.
             skip_downstream: Whether to rerun only these tasks, and not the tasks that depend on them.
-            cancel: Whether to cancel the current attempts of these tasks first.
-            fresh_items: Whether maps among these tasks determine their items again.
-            workflow: An edited definition for a linked run.
-            params: New values for some parameters of a linked run. The others keep their values.
-            key: An idempotency key for a linked run.
+            workflow: An edited definition.
+            params: New values for some parameters. The others keep their values.
+            key: An idempotency key for the linked run.
+            max_parallel: Replaces the `max_parallel` with which the earlier run was submitted.
             reason: The reason to record in the run's audit log.
 
         Raises:
-            ConflictError: If there is nothing to rerun, or the state of the run or a task does not allow it.
+            ConflictError: If the run has not finished, or there is nothing to rerun.
         """
         if workflow is not None and is_python_workflow(workflow):
             current = await self.get_status(run, max_tasks=0)
@@ -331,11 +322,10 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             reason,
             tasks=as_list(tasks),
             skip_downstream=skip_downstream,
-            cancel=cancel,
-            fresh_items=fresh_items,
             workflow=None if workflow is None else load_definition(workflow),
             params=as_dict("params", params),
             key=key,
+            max_parallel=max_parallel,
         )
 
     async def check_inputs(self, run: str, tasks: Sequence[int] = ()) -> str:
@@ -412,7 +402,9 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
     async def skip(
         self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
     ) -> RunCommandResponse:
-        """Skip a task that is waiting or has failed.
+        """Skip a waiting task of an active run, or continue a finished run without one of its failed tasks.
+
+        In the second case, the response describes the linked run that has been started.
 
         Args:
             run: The ID of the run.
@@ -759,10 +751,7 @@ class AsyncRun:
         return await self._client.cancel(self.id)
 
     async def rerun(self) -> RunCommandResponse:
-        """Run the failed and cancelled tasks of the run again.
-
-        A Python workflow continues in a linked run, to which this handle then refers.
-        """
+        """Run the failed and cancelled tasks again in a linked run, to which this handle then refers."""
         response = await self._client.rerun(self.id)
         self.id, self.key = response.id, response.key
         return response

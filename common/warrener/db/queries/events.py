@@ -63,10 +63,9 @@ from warrener.db.rows.events import (
     TaskWakeupRow,
     WorkflowTopicLinkRow,
 )
-from warrener.db.rows.run_commands import REOPENING_ACTIONS
 from warrener.db.rows.runs import RunExclusionFilter
 from warrener.db.tables import (
-    audit_entries,
+    IS_LINKED,
     build_creation_key,
     entries,
     inbox_items,
@@ -75,7 +74,6 @@ from warrener.db.tables import (
     metadata,
     reads,
     results,
-    run_commands,
     run_outcomes,
     runs,
     versions,
@@ -237,19 +235,14 @@ _SELECT_LATEST_RESULT = (
     .limit(1)
 )
 _SELECT_WAKEUPS = select(wakeups)
-_RESTART_REQUESTED = exists().where(
-    run_commands.c.shard == runs.c.shard,
-    run_commands.c.run == runs.c.id,
-    run_commands.c.action.in_(sorted(REOPENING_ACTIONS)),
+_RUN_COLUMNS = runs.c.id, runs.c.state, runs.c.finished_at
+_NOMINAL_TIME = func.coalesce(runs.c.logical_time, runs.c.first_accepted_at, runs.c.accepted_at)
+_TIME_SOURCES = (
+    (runs.c.logical_time, ()),
+    (runs.c.accepted_at, (runs.c.logical_time.is_(None), runs.c.first_run.is_(None))),
+    (runs.c.first_accepted_at, (runs.c.logical_time.is_(None), IS_LINKED)),
 )
-_WAS_RESTARTED = exists().where(
-    audit_entries.c.run == runs.c.id,
-    audit_entries.c.action.in_(sorted(REOPENING_ACTIONS)),
-    audit_entries.c.problem.is_(None),
-)
-# A finished run is paused while a large restart is written in several transactions.
-_IS_RESTARTING = runs.c.finished_at.is_not(None) & (runs.c.paused_at.is_not(None) | _RESTART_REQUESTED)
-_RUN_COLUMNS = runs.c.id, runs.c.state, runs.c.finished_at, _IS_RESTARTING
+"""The parts of `_NOMINAL_TIME`, each with the conditions under which it applies. An index covers each part."""
 _SELECT_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]).where(
     run_outcomes.c.state.is_not(None)
 )
@@ -397,17 +390,21 @@ class EventQueries(BaseQueries):
         """
         return self._list_runs(schedule, start, end, limit)
 
-    def list_runs_by_id(self, ids: Collection[RunId]) -> Sequence[RunWithLogicalTime]:
-        query = select(func.coalesce(runs.c.logical_time, runs.c.accepted_at), *_RUN_COLUMNS)
-        found = self._fetch_all(RunWithLogicalTime, query.where(self._is_in(runs.c.id, ids)))
-        if left := {*ids} - {run.run for run in found}:
+    def list_runs_by_id(self, ids: Collection[RunId]) -> dict[RunId, RunWithLogicalTime]:
+        """Return the latest run of the chain of each of these runs."""
+        query = select(runs.c.id, func.coalesce(runs.c.latest_run, runs.c.id)).where(self._is_in(runs.c.id, ids))
+        latest_ids = {run: run for run in ids} | self._fetch_dict(query)
+        query = select(_NOMINAL_TIME, *_RUN_COLUMNS).where(self._is_in(runs.c.id, latest_ids.values()))
+        found = self._fetch_all(RunWithLogicalTime, query)
+        if left := {*latest_ids.values()} - {run.run for run in found}:
             found += self._fetch_all(RunWithLogicalTime, _SELECT_OUTCOMES.where(self._is_in(run_outcomes.c.run, left)))
-        return found
+        by_id = {run.run: run for run in found}
+        return {run: by_id[latest] for run, latest in latest_ids.items() if latest in by_id}
 
     def list_latest_runs(
         self, schedule: str, before: datetime, states: Collection[str], limit: int
     ) -> Sequence[RunWithLogicalTime]:
-        """Return a workflow's latest runs in the given states. `failed` also matches runs that are being retried."""
+        """Return a workflow's latest runs in the given states. `failed` also matches linked runs."""
         return self._list_runs(schedule, MIN_DATETIME, before, limit, sorted(states))
 
     def get_purged_until(self, schedule: str) -> datetime | None:
@@ -424,13 +421,13 @@ class EventQueries(BaseQueries):
         self, schedule: str, start: datetime, end: datetime, limit: int, states: Sequence[str] = ()
     ) -> list[RunWithLogicalTime]:
         project, _, workflow = schedule.partition("/")
-        conditions = [runs.c.workflow == workflow, runs.c.project == project]
+        conditions = [runs.c.workflow == workflow, runs.c.project == project, runs.c.latest_run.is_(None)]
         if states:
-            conditions.append(or_(runs.c.state.in_(states), *([_WAS_RESTARTED] if RunState.FAILED in states else [])))
+            conditions.append(or_(runs.c.state.in_(states), *([IS_LINKED] if RunState.FAILED in states else [])))
         found: list[RunWithLogicalTime] = []
-        for time, *only in ([runs.c.logical_time], [runs.c.accepted_at, runs.c.logical_time.is_(None)]):
+        for time, only in _TIME_SOURCES:
             query = select(time, *_RUN_COLUMNS).where(*conditions, *only, time >= start, time < end)
-            query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(limit)
+            query = query.order_by(runs.c.logical_time.desc(), time.desc(), runs.c.accepted_at.desc()).limit(limit)
             found += self._fetch_all(RunWithLogicalTime, query)
         # Read the outcomes second, so that a run deleted in between is seen twice instead of being missed.
         at = run_outcomes.c

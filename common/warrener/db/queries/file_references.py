@@ -20,13 +20,18 @@ class RunSummary(NamedTuple):
     id: RunId
     workflow: str
     state: str
-    continues: RunId | None
+    latest_run: RunId | None
     site: str | None
     accepted_at: datetime
+    first_accepted_at: datetime | None
     finished_at: datetime | None
     package: str | None
     has_pending_command: bool
     is_selection: bool = False
+
+    @property
+    def chain_accepted_at(self) -> datetime:
+        return self.first_accepted_at or self.accepted_at
 
     @property
     def is_active(self) -> bool:

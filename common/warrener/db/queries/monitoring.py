@@ -116,7 +116,7 @@ _SELECT_ENDED = select(runs.c.finished_at).where(
 )
 _SELECT_RECENT_RUNS = (
     select_fields(runs, RecentRun)
-    .where(build_filter_key(runs.c.workflow) == bindparam("workflow"))
+    .where(build_filter_key(runs.c.workflow) == bindparam("workflow"), runs.c.latest_run.is_(None))
     .order_by(build_filter_key(build_creation_key(runs.c.id)).desc())
     .limit(LIMIT_PARAMETER)
 )
@@ -390,7 +390,7 @@ class MonitoringQueries(BaseQueries):
         return self._connection.scalars(select(found.c.name).where(found.c.name.is_not(None)).limit(limit)).all()
 
     def list_recent_runs(self, workflow: str, limit: int) -> Sequence[RecentRun]:
-        """Return the newest runs of a workflow."""
+        """Return the newest runs of a workflow, without those that a linked run continues."""
         query = self._filter_visible(_SELECT_RECENT_RUNS, runs.c.project)
         return self._fetch_all(RecentRun, query, {"workflow": workflow, "limit": limit})
 

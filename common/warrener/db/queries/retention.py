@@ -85,12 +85,13 @@ class RunRetentionQueries(BaseQueries):
     def find_expired_rows(self, shard: int, before: datetime, limit: int) -> Sequence[ExpiredRow]:
         """Return about `limit` rows of a shard's runs that finished before the given time, earliest first.
 
-        Runs with pending commands are skipped. A run's own row comes after all of its other rows.
+        Runs with pending commands are skipped, and a chain is kept as long as its latest run. A run's own row comes
+        after all of its other rows.
         """
         finished = self._connection.execute(
             select(runs.c.id, runs.c.tasks)
             .where(runs.c.shard == shard, runs.c.finished_at.is_not(None), runs.c.finished_at < before)
-            .where(~has_pending_command())
+            .where(~has_pending_command(), ~_is_needed_by_chain(before))
             .order_by(runs.c.finished_at, runs.c.id)
             .limit(limit)
         ).all()
@@ -168,9 +169,9 @@ class RunRetentionQueries(BaseQueries):
         rows = [
             {
                 "run": run.id, "workflow": build_schedule_name(run.project, run.workflow), "state": run.state,
-                "time": run.logical_time or run.accepted_at, "finished_at": run.finished_at,
+                "time": run.logical_time or run.first_accepted_at or run.accepted_at, "finished_at": run.finished_at,
             }
-            for run in self._connection.execute(select(runs).where(condition))
+            for run in self._connection.execute(select(runs).where(condition, runs.c.latest_run.is_(None)))
         ]  # fmt: skip
         self._upsert(run_outcomes, rows)
         for workflow in sorted({row["workflow"] for row in rows}):
@@ -248,8 +249,16 @@ class RunRetentionQueries(BaseQueries):
     def _lock_finished_runs(self, ids: Collection[RunId], before: datetime) -> set[str]:
         """Return those of the runs that may still be deleted, and lock them until the commit.
 
-        Runs that were retried since `before`, or that have a pending command, are left out.
+        Runs that have a pending command, or whose chain has been continued since `before`, are left out.
         """
         condition = self._is_in(runs.c.id, ids)
-        query = select(runs.c.id).where(condition, runs.c.finished_at < before, ~has_pending_command())
+        query = select(runs.c.id).where(condition, runs.c.finished_at < before)
+        query = query.where(~has_pending_command(), ~_is_needed_by_chain(before))
         return set(self._connection.scalars(query.order_by(runs.c.id).with_for_update(of=runs)))
+
+
+def _is_needed_by_chain(before: datetime) -> ColumnElement[bool]:
+    """Return the SQL condition that a run belongs to a chain whose latest run has not finished before this time."""
+    latest = runs.alias("latest")
+    is_recent = latest.c.finished_at.is_(None) | (latest.c.finished_at >= before)
+    return exists().where(latest.c.id == runs.c.latest_run, is_recent)

@@ -18,12 +18,11 @@ from warrener.db.queries.base import (
 )
 from warrener.db.rows.run_commands import TICKET_FIELD, RunAuditEntry, RunCommand
 from warrener.db.rows.runs import RunExclusionFilter
-from warrener.db.tables import IS_PENDING, audit_entries, run_commands, runs
+from warrener.db.tables import audit_entries, run_commands, runs
 
 T = TypeVar("T", RunCommand, RunAuditEntry)
 
 _SELECT_COMMANDS = select_fields(run_commands, RunCommand)
-_SELECT_PENDING = _SELECT_COMMANDS.where(IS_PENDING)
 _SELECT_BY_RUN = _SELECT_COMMANDS.where(run_commands.c.run == bindparam("run")).order_by(run_commands.c.id)
 _SELECT_AUDIT_ENTRIES = (
     select_fields(audit_entries, RunAuditEntry)
@@ -38,8 +37,8 @@ class RunCommandQueries(BaseQueries):
     def list_pending(
         self, shards: Collection[int], limit: int, exclude: RunExclusionFilter | None = None
     ) -> Sequence[RunCommand]:
-        """Return the unexecuted run commands of these shards, oldest first, except those that have been postponed."""
-        query = build_select_queued(_SELECT_PENDING, run_commands, to_shard_tuple(shards))
+        """Return the unexecuted run commands of these shards, oldest first."""
+        query = build_select_queued(_SELECT_COMMANDS, run_commands, to_shard_tuple(shards))
         if exclude is not None:
             query = query.where(is_not_excluded(run_commands.c.run, exclude))
         return self._fetch_all(RunCommand, query, {"limit": limit})
@@ -80,5 +79,5 @@ def is_not_excluded(run: ColumnElement[str], exclude: RunExclusionFilter) -> Col
 
 
 def has_pending_command() -> ColumnElement[bool]:
-    """Return the SQL condition that a run has a command, such as a rerun, that no scheduler has executed yet."""
+    """Return the SQL condition that a run has a command that no scheduler has executed yet."""
     return exists().where(run_commands.c.run == runs.c.id)

@@ -59,7 +59,6 @@ from warrener.db.queries.base import (
 from warrener.db.queries.map_tasks import IS_REPLACED
 from warrener.db.queries.monitoring import MonitoringQueries
 from warrener.db.rows.monitoring import RunEndPosition
-from warrener.db.rows.run_commands import REOPENING_ACTIONS
 from warrener.db.rows.runs import (
     RunCompletionRow,
     RunExclusionFilter,
@@ -70,6 +69,7 @@ from warrener.db.rows.runs import (
 from warrener.db.tables import (
     IS_ACCEPTED,
     IS_CONCURRENT,
+    IS_LINKED,
     IS_QUEUED,
     IS_TAG,
     attempts,
@@ -181,8 +181,6 @@ _SELECT_ANNOTATIONS = (
 )
 _RUN_STATES = frozenset(RunState)
 _MAX_NEWER_RUNS = 1_000
-_HAS_ENDED = and_(runs.c.finished_at.is_not(None), runs.c.paused_at.is_(None))
-"""The condition that a run has ended. A finished run that is paused is being reopened."""
 _HAS_STARTED = select(
     exists().where(
         tasks.c.run == bindparam("run"),
@@ -257,7 +255,7 @@ class RunQueries(BaseQueries):
         ]
 
     def list_queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
-        """Return the runs that wait for permission to restart, or to start for a schedule, backfill or trigger.
+        """Return the linked runs that wait for admission, and the waiting runs of schedules and triggers.
 
         They are sorted oldest first, starting after the run `after`.
         """
@@ -283,21 +281,33 @@ class RunQueries(BaseQueries):
         query = select(runs.c.id).where(runs.c.id.in_(tagged), runs.c.project == project, runs.c.finished_at.is_(None))
         return [*self._connection.scalars(query.order_by(runs.c.accepted_at))]
 
-    def list_unfinished_linked(self, ids: Collection[RunId]) -> list[RunId]:
-        """Return the unfinished linked runs that continue these runs."""
-        query = select(runs.c.id).where(runs.c.finished_at.is_(None), self._is_in(runs.c.continues, ids))
+    def list_chain(self, run: RunRow) -> Sequence[RunRow]:
+        """Return all runs of the chain to which a run belongs, oldest first."""
+        if run.first_run is None and run.latest_run is None:
+            return [run]
+        linked = self._fetch_all(_to_run_row, select(*_COLUMNS).where(IS_LINKED, runs.c.first_run == run.chain_id))
+        successors = {row.continues: row for row in linked}
+        chain = [*self.load([run.chain_id]).values()]
+        # Retention deletes the oldest runs first.
+        chain = chain or [row for row in linked if row.continues not in {other.id for other in linked}]
+        while chain and chain[-1].id in successors:
+            chain.append(successors[chain[-1].id])
+        return chain or [run]
+
+    def list_latest_ids(self, ids: Collection[RunId]) -> list[RunId]:
+        """Return the latest runs of the chains to which these runs belong."""
+        query = select(func.coalesce(runs.c.latest_run, runs.c.id)).where(self._is_in(runs.c.id, ids))
         return [*self._connection.scalars(query)]
 
     def is_any_active(self, ids: Collection[RunId] | None = None) -> bool:
         """Return whether any of these runs, or any run at all, still needs a scheduler.
 
-        A paused run needs one only while it has an attempt in flight. A finished run that is paused is being reopened.
+        A paused run needs one only while it has an attempt in flight.
         """
         is_unfinished, is_paused = runs.c.finished_at.is_(None), runs.c.paused_at.is_not(None)
         is_in_flight = exists().where(tasks.c.run == runs.c.id, tasks.c.state.in_(sorted(IN_FLIGHT_STATES)))
         queries = [
             (runs.c.id, select(runs.c.id).where(is_unfinished, ~is_paused | is_in_flight)),
-            (runs.c.id, select(runs.c.id).where(~is_unfinished, is_paused)),
             (run_commands.c.run, select(run_commands.c.run)),
         ]
         if ids is None:
@@ -354,9 +364,8 @@ class RunQueries(BaseQueries):
         return self._fetch_dict(self._filter_visible(query, runs.c.project).group_by(runs.c.state))
 
     def count_unfinished_by(self, column: Literal["owner", "project"]) -> dict[str, int]:
-        """Count the unfinished runs of each owner or project, except restarts that wait for a quota."""
+        """Count the unfinished runs of each owner or project."""
         query = select(runs.c[column], func.count()).where(runs.c.finished_at.is_(None))
-        query = query.where(runs.c.waits_for.is_distinct_from("quota"))
         return self._fetch_dict(query.group_by(runs.c[column]))
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]:
@@ -371,18 +380,18 @@ class RunQueries(BaseQueries):
         query, bound = _build_select_completions(self._dialect)
         found = []
         rows = self._connection.execute(query, bound.bind_values(ids)).all()
-        for run, project, stored, is_reopening, output_chars in rows:
+        for run, project, stored, output_chars in rows:
             if not self.is_visible(project):
                 continue
             state = stored if stored in _RUN_STATES else self.load([run])[run].state  # This infers a corrupt state.
-            final_state = state if state in FINAL_RUN_STATES and not is_reopening else None
+            final_state = state if state in FINAL_RUN_STATES else None
             found.append(RunCompletionRow(run, final_state, output_chars if state == RunState.SUCCEEDED else None))
         return found
 
     def get_finished_flags(self, ids: Collection[RunId]) -> dict[RunId, bool]:
         """Return whether each of these runs has finished. This costs a third as much as `load`."""
         bound = build_text_parameter(self._dialect)
-        query = select(runs.c.id, _HAS_ENDED).join(bound.table, runs.c.id == bound.table.c.text)
+        query = select(runs.c.id, runs.c.finished_at.is_not(None)).join(bound.table, runs.c.id == bound.table.c.text)
         return self._fetch_dict(query, bound.bind_values(ids))
 
     def get_sites(self, shards: Collection[int]) -> dict[RunId, tuple[str, SiteLocation]]:
@@ -540,6 +549,8 @@ class RunQueries(BaseQueries):
 def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
     """Return a query for a page of runs, filtered only by the columns of the `runs` table."""
     query = select(*_COLUMNS).order_by(_CREATED.desc()).limit(criteria.limit)
+    if not criteria.with_continued:
+        query = query.where(runs.c.latest_run.is_(None))
     if criteria.states:
         query = query.where(runs.c.state.in_(criteria.states))
     if criteria.owner is not None:
@@ -554,8 +565,6 @@ def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
 def _to_run_row(*values: Any) -> RunRow:
     run = RunRow(*values[: len(_COLUMN_NAMES)])
     run.state = _parse_run_state(run)
-    if run.previous_state is not None:
-        run.previous_state = RunState(run.previous_state) if run.previous_state in FINAL_RUN_STATES else RunState.FAILED
     return run
 
 
@@ -614,8 +623,6 @@ def _build_select_timers(shards: tuple[int, ...]) -> Executable:
 @lru_cache
 def _build_select_completions(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     bound = build_text_parameter(dialect)
-    reopens = run_commands.c.action.in_([literal_column(f"'{action}'") for action in sorted(REOPENING_ACTIONS)])
-    is_reopening = runs.c.paused_at.is_not(None) | exists().where(run_commands.c.run == runs.c.id, reopens)
     other_states = [literal_column(f"'{state}'", Text) for state in RunState if state != RunState.SUCCEEDED]
     length = select(func.coalesce(func.sum(func.length(tasks.c.output)), 0))
     length = length.where(tasks.c.run == runs.c.id, ~IS_REPLACED)
@@ -623,7 +630,6 @@ def _build_select_completions(dialect: str) -> tuple[Select[Any], SqlRowListPara
         runs.c.id,
         runs.c.project,
         runs.c.state,
-        is_reopening,
         case((runs.c.state.not_in(other_states), length.scalar_subquery())),
     )
     return query.join(bound.table, runs.c.id == bound.table.c.text), bound

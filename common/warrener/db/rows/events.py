@@ -328,8 +328,6 @@ class RunWithLogicalTime(NamedTuple):
     run: RunId
     state: str
     finished_at: datetime | None = None
-    is_restarting: bool = False
-    """Whether the run has finished, but a retry or rerun has been requested."""
 
     def get_sort_key(self) -> tuple[datetime, str]:
         """Return a key that sorts runs by time, and runs with the same time from oldest to newest."""

@@ -36,7 +36,7 @@ class RunEndPosition(NamedTuple):
     as_of: datetime = NO_RUN_END
 
     def format(self) -> str:
-        """Return the position as a pagination cursor, which stays valid if its run is rerun or deleted."""
+        """Return the position as a pagination cursor, which stays valid if its run is deleted."""
         at_us, as_of_us = ((moment - _EPOCH) // _MICROSECOND for moment in (self.at, self.as_of))
         return f"u{at_us}-{self.run}-{as_of_us}" if self.is_unfinished else f"f{at_us}-{self.run}"
 

@@ -10,10 +10,10 @@ from warrener.core.ids import RunId
 from warrener.db.rows.runs import RunRow
 
 CommandAction = Literal[
-    "cancel", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change",
-    "throttle", "drive", "release", "rekey", "admit",
+    "cancel", "skip", "pause", "resume", "approve", "reject", "halt", "change",
+    "throttle", "drive", "rekey", "admit",
 ]  # fmt: skip
-"""The action of a run command. Only schedulers issue `halt`, `release`, `rekey` and `admit`."""
+"""The action of a run command. Only schedulers issue `halt`, `rekey` and `admit`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,14 +26,8 @@ class RunCommand:
     reason: str | None = None
     detail: str | None = None
     actor: str | None = None
-    deferred: bool | None = None
-    """Whether the command is postponed until its run is admitted."""
 
 
-CHANGED_FIELD = "changed"
-"""The field of a `rerun` command with the numbers of the tasks whose inputs have changed."""
-REOPENING_ACTIONS = frozenset({"rerun", "skip"})
-"""The actions that reopen a finished run."""
 TICKET_FIELD = "ticket"
 """The field in `detail` by which a gateway finds the audit entry for a command that it stored."""
 CANCEL_ALL_DETAIL = '{"everything":true}'

@@ -7,10 +7,11 @@ import json
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import lru_cache
 from typing import Literal, NamedTuple
 
 from warrener.core.ids import DEFAULT_PROJECT, RunId, RunIdempotencyKey
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.run_states import FINAL_RUN_STATES, RerunMode, RunState
 from warrener.core.site_location import SiteLocation
 from warrener.db.rows.schedules import RunOrigin, RunOriginType, build_schedule_name
 
@@ -48,7 +49,7 @@ class RunRow:
     on_failure: str | None = None
     """`stop` or `fail_fast`. With `None`, the other tasks continue after a failure."""
     halted: bool | None = None
-    """Whether a failure has halted the run since it last started."""
+    """Whether a failure has halted the run."""
     outcome: str | None = None
     """`succeeded` or `failed`, if the run's driver has reported a result."""
     groups: str | None = None
@@ -78,13 +79,13 @@ class RunRow:
     deadline_base_at: datetime | None = None
     """The time from which deadlines and start timeouts count, if that is not the time of acceptance.
 
-    It is the logical time, `not_before`, or the time of a retry.
+    It is the logical time or `not_before`.
     """
     not_before: datetime | None = None
     """The time until which the run is blocked. This field and `expires_at` are cleared once their time has passed."""
     expires_at: datetime | None = None
     cancelled_by_operator: bool | None = None
-    """Whether an operator has cancelled the run since it last started. Cleared when the run ends.
+    """Whether an operator has cancelled the run. Cleared when the run ends.
 
     If so, an operator's next cancellation also stops `finally` tasks.
     """
@@ -94,18 +95,10 @@ class RunRow:
     """How many of `tasks` are helpers that users do not see, or have `TaskFlag.UNCOUNTED`."""
     origin_max: int | None = None
     """The maximum number of active runs of this run's trigger. A schedule uses its current `overlap`."""
-    waits_for: Literal["quota", "origin"] | None = None
+    waits_for: Literal["origin"] | None = None
     """The next admission check that the run must pass, if one comes before the check of its `concurrency` key."""
     queue_priority: int | None = None
     """The run's priority among the runs that wait for admission."""
-    previous_state: RunState | None = None
-    """The run's previous final state, while it waits to restart. `previous_finished_at` is the time when it ended."""
-    previous_finished_at: datetime | None = None
-    rerun_pending: bool | None = None
-    """Whether tasks are being stopped for a rerun.
-
-    While they are, the run does not finish and starts no `finally` tasks.
-    """
     force: bool | None = None
     """Whether the run's tasks run even if their results are cached."""
     check_inputs: bool | None = None
@@ -117,9 +110,17 @@ class RunRow:
     submitted_by: str | None = None
     """The administrator or the service account that submitted the run on behalf of its owner."""
     continues: RunId | None = None
-    """For a linked run, the earlier run that it continues with another definition or other parameters."""
-    repeated_tasks: str | None = None
-    """For a linked run, the names of the earlier run's tasks that a user wants to run again, as a JSON list."""
+    """For a linked run, the earlier run that it continues. These links form a chain."""
+    first_run: RunId | None = None
+    """For a linked run, the first run of its chain. `first_accepted_at` is when that was accepted."""
+    first_accepted_at: datetime | None = None
+    latest_run: RunId | None = None
+    """For a run that has been continued, the latest run of its chain. Only gateways write it."""
+    rerun_mode: RerunMode | None = None
+    """For a linked run, what it does with the tasks in `selected_tasks`, which is a JSON list of names."""
+    selected_tasks: str | None = None
+    skip_output: str | None = None
+    """If the skipped task is to count as succeeded, its output as JSON."""
     env_id: str | None = None
     """The random ID under which a local server keeps the environment variables of the run's command."""
     waits_for_env: bool | None = None
@@ -176,14 +177,28 @@ class RunRow:
         return build_schedule_name(self.project, self.workflow)
 
     @property
-    def is_reopening(self) -> bool:
-        """Whether the run has ended and is being reopened in several transactions, during which it is paused."""
-        return self.state in FINAL_RUN_STATES and self.paused_at is not None
+    def chain_id(self) -> RunId:
+        """The ID of the first run of the chain. It is `run.id` in templates, and ranks the published results."""
+        return self.first_run or self.id
+
+    @property
+    def nominal_time(self) -> datetime:
+        """The time that the run is about: its logical time, or else when the first run of its chain was accepted."""
+        return self.logical_time or self.first_accepted_at or self.accepted_at
+
+    @property
+    def selected_names(self) -> frozenset[str]:
+        """The names in `selected_tasks`."""
+        return _parse_names(self.selected_tasks or "[]")
 
     @property
     def is_finished(self) -> bool:
-        """Whether the run has ended and is not being reopened."""
-        return self.state in FINAL_RUN_STATES and self.paused_at is None
+        return self.state in FINAL_RUN_STATES
+
+
+@lru_cache(maxsize=32)  # Every task of a linked run looks for its name.
+def _parse_names(text: str) -> frozenset[str]:
+    return frozenset(json.loads(text))
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,6 +273,7 @@ class RunFilter:
         tags: Tags that a run must all have.
         params: Names and values of parameters that a run must have been given, as a user would type them.
         outputs: Names and values that must appear in the output of one of the run's tasks.
+        with_continued: Whether to include the runs that a linked run continues. Otherwise a chain is listed once.
     """
 
     states: Collection[str] = ()
@@ -270,6 +286,7 @@ class RunFilter:
     outputs: Sequence[tuple[str, str]] = ()
     since: datetime | None = None
     until: datetime | None = None
+    with_continued: bool = False
 
     @property
     def is_by_end_time(self) -> bool:
@@ -291,7 +308,7 @@ class RunCompletionRow(NamedTuple):
 
     Attributes:
         id: The ID of the run.
-        final_state: The state in which the run has ended, or `None` if it is unfinished or about to be reopened.
+        final_state: The state in which the run has ended, or `None` if it is unfinished.
         output_chars: The total length of the outputs of its tasks, or `None` unless the run has succeeded.
     """
 

@@ -78,7 +78,6 @@ class TaskRow:
     excused: bool | None = None
     parent: int | None = None
     owner: str = ""
-    first_attempt: int | None = None
     flags: TaskFlag = TaskFlag.NONE
     wait_type: DeferredWaitType | None = None
     wait_state: TaskWaitState = INITIAL_WAIT_STATE
@@ -162,11 +161,6 @@ class TaskRow:
     def has_executed(self) -> bool:
         """Whether the task has had an attempt, or has succeeded without one, as in a run that continues another."""
         return self.attempt > 0 or self.state is TaskState.SUCCEEDED
-
-    @property
-    def can_resume(self) -> bool:
-        """Whether an earlier attempt did the same work, so that the next one may reuse its checkpoint."""
-        return self.attempt >= (self.first_attempt or 1)
 
     @property
     def attempt_ref(self) -> AttemptRef:

@@ -270,9 +270,7 @@ class _ItemBuilder:
                 one.variables.get(name, value) != value for one in same[1:] for name, value in item.variables.items()
             ):
                 names = " and ".join(self._links[n].task for n in followed)
-                raise TemplateError(
-                    f"it follows {names} item by item, but they have different items; rerun them with --fresh-items"
-                )
+                raise TemplateError(f"it follows {names} item by item, but they have different items")
             is_skipped = all(one.is_skipped for one in same)
             yield MapItem(item.key, item.variables, origin=item.origin, is_skipped=is_skipped), writers
 

@@ -164,7 +164,7 @@ def build_run_row(
 def get_run_context(run: RunRow) -> RunAttributes:
     """Return the attributes of a run that planning and templates need."""
     return RunAttributes(
-        run.id,
+        run.chain_id,
         run.owner,
         run.logical_time,
         run.priority,

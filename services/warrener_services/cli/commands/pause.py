@@ -112,8 +112,6 @@ def resume(
     message = f"{_format_object(reference, done)} is resumed."
     match reference.kind.name:
         case "run":
-            if done.changes:
-                print_stderr(f"Finished work is repeated, because {done.changes}.")
             message += f" To follow it: warrener status {done.id} --watch"
         case "schedule":
             message += f" {describe_next_occurrence(done)}"

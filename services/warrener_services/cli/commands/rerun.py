@@ -1,4 +1,4 @@
-"""`warrener rerun`: run tasks of an existing run again, or continue it in a linked run."""
+"""`warrener rerun`: continue a finished run in a linked run."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import typer
 
 from warrener.core.errors import ConflictError, InvalidRequestError
 from warrener_services.cli.command_groups import command
-from warrener_services.cli.formatting.terminal import now, print_error, print_json, print_line, print_stderr
+from warrener_services.cli.formatting.terminal import print_error, print_json, print_line, print_stderr
 from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
@@ -23,7 +23,7 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
-    from warrener.api.runs import RunCommandResponse
+    from warrener.api.runs import RunCommandResponse, RunDetailView
     from warrener.client.sync_client import Client
     from warrener.core.json_utils import Json
     from warrener.workflows.spec.params import ParamSpec
@@ -39,8 +39,8 @@ _RERUN_EPILOG = """
   warrener rerun k7f2 --watch            # failed and cancelled tasks
   warrener rerun k7f2 --from clean       # clean and all tasks downstream
   warrener rerun k7f2 --only report      # this task only
-  warrener rerun k7f2 --with plots.yaml  # a linked run of the edited file
-  warrener rerun k7f2 -p year=2014       # a linked run with another value
+  warrener rerun k7f2 --with plots.yaml  # with an edited workflow
+  warrener rerun k7f2 -p year=2014       # with another value
 """
 
 
@@ -52,17 +52,13 @@ def rerun(
         list[str] | None, typer.Option("--from", metavar="TASK", help="Rerun this task and all downstream. Repeatable.")
     ] = None,
     only: Annotated[list[str] | None, typer.Option(metavar="TASK", help="Rerun only this task. Repeatable.")] = None,
-    cancel: Annotated[bool, typer.Option("--cancel", help="First cancel any affected tasks that are active.")] = False,
-    fresh_items: Annotated[
-        bool, typer.Option("--fresh-items", help="Make maps list their items again, and run all of them.")
-    ] = False,
     workflow_file: Annotated[
         str | None,
-        typer.Option("--with", metavar="FILE", help="Start a linked run of this edited workflow."),
+        typer.Option("--with", metavar="FILE", help="Continue with this edited workflow."),
     ] = None,
     param: Annotated[
         list[str] | None,
-        typer.Option("--param", "-p", metavar="NAME=VALUE", help="Start a linked run with this value. Repeatable."),
+        typer.Option("--param", "-p", metavar="NAME=VALUE", help="Continue with this value. Repeatable."),
     ] = None,
     code_dir: CodeDirOption = None,
     env: EnvOption = None,
@@ -70,13 +66,13 @@ def rerun(
     watch: WatchOption = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Run failed or selected tasks of a run again.
+    """Run the failed or selected tasks of a finished run again.
 
     Without --from or --only, the failed and cancelled tasks run again. Succeeded tasks keep their results, unless
     their inputs have changed.
 
-    The run may still be active. With --with or -p, and for a Python workflow, it must have finished, and a new, linked
-    run continues it.
+    A new, linked run does the work. It keeps the first run's `run.id` and logical time, and `warrener runs` lists the
+    chain once.
     """
     from warrener_services.cli.input_parsing import read_run_params
 
@@ -89,17 +85,16 @@ def rerun(
     pairs = param or []
     edits = {} if workflow_file is None else _read_for_runs(workflow_file, code_dir, env, runs, pairs)
 
-    def send(client: Client, run: str) -> RunCommandResponse:
-        workflow, params = edits.get(run) or (None, read_run_params(client, run, pairs))
+    def send(client: Client, name: str) -> RunCommandResponse:
+        run = _get_latest_run(client, name).id
+        workflow, params = edits.get(name) or (None, read_run_params(client, run, pairs))
         if workflow is None:
             _check_upload(client, run, params)
-            _check_embedded_files(client, run, is_skipped=bool(only) and not fresh_items)
+            _check_embedded_files(client, run, is_skipped=bool(only))
         return client.rerun(
             run,
             from_ or only or (),
             skip_downstream=bool(only),
-            cancel=cancel,
-            fresh_items=fresh_items,
             workflow=workflow,
             params=params,
             reason=reason,
@@ -107,18 +102,15 @@ def rerun(
 
     def describe(run: RunCommandResponse) -> str:
         changes = run.changes and f" Finished work is repeated, because {run.changes}."
-        if not run.ticket:  # No command was stored.
-            return f"Started run {run.id}, which continues {run.continues}.{changes}"
-        return f"Rerunning tasks of {run.id}.{changes}"
+        return f"Started run {run.id}, which continues {run.continues}.{changes}"
 
     if watch:
         from warrener_services.cli.formatting.live_view import watch_run
 
         with open_client() as client:
-            sent_at = now()
             run = send(client, runs[0])
-            print_stderr(run.pending or describe(run))
-            raise typer.Exit(watch_run(client, run.id, as_json=as_json, output_since=sent_at))
+            print_stderr(describe(run))
+            raise typer.Exit(watch_run(client, run.id, as_json=as_json))
     accepted, problems = _send_concurrently(send, runs)
     for problem in problems:
         print_error(problem)
@@ -126,8 +118,13 @@ def rerun(
         print_json(accepted)
     else:
         for run in accepted:
-            print_line(run.pending or f"{describe(run)} To follow it: warrener status {run.id} --watch")
+            print_line(f"{describe(run)} To follow it: warrener status {run.id} --watch")
     raise typer.Exit(2 if problems else 0)
+
+
+def _get_latest_run(client: Client, name: str) -> RunDetailView:
+    run = client.get_status(name, max_tasks=0)
+    return run if run.latest_run is None else client.get_status(run.latest_run, max_tasks=0)
 
 
 def _read_for_runs(
@@ -149,7 +146,7 @@ def _read_for_runs(
     (path, name), edits = split_workflow_name(file), {}
     with open_client() as client:
         for run in runs:
-            current = client.get_status(run, max_tasks=0)
+            current = _get_latest_run(client, run)
             read_own = partial(read, current.params)
             loaded = edited or load_workflow_file(path, name or current.workflow, read_params=read_own)
             params = read_own(edited.definition.params) if edited else loaded.params
@@ -200,7 +197,7 @@ def _send_concurrently(
 ) -> tuple[list[RunCommandResponse], list[InvalidRequestError]]:
     """Call `send` for each run, and return the responses and the errors of the requests that were rejected.
 
-    The requests are concurrent, because each of them waits for a scheduler.
+    The requests are concurrent, because each of them validates a whole workflow.
     """
     from concurrent.futures import ThreadPoolExecutor
 

@@ -39,6 +39,8 @@ from warrener_services.cli.options import (
 )
 
 if TYPE_CHECKING:
+    from rich.text import Text
+
     from warrener.api.runs import RunCommandResponse, RunView
     from warrener.client.sync_client import Client
 
@@ -113,11 +115,14 @@ def list_runs(
     output: Annotated[
         list[str] | None, typer.Option(metavar="NAME=VALUE", help="Only runs in which a task has this output.")
     ] = None,
+    continued: Annotated[
+        bool, typer.Option("--continued", help="Also list the runs that a linked run continues.")
+    ] = False,
     before: Annotated[str | None, typer.Option(metavar="RUN", help="Only runs older than this one.")] = None,
     limit: Annotated[int, typer.Option(min=1, max=1000, help="The maximum number of runs.")] = 20,
     as_json: JsonOption = False,
 ) -> None:
-    """List runs, newest first."""
+    """List runs, newest first. A run that was resumed or rerun appears once, as the latest run of its chain."""
     from warrener.core.ids import is_run_id
     from warrener.core.run_states import RunState
     from warrener_services.cli.formatting.monitoring import print_failed_runs
@@ -133,6 +138,7 @@ def list_runs(
                 before, max_tasks=0
             ).id  # Like every other command, this one accepts a prefix of an id.
         page = client.list_runs(
+            continued=continued,
             state=states, owner=owner, workflow=workflow, tags=tag or (),
             params=_parse_filter_pairs("--param", param), outputs=_parse_filter_pairs("--output", output),
             since=begin, until=end, before=before, limit=limit, progress=not only_failed,
@@ -153,23 +159,30 @@ def list_runs(
 
 
 def _print_runs(runs: Sequence[RunView]) -> None:
-    """Print one row per run. The logical time column appears only if a run has one."""
+    """Print one row per run. The last two columns appear only if a run has a value in them."""
     from warrener.core.timezones import format_timestamp
 
-    headings = "RUN", "WORKFLOW", "STATE", "TASKS", "OWNER", "ACCEPTED", "TOOK", "LOGICAL TIME"
-    rows = [
-        (
-            run.id, run.workflow, render_state(run.state),
-            f"{run.progress.succeeded + run.progress.handled}/{run.progress.total}" if run.progress else "",
-            run.owner, format_age(run.accepted_at), format_elapsed(run.accepted_at, run.finished_at),
-            format_timestamp(run.logical_time).replace("T", " ") if run.logical_time else "",
-        )
-        for run in runs
-    ]  # fmt: skip
-    end = None if any(run.logical_time for run in runs) else -1
-    table = build_table(headings[:end], [row[:end] for row in rows], right=("TASKS",))
+    columns: dict[str, list[str | Text]] = {
+        "RUN": [run.id for run in runs],
+        "WORKFLOW": [run.workflow for run in runs],
+        "STATE": [render_state(run.state) for run in runs],
+        "TASKS": [_format_task_counts(run) for run in runs],
+        "OWNER": [run.owner for run in runs],
+        "ACCEPTED": [format_age(run.accepted_at) for run in runs],
+        "TOOK": [format_elapsed(run.accepted_at, run.finished_at) for run in runs],
+    }
+    if any(run.logical_time for run in runs):
+        times = (format_timestamp(run.logical_time) if run.logical_time else "" for run in runs)
+        columns["LOGICAL TIME"] = [time.replace("T", " ") for time in times]
+    if any(run.first_run for run in runs):
+        columns["RERUN OF"] = [(run.first_run or "")[:8] for run in runs]
+    table = build_table([*columns], [*zip(*columns.values(), strict=True)], right=("TASKS",))
     table.columns[0].no_wrap = True  # Keep the ID easy to copy, even in a narrow terminal.
     print_rendered_table(table)
+
+
+def _format_task_counts(run: RunView) -> str:
+    return f"{run.progress.succeeded + run.progress.handled}/{run.progress.total}" if run.progress else ""
 
 
 def _parse_filter_pairs(option: str, pairs: list[str] | None) -> dict[str, str]:

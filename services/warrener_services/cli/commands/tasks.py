@@ -224,7 +224,10 @@ def skip(
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
-    """Skip a waiting or failed task, or mark it as succeeded."""
+    """Skip a waiting or failed task, or mark it as succeeded.
+
+    A failed task is skipped after its run has finished. A new, linked run then continues without it.
+    """
     name, task = require_run_and_task(run, task)
     succeeded = outcome is SkippedTaskState.SUCCEEDED
     if output is not None and not succeeded:

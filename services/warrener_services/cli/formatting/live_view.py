@@ -214,7 +214,7 @@ def render_tasks(progress: RunProgress, max_rows: int) -> RenderableType:
     chosen = sorted(current, key=lambda task: rank.get(get_display_state(task), len(rank)))[:max_rows]
     unfinished = {task.name for task in tasks if task.state not in FINAL_TASK_STATES}
     rows = [
-        _render_cells(progress.run, task, [name for name in progress.needs.get(task.name, ()) if name in unfinished])
+        _render_cells(task, [name for name in progress.needs.get(task.name, ()) if name in unfinished])
         for task in sorted(chosen, key=lambda task: task.n)
     ]
     widths = [max(cell.cell_len for cell in column) for column in zip(*rows, strict=True)]
@@ -229,7 +229,7 @@ def render_tasks(progress: RunProgress, max_rows: int) -> RenderableType:
     return Group(*lines)
 
 
-def _render_cells(run: RunDetailView, task: TaskView, needs: Sequence[str]) -> tuple[Text, Text, Text, Text]:
+def _render_cells(task: TaskView, needs: Sequence[str]) -> tuple[Text, Text, Text, Text]:
     state = get_display_state(task)
     note = format_task_note(task) if task.items or state != "cached" else ""
     if needs and state == TaskState.WAITING and not (task.items and task.items.counts.get(TaskState.SUCCEEDED)):
@@ -237,7 +237,7 @@ def _render_cells(run: RunDetailView, task: TaskView, needs: Sequence[str]) -> t
     return (
         Text(format_one_line(task.name, _MAX_NAME_CHARS)),
         render_state(state, sign=True),
-        Text(format_task_time(run, task)),
+        Text(format_task_time(task)),
         Text(format_one_line(note), style="dim"),
     )
 

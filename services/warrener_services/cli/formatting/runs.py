@@ -209,11 +209,7 @@ def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None
     line = Text.assemble((run.id, "bold"), f"  {run.workflow}  ", render_state(run.state), done)
     create_console().print(line)
     ended = f", took {format_elapsed(run.accepted_at, run.finished_at)}" if run.finished_at else ""
-    if run.paused_at is not None and run.state in FINAL_RUN_STATES:
-        print_line("resuming soon: its tasks are being reopened")
-    elif run.resume_pending:
-        print_line("resuming once a scheduler has processed the request")
-    elif run.paused_at is not None:
+    if run.paused_at is not None:
         print_line(f"paused   {format_age(run.paused_at)}; to resume it: warrener resume {run.id}")
     submitter = f" (submitted by {run.submitted_by})" if run.submitted_by else ""
     print_line(f"owner    {run.owner}{submitter}, key {run.key}, accepted {format_age(run.accepted_at)}{ended}")
@@ -221,8 +217,10 @@ def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None
         print_line(f"target   {format_one_line(display_names.get(run.target, run.target), 400)}")
     if run.site not in (None, "local"):
         print_line(f"site     {run.site}")
-    if run.continues is not None:
-        print_line(f"linked   continues run {run.continues}")
+    for n, member in enumerate(run.chain):
+        label = "" if n else "chain"
+        mark = "  (shown here)" if member.id == run.id else ""
+        print_line(f"{label:9}{member.id}  {member.state}, accepted {format_age(member.accepted_at)}{mark}")
 
 
 def format_state_counts(view: RunDetailView | RunGraphView | TaskGroupView) -> str:
@@ -256,7 +254,7 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
         files = [
             format_one_line(f"Files that {name} wrote: {directory}", 1_000) for name, directory in partial_outputs[:3]
         ]
-        return ["", *files, _suggest_log_command(run, failed), *_suggest_retry(run, failed[0])]
+        return ["", *files, _suggest_log_command(run, failed), *_suggest_retry(run)]
     states = {task.state for task in run.tasks if not (task.is_call and task.finished_at)}
     if run.state in FINAL_RUN_STATES or states & {TaskState.RUNNING, TaskState.SUCCEEDED}:
         return []
@@ -268,13 +266,14 @@ def _is_handled(task: TaskView) -> bool:
     return bool(task.excused) and (task.is_call or task.is_driver)
 
 
-def _suggest_retry(run: RunDetailView, failed: TaskView) -> list[str]:
+def _suggest_retry(run: RunDetailView) -> list[str]:
     """Suggest a `rerun` command that suits the run's state. Suggest nothing if the run succeeded anyway."""
     if run.state == RunState.SUCCEEDED:
         return []
-    can_retry = run.state in (RunState.FAILED, RunState.CANCELLED)  # Other states need an option.
-    command = f"rerun {run.id}" if can_retry else f"rerun {run.id} --from {quote(failed.name)}"
-    lines = [f"Run it again: warrener {command}", "If you have edited the workflow, add --with FILE."]
+    if run.latest_run is not None:
+        return [f"A linked run continues this one: warrener status {run.latest_run}"]
+    start = "Run it again" if run.is_finished else "When the run has ended, run it again"
+    lines = [f"{start}: warrener rerun {run.id}", "If you have edited the workflow, add --with FILE."]
     if any(task.kind == "stage" and task.state == TaskState.SUCCEEDED for task in run.tasks):
         lines.append("Files from HTTP and SSH hosts are not staged again. If one has changed, submit a new run.")
     return lines

@@ -80,13 +80,13 @@ class CommandEnvStore:
             env_id: The ID of a command's variables. `None` stands for the server's, which replace only missing ones.
             resume: Whether to resume a run that `pause_runs` has paused.
         """
-        from warrener_services.gateway.queries.runs import find_run
+        from warrener_services.gateway.queries.runs import find_latest_run
 
         def find(tx: Transaction) -> list[RunRow]:
             runs = []
             for reference in references:
                 with suppress(NotFoundError, ConflictError):  # The gateway reports this.
-                    runs.append(find_run(tx, reference))
+                    runs.append(find_latest_run(tx, reference))
             return [
                 run
                 for run in runs

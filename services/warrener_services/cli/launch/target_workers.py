@@ -35,7 +35,7 @@ from warrener.config.target_address import TARGETS_DIR
 from warrener.core.concurrency import raise_if_cancelled, wait_for_event
 from warrener.core.doctor_findings import DoctorCheckStatus
 from warrener.core.errors import InvalidSettingsError, StoreUnavailableError, UnavailableError, describe_error
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, LOCAL_TARGET, get_queue_target, get_queue_targets
 from warrener.db.base import Store, Transaction
@@ -290,11 +290,10 @@ class TargetWorkers:
             kind, _, name = key.task_queue.partition(".")
             name = name.partition(ACCOUNT_SEPARATOR)[0]
             if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, *self._running):
-                from warrener_services.gateway.linked_runs import is_python_run
-
                 rows = {row.run: row for row in tx.tasks.list_ready(shards, key, _MAX_EXAMINED_TASKS)}
-                for row in (row for run, row in rows.items() if is_python_run(tx, run)):
-                    found[name].append(row)
+                for first in tx.tasks.load([TaskRef(run, 0) for run in rows]).values():
+                    if first.policy.is_driver:
+                        found[name].append(rows[first.run])
         return found
 
     async def _serve_calls(self, name: str, rows: Sequence[TaskRow]) -> None:

@@ -606,7 +606,7 @@ async def _has_unfinished(store: Store, references: Collection[str] | None) -> b
         for reference in references:
             with suppress(WarrenerError):  # The client was told that there is no such run.
                 ids.append(find_run(tx, reference).id)
-        return tx.runs.is_any_active([*ids, *tx.runs.list_unfinished_linked(ids)])  # A rerun may have started one.
+        return tx.runs.is_any_active(tx.runs.list_latest_ids(ids))  # A rerun may have started another run.
 
     try:
         return await store.read(read)

@@ -178,8 +178,6 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
     now: datetime,
 ) -> Explanation:
     """Explain why a task is not ready yet: its dependencies, a pause, a delay or a concurrency limit."""
-    if run.is_reopening:
-        return Explanation("About to resume", f"Its run is about to resume; see `warrener why {run.id}`.")
     if task.unmet_needs:
         explanation = _explain_finally(task, run) or _explain_dependencies(task, upstream)
     else:

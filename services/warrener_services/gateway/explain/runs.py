@@ -29,7 +29,7 @@ from warrener_services.gateway.explain.tasks import (
     is_start_overdue,
 )
 from warrener_services.gateway.explanation_formatting import MAX_LISTED_NAMES
-from warrener_services.gateway.queries.runs import get_latest_progress, is_resume_pending
+from warrener_services.gateway.queries.runs import get_latest_progress
 
 _SAMPLE_SIZE = 10
 """How many of a run's ready, in-flight and delayed tasks each are considered for its main reason."""
@@ -49,7 +49,6 @@ def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks:
         max(1, run.unfinished - sum(task.is_file_request or task.policy.is_driver for task in sample)),
         explainer.now,
         no_scheduler=no_scheduler,
-        resume_pending=is_resume_pending(tx, run),
         others=_list_competing_runs(explainer, run),
         tasks=tx.tasks.list_failed(run.id, _MAX_FAILED_TASKS) if run.state == RunState.FAILED else (),
     ).text

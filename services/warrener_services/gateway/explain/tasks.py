@@ -152,7 +152,9 @@ def _explain_awaited_helpers(
     if not (refs := [TaskRef(run.id, n) for n in numbers if n is not None]):
         return {}
     rows = [row for row in explainer.tx.tasks.load(refs).values() if row.finished_at is None]
-    last = [replace(row, wait_state=row.wait_state.history) for row in rows]  # A chain ends after one step.
+    last = [
+        replace(row, wait_state=replace(row.wait_state, awaited_helper=None)) for row in rows
+    ]  # A chain ends after one step.
     views = explain_tasks(explainer, run, last, is_brief=is_brief)
     return {row.n: (row, view) for row, view in zip(rows, views, strict=True)}
 
@@ -273,7 +275,6 @@ def explain_run_state(
     now: datetime,
     *,
     no_scheduler: Explanation | None = None,
-    resume_pending: bool = False,
     others: Sequence[RunRow] = (),
     tasks: Iterable[TaskRow] = (),
 ) -> Explanation:
@@ -284,7 +285,6 @@ def explain_run_state(
         open_tasks: The number of its unfinished tasks.
         now: The current time.
         no_scheduler: The explanation that no scheduler is responsible for the run, if that is so.
-        resume_pending: Whether the run has finished but has a pending command that will resume it.
         others: The first runs that hold, or are queued for, the concurrency slots that this run needs.
         tasks: The run's failed tasks, among which the first failure is searched.
     """
@@ -294,17 +294,9 @@ def explain_run_state(
             if run.blocked
             else Explanation("Waiting for a scheduler", _explain_accepted_run(run, now))
         )
-    if run.is_reopening:
-        return no_scheduler or Explanation(
-            "About to resume",
-            f"It is about to resume. The run is large ({run.tasks:,} tasks), "
-            "and the tasks that will run again are still being reset.",
-        )
-    if resume_pending:
+    if run.latest_run is not None:
         return Explanation(
-            "About to resume",
-            "It will resume when a scheduler has processed the pending command; if this persists, "
-            "run `warrener admin doctor`.",
+            "Continued in a linked run", f"It has ended ({run.state}), and run {run.latest_run} continues it."
         )
     if run.finished_at is not None:
         hint = _explain_first_failure(run, tasks) if run.state == RunState.FAILED else "it is not waiting for anything"
@@ -343,13 +335,6 @@ def _explain_blocked_run(run: RunRow, others: Sequence[RunRow], now: datetime) -
         hint = "; if this persists, run `warrener admin doctor`" * (run.not_before < now)
         text = f"It is scheduled to start at {format_time(run.not_before, now)}{hint}."
         return Explanation("Will start", text, run.not_before if run.not_before > now else None)
-    if run.waits_for == "quota":
-        return Explanation(
-            f"A quota of {run.owner} or of the project is used up",
-            f"It is waiting to restart until {run.owner} has fewer unfinished runs than `max_queued` allows, and the "
-            f"project {run.project} is within the quotas that `warrener admin projects` shows. Cancel other runs, free "
-            "storage with `warrener clean`, or ask an administrator to raise the quota.",
-        )
     if run.waits_for == "origin":
         bound = (
             f"its trigger allows {run.origin_max} in parallel"
@@ -378,8 +363,6 @@ def _get_queue_rank(run: RunRow) -> tuple[int, datetime, str]:
 
 def _explain_accepted_run(run: RunRow, now: datetime) -> str:
     waited = format_duration(now - run.accepted_at)
-    if run.previous_state is not None:
-        return "It is about to restart; if this persists, run `warrener admin doctor`."
     if run.tasks:
         return f"It was accepted {waited} ago, and its {run.tasks:,} tasks are still being written to the database."
     return (
@@ -489,7 +472,7 @@ def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
     flags = " ".join(f"--from {name}" for name in producers[:MAX_LISTED_NAMES])
     return (
         f" The files of {format_list(producers)} are at that site; if they are lost, "
-        f"recreate them with `warrener rerun {run.id} {flags}`."
+        f"cancel the run, and recreate them with `warrener rerun {run.id} {flags}`."
     )
 
 

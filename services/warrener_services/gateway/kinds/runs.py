@@ -21,15 +21,14 @@ from warrener.db.base import Transaction
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.workflows.spec.schedule import get_schedule_label
 from warrener_services.gateway import deployments
-from warrener_services.gateway.changed_inputs import InputChanges, find_changed_inputs
+from warrener_services.gateway.changed_inputs import describe_changed_inputs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     handles,
 )
-from warrener_services.gateway.linked_runs import is_python_run
-from warrener_services.gateway.queries.runs import build_views, find_run
+from warrener_services.gateway.queries.runs import build_views, find_latest_run
 from warrener_services.gateway.run_commands import check_run_state, submit_run_command
 
 
@@ -43,19 +42,16 @@ async def pause_run(request: KindRequest, fields: PauseRequest) -> RunCommandRes
 async def resume_run(request: KindRequest, fields: PauseRequest) -> RunCommandResponse:
     """Resume a paused run. The tasks that the pause was holding back become ready.
 
-    Tasks whose inputs have changed are rerun first.
+    It is rejected if an input of a finished or running task has changed, because the results would mix both versions.
     """
-    gateway, command, changes = request.gateway, _build_run_command(fields), InputChanges([], "")
-    run = await gateway.read(lambda tx: find_run(tx, request.name))
-    if not check_run_state(run, "resume") and (changes := await find_changed_inputs(gateway, run)).tasks:
-        if await gateway.read(lambda tx: is_python_run(tx, run.id)):
-            raise ConflictError(
-                f"run {run.id} cannot be resumed, because {changes.summary}; use `warrener cancel {run.id}`, "
-                f"and then `warrener rerun {run.id}`"
-            )
-        await submit_run_command(gateway, run.id, "rerun", command, {"tasks": [], "cancel": True, **changes.detail})
-    response = await submit_run_command(gateway, run.id, "resume", command)
-    return response.model_copy(update={"changes": changes.summary})
+    gateway = request.gateway
+    run = await gateway.read(lambda tx: find_latest_run(tx, request.name))
+    if not check_run_state(run, "resume") and (changes := await describe_changed_inputs(gateway, run)):
+        raise ConflictError(
+            f"run {run.id} cannot be resumed, because {changes}; use `warrener cancel {run.id}`, "
+            f"and then `warrener rerun {run.id}`"
+        )
+    return await submit_run_command(gateway, run.id, "resume", _build_run_command(fields))
 
 
 def _build_run_command(fields: PauseRequest) -> RunCommandRequest:

@@ -9,6 +9,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
+from itertools import takewhile
 from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
@@ -17,6 +18,7 @@ from cachetools import LRUCache, cached
 from pydantic import ValidationError
 
 from warrener.api.runs import (
+    MAX_LISTED_CHAIN,
     MAX_OUTPUT_ITEMS,
     AuditEntryView,
     DeletedRunView,
@@ -44,7 +46,7 @@ from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag,
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.rows.monitoring import RunEndPosition
-from warrener.db.rows.run_commands import REOPENING_ACTIONS, TICKET_FIELD, RunAuditEntry
+from warrener.db.rows.run_commands import TICKET_FIELD, RunAuditEntry
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.tasks import (
     AttemptUsageRow,
@@ -114,6 +116,12 @@ def find_run(tx: Transaction, name: str) -> RunRow:
     return found[0]
 
 
+def find_latest_run(tx: Transaction, name: str) -> RunRow:
+    """Return the latest run of the chain that `find_run` finds. Commands apply to that one."""
+    run = find_run(tx, name)
+    return run if run.latest_run is None else find_run(tx, run.latest_run)
+
+
 def format_run_not_found(name: str) -> str:
     """Return the message for a run ID or prefix that matches no run."""
     return f"there is no run {name}; `warrener runs` lists the runs"
@@ -146,14 +154,11 @@ def get_task(tx: Transaction, run: RunRow, name: str) -> TaskRow:
 
 
 def _load_remembered_task(tx: Transaction, run: RunId, name: str) -> TaskRow | None:
-    """Return the task that an earlier lookup found, if it still has this name and its map has not replaced it."""
+    """Return the task that an earlier lookup found, if it still has this name."""
     with _task_numbers_lock:
         n = _task_numbers.get((run, name))
     task = None if n is None else tx.tasks.load([TaskRef(run, n)]).get(TaskRef(run, n))
-    if task is None or task.name != name:
-        return None
-    maps = tx.maps.load([] if task.parent is None else [TaskRef(run, task.parent)])
-    return None if any(row.first > task.n for row in maps.values()) else task
+    return task if task is not None and task.name == name else None
 
 
 def check_task_names(tx: Transaction, run: RunRow, names: Sequence[str]) -> None:
@@ -190,19 +195,9 @@ def _parse_stored_json(text: str | None) -> Json:
         return {"damaged": text[:1_000]}
 
 
-def is_resume_pending(tx: Transaction, run: RunRow) -> bool:
-    """Return whether a finished run is about to become active again, because a command such as a rerun is pending.
-
-    Clients that wait for the run must then keep waiting.
-    """
-    return run.state in FINAL_RUN_STATES and any(
-        item.action in REOPENING_ACTIONS for item in tx.commands.list_by_run(run.id)
-    )
-
-
-def build_run_view(run: RunRow, *, resume_pending: bool = False, failure: RunFailureView | None = None) -> RunView:
+def build_run_view(run: RunRow, *, failure: RunFailureView | None = None) -> RunView:
     """Build the summary view of a run."""
-    return RunView.from_row(run, task_count=run.task_count, resume_pending=resume_pending, failure=failure)
+    return RunView.from_row(run, task_count=run.task_count, failure=failure)
 
 
 def is_date_text(value: object) -> bool:
@@ -290,9 +285,12 @@ def build_run_detail(
     Without `with_tasks`, the tasks are neither listed nor counted, so that the size of the run does not matter. The
     view's `etag` field is a digest that changes whenever the view does. `has_scheduler` is that of the gateway.
     """
-    annotations, audit_entries = tx.runs.list_annotations(run.id), tx.commands.list_audit_entries(run.id)
+    annotations = tx.runs.list_annotations(run.id)
+    chain = tx.runs.list_chain(run)[-MAX_LISTED_CHAIN:]
+    earlier = takewhile(lambda other: other.id != run.id, chain if run.id in {other.id for other in chain} else ())
+    audit_entries = [entry for other in (*earlier, run) for entry in tx.commands.list_audit_entries(other.id)]
     progress = tx.monitoring.count_progress([run], _MAX_COUNTED_TASKS)[run.id] if with_progress else None
-    view = build_run_view(run, resume_pending=is_resume_pending(tx, run), failure=build_failure_view(tx, run))
+    view = build_run_view(run, failure=build_failure_view(tx, run))
     detail = RunDetailView(
         **view.model_dump(exclude={"progress"}),
         **(_read_task_fields(tx, run, max_tasks) if with_tasks else {}),
@@ -300,6 +298,7 @@ def build_run_detail(
         params=_parse_stored_json(run.params),
         tags=[annotation.text for annotation in annotations if annotation.n],
         note="".join(annotation.text for annotation in annotations if not annotation.n),
+        chain=build_views(chain if len(chain) > 1 else (), build_run_view),
         audit_log=build_views(audit_entries, _build_audit_entry_view),
         interruption=_describe_interruption(run, audit_entries, has_scheduler=has_scheduler),
     )
@@ -358,13 +357,9 @@ def _describe_interruption(run: RunRow, audit_entries: Iterable[RunAuditEntry], 
             "This run is interrupted: nothing is running it. To resume it, repeat its `warrener run` command, "
             "or start `warrener up`."
         )
-    reasons_since_rerun: set[str | None] = set()
-    for entry in (entry for entry in audit_entries if not entry.problem):
-        if entry.action == "rerun":
-            reasons_since_rerun.clear()
-        elif entry.action == "cancel":
-            reasons_since_rerun.add(entry.reason)
-    if run.state == RunState.CANCELLED and reasons_since_rerun == {INTERRUPTED}:
+    cancels = [entry for entry in audit_entries if entry.run == run.id and entry.action == "cancel"]
+    reasons = {entry.reason for entry in cancels if not entry.problem}
+    if run.state == RunState.CANCELLED and run.latest_run is None and reasons == {INTERRUPTED}:
         return "This run was interrupted. To resume it, repeat its `warrener run` command, or rerun it."
     return ""
 

@@ -22,11 +22,12 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
-from warrener.workflows.planning.unresolved_spec import get_approval_fields
+from warrener.workflows.planning.unresolved_spec import get_approval_fields, list_switch_cases
 from warrener.workflows.spec.params import parse_params, resolve_params
-from warrener_services.gateway.changed_inputs import InputChanges, check_definition, find_changed_inputs
-from warrener_services.gateway.linked_runs import is_python_run, start_linked_run, validate_like_run
+from warrener_services.gateway.changed_inputs import describe_changed_inputs
+from warrener_services.gateway.linked_runs import rerun_in_linked_run, skip_in_linked_run, validate_like_run
 from warrener_services.gateway.queries.runs import (
+    find_latest_run,
     find_run,
     get_task,
 )
@@ -44,42 +45,22 @@ _MAX_DRIVE_CHARS = 1_000_000
 router = create_router(prefix="/runs/{run}", tags=["run commands"])
 
 
-@router.post("/rerun", status_code=202, summary="Rerun tasks of a run")
+@router.post("/rerun", status_code=202, summary="Continue a finished run in a linked run")
 async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> RunCommandResponse:
-    """Run tasks of a run again, together with their downstream tasks. The run may be finished or still active.
+    """Start a linked run that continues the latest run of a chain, which must have finished. The response describes it.
 
     If no tasks are named, the failed and cancelled tasks run again. Succeeded tasks keep their results, unless
     their inputs have changed. `skip_downstream` omits that check.
-
-    With `workflow` or `params`, and for a Python workflow, the run must have finished, and stays as it is. A new,
-    linked run continues it, and the response describes that run.
     """
-    found, changes = await gateway.read(lambda tx: find_run(tx, run)), InputChanges([], "")
-    if request.workflow is not None or request.params or await gateway.read(lambda tx: is_python_run(tx, found.id)):
-        return await start_linked_run(gateway, found.id, request, keep_param_files)
-    if request.skip_downstream and not request.tasks:
-        raise ConflictError("skip_downstream: requires the names of the tasks to rerun")
-    detail: dict[str, Json] = {
-        "tasks": request.tasks,
-        "skip_downstream": request.skip_downstream,
-        "cancel": request.cancel,
-    }
-    if request.fresh_items:
-        detail["fresh_items"] = True
-    if request.skip_downstream:
-        await check_definition(gateway, found, check_files=request.fresh_items)
-    elif not check_run_state(found, "rerun"):
-        changes = await find_changed_inputs(gateway, found)
-    response = await submit_run_command(gateway, run, "rerun", request, detail | changes.detail)
-    return response.model_copy(update={"changes": changes.summary})
+    found = await gateway.read(lambda tx: find_latest_run(tx, run))
+    return await rerun_in_linked_run(gateway, found, request, keep_param_files)
 
 
 @router.post("/check-inputs", summary="Check whether the inputs of a run's tasks have changed")
 async def check_inputs(run: RunIdParam, request: CheckInputsRequest, gateway: GatewayDep) -> ChangedInputs:
     """Compare what the succeeded and running tasks have read with the current files, as a rerun does. Nothing runs."""
     found = await gateway.read(lambda tx: find_run(tx, run))
-    changes = await find_changed_inputs(gateway, found, request.env_id, {*request.tasks})
-    return ChangedInputs(summary=changes.summary)
+    return ChangedInputs(summary=await describe_changed_inputs(gateway, found, request.env_id, {*request.tasks}))
 
 
 @router.post("/change", status_code=202, summary="Change a priority, or the parameters of a queued run")
@@ -89,7 +70,7 @@ async def change(run: RunIdParam, request: ChangeRunRequest, gateway: GatewayDep
         raise ConflictError("nothing to change; specify params or priority")
     if request.task is not None and request.params:
         raise ConflictError("params: they apply to the whole run; omit `task`")
-    found = await gateway.read(lambda tx: find_run(tx, run))
+    found = await gateway.read(lambda tx: find_latest_run(tx, run))
     if found.state in FINAL_RUN_STATES:
         raise ConflictError(
             f"run {found.id} has already finished ({found.state}); use `warrener rerun {found.id}` to continue it, "
@@ -133,19 +114,23 @@ async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) 
 
 @router.post("/skip", status_code=202, summary="Skip a task")
 async def skip(run: RunIdParam, request: SkipTaskRequest, gateway: GatewayDep) -> RunCommandResponse:
-    """Skip a task. The run continues as if the task had been skipped or, with `succeeded`, as if it had succeeded."""
+    """Skip a task. The run continues as if the task had been skipped or, with `succeeded`, as if it had succeeded.
+
+    If the run has finished, a linked run continues it, and the response describes that run.
+    """
     if request.output is not None and not request.succeeded:
         raise ConflictError("output: only a task that is marked as succeeded can have an output; add succeeded: true")
     _check_output_size(request.output, "output")
+    found = await gateway.read(lambda tx: find_latest_run(tx, run))
+    if problem := check_run_state(found, "skip"):
+        raise ConflictError(problem)
     if request.output is not None:  # An output can become a part of later commands.
-        await check_cluster_account(gateway, await gateway.read(lambda tx: find_run(tx, run).owner))
-    output = (
-        await gateway.read(lambda tx: _validate_skip_output(tx, find_run(tx, run), request))
-        if request.succeeded
-        else None
-    )
+        await check_cluster_account(gateway, found.owner)
+    output = await gateway.read(lambda tx: _validate_skip_output(tx, found, request)) if request.succeeded else None
+    if found.is_finished:
+        return await skip_in_linked_run(gateway, found, request, output)
     detail: dict[str, Json] = {"tasks": [request.task], "succeeded": request.succeeded, "output": output}
-    return await submit_run_command(gateway, run, "skip", request, detail)
+    return await submit_run_command(gateway, found.id, "skip", request, detail)
 
 
 @router.post("/throttle", status_code=202, summary="Change how many of a run's tasks may be active at once")
@@ -188,11 +173,12 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
     """Return the output for a task that is marked as succeeded.
 
     Raises:
+        ConflictError: If the task is a switch and the output is not one of its cases.
         InvalidWorkflowError: If the task is an approval task and the output does not match its fields.
     """
-    if problem := check_run_state(run, "skip"):
-        raise ConflictError(problem)
     row = get_task(tx, run, request.task)
+    if row.kind == TaskKind.SWITCH and request.output not in (cases := list_switch_cases(row.parse_spec())):
+        raise ConflictError(f"{row.name} is a switch, so its output must be one of its cases: {dump_json(cases[:20])}")
     if row.kind != TaskKind.APPROVE:
         return request.output
     if not isinstance(request.output, dict | None):

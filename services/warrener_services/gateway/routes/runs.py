@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Annotated, Any
 
@@ -27,14 +27,14 @@ from warrener.api.runs import (
 from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, OverloadedError
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
-from warrener.core.ids import RunId, get_run_shard, is_run_id
-from warrener.core.json_utils import Json, dump_json, parse_json_object
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.ids import RunId, is_run_id
+from warrener.core.json_utils import Json, parse_json_object
+from warrener.core.run_states import RunState
 from warrener.core.validation_messages import describe_value
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.monitoring import RunEndPosition
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand, get_operator_cancel_detail
+from warrener.db.rows.run_commands import NewRunCommand, get_operator_cancel_detail
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.messages.base import MAX_TAGS, ProjectText, TagText
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
@@ -53,14 +53,14 @@ from warrener_services.gateway.queries.runs import (
     build_run_view,
     build_views,
     check_output_size,
+    find_latest_run,
     find_run,
     format_run_not_found,
-    is_resume_pending,
     list_run_results,
     load_outputs,
 )
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
-from warrener_services.gateway.run_commands import check_run_state, format_actor
+from warrener_services.gateway.run_commands import format_actor
 from warrener_services.gateway.submission_admission import accept_submission
 
 router = create_router(tags=["runs"])
@@ -119,6 +119,9 @@ class ListRunsRequest(RequestModel):
         default=None, description="Only runs older than the run with this full ID. Pass `next` from the previous page."
     )
     limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)
+    continued: bool = Field(
+        default=False, description="Whether to list the runs that a linked run continues. Otherwise only the latest is."
+    )
     progress: bool = Field(default=False, description="Whether to set each run's `progress`.")
     wait_reason: bool = Field(
         default=False, description=f"Whether to set `wait_reason` for the first {MAX_EXPLAINED} unfinished runs."
@@ -146,7 +149,7 @@ async def list_runs(request: Annotated[ListRunsRequest, Query()], gateway: Gatew
     filters = RunFilter(
         tuple(request.state), request.owner, request.workflow, request.before, request.limit,
         tags=tuple(request.tag), params=tuple(request.param), outputs=tuple(request.output),
-        since=request.since, until=request.until,
+        since=request.since, until=request.until, with_continued=request.continued,
     )  # fmt: skip
     create_explainer = await gateway.get_explainer_factory() if request.wait_reason else None
 
@@ -310,8 +313,8 @@ async def cancel(
     now, caller = gateway.clock.now(), current_access.get().caller
 
     def write(tx: Transaction) -> RunRow:
-        row = find_run(tx, run)
-        if problem := _check_cancel(tx, row):
+        row = find_latest_run(tx, run)
+        if problem := _check_cancel(row):
             raise ConflictError(problem)
         detail = get_operator_cancel_detail(row, keep_finally=keep_finally)
         command = NewRunCommand(
@@ -333,91 +336,82 @@ async def cancel_many(
 
     The result for a run that has already finished contains a `problem`.
     """
-    get_detail = partial(get_operator_cancel_detail, keep_finally=keep_finally)
-    return await _submit_bulk_command(gateway, "cancel", request, _check_cancel, get_detail)
+    checked = await _check_bulk_request(gateway, request, _check_cancel)
+    if not request.dry_run:
+        now = gateway.clock.now()
+        actor = format_actor(request.name)
+        runs = [run for run, _ in checked if run is not None]
+        commands = [
+            NewRunCommand(
+                run.id, "cancel", now, request.reason or None,
+                get_operator_cancel_detail(run, keep_finally=keep_finally), actor,
+            )
+            for run in runs
+        ]  # fmt: skip
+        await gateway.write(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=commands))))
+        if runs:
+            gateway.wake({run.shard for run in runs})
+    return [result for _, result in checked]
 
 
 @router.post("/runs/rerun", status_code=202, summary="Rerun the failed and cancelled tasks of several runs")
 async def rerun_many(request: BulkCommandRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
-    """Rerun the failed and cancelled tasks of several runs, and the succeeded tasks whose inputs have changed.
+    """Continue each of several failed or cancelled runs in a linked run.
 
-    The response is sent once all commands are committed in one transaction, without waiting for the schedulers. The
-    result for a run that has nothing to rerun contains a `problem`. If a scheduler rejects a command later, the run's
-    `audit_log` says why. Each run of a Python workflow continues in a linked run.
+    The result for a run contains either the `linked_run`, or the `problem` that has kept it from being started.
     """
-    from warrener_services.gateway.changed_inputs import find_changed_inputs
-    from warrener_services.gateway.linked_runs import is_python_run, start_linked_run
+    from warrener_services.gateway.linked_runs import rerun_in_linked_run
 
-    ids = [] if request.dry_run else await _resolve_run_ids(gateway, request.runs)
-    details, problems = dict[str, str | None](), dict[str, str]()
-    for run in await gateway.read(lambda tx: [row for row in tx.runs.load(ids).values() if not _check_rerun(tx, row)]):
+    async def rerun(run: RunRow) -> dict[str, str]:
         try:
-            current_access.get().check(run.project, run.owner)
-            if await gateway.read(partial(is_python_run, run=run.id)):
-                await start_linked_run(gateway, run.id, RerunRequest(reason=request.reason))
-                details[run.id] = None
-            else:
-                details[run.id] = dump_json({"tasks": [], **(await find_changed_inputs(gateway, run)).detail})
+            linked = await rerun_in_linked_run(gateway, run, RerunRequest(name=request.name, reason=request.reason))
         except (InvalidRequestError, ForbiddenError, OverloadedError) as error:
-            problems[run.id] = str(error)
+            return {"problem": str(error)}
+        return {"linked_run": linked.id}
 
-    def check(tx: Transaction, run: RunRow) -> str:
-        is_checked = request.dry_run or run.id in details
-        return _check_rerun(tx, run) or ("" if is_checked else problems.get(run.id, f"run {run.id} has just changed"))
-
-    linked = {run for run, detail in details.items() if detail is None}
-    return await _submit_bulk_command(gateway, "rerun", request, check, lambda run: details[run.id], linked)
+    return [
+        result if run is None or request.dry_run else result.model_copy(update=await rerun(run))
+        for run, result in await _check_bulk_request(gateway, request, _check_rerun)
+    ]
 
 
-async def _submit_bulk_command(  # noqa: PLR0917 - the parts of a run command
-    gateway: GatewayContext,
-    action: CommandAction,
-    request: BulkCommandRequest,
-    check: Callable[[Transaction, RunRow], str],
-    get_detail: Callable[[RunRow], str | None],
-    done: Collection[str] = (),
-) -> list[BulkCommandResult]:
-    """Store a command for each run that is not `done` and has no problem in `check`, unless this is a dry run."""
-    now, ids = gateway.clock.now(), await _resolve_run_ids(gateway, request.runs)
-    actor = format_actor(request.name)
+async def _check_bulk_request(
+    gateway: GatewayContext, request: BulkCommandRequest, check: Callable[[RunRow], str]
+) -> list[tuple[RunRow | None, BulkCommandResult]]:
+    """Return a result for each run of a request, with the latest run of its chain unless it has a problem."""
+    ids = await _resolve_run_ids(gateway, request.runs)
     create_explainer = await gateway.get_explainer_factory() if request.dry_run else None
-    projects: dict[str, str] = {}
-    forbidden: set[str] = set()
 
-    def find_problem(tx: Transaction, run: RunRow) -> str:
-        try:
-            current_access.get().check(run.project, run.owner)
-        except ForbiddenError as error:
-            forbidden.add(run.id)
-            return f"run {run.id}: {error}"
-        return check(tx, run)
+    def read(tx: Transaction) -> tuple[dict[RunId, RunRow], dict[str, RunView]]:
+        named = tx.runs.load(ids)
+        latest = tx.runs.load([row.latest_run for row in named.values() if row.latest_run])
+        rows = {run: latest.get(row.latest_run or run, row) for run, row in named.items()}
+        if create_explainer is None:
+            return rows, {}
+        found = [rows[run] for run in ids if run in rows]
+        page = RunPage(runs=add_progress(tx, found, build_listed_run_views(tx, found)))
+        return rows, {view.id: view for view in add_wait_reasons(create_explainer(tx), page).runs}
 
-    def work(tx: Transaction) -> list[BulkCommandResult]:
-        rows = tx.runs.load(ids)
-        projects.update((row.id, row.project) for row in rows.values())
-        problems = {run: find_problem(tx, rows[run]) if run in rows else format_run_not_found(run) for run in ids}
-        if create_explainer is not None:
-            found = [rows[run] for run in ids if run in rows]
-            page = RunPage(runs=add_progress(tx, found, build_listed_run_views(tx, found)))
-            views = {view.id: view for view in add_wait_reasons(create_explainer(tx), page).runs}
-            return [BulkCommandResult(run=run, problem=problems[run], summary=views.get(run)) for run in ids]
-        commands = [
-            NewRunCommand(run, action, now, request.reason or None, get_detail(rows[run]), actor)
-            for run in ids
-            if not problems[run] and run not in done
-        ]
-        tx.write(ChangeSet(commands=RunCommandChanges(new=commands)))
-        return [BulkCommandResult(run=run, problem=problems[run]) for run in ids]
+    def check_run(run: RunId) -> tuple[RunRow | None, BulkCommandResult]:
+        if (row := rows.get(run)) is None:
+            return None, BulkCommandResult(run=run, problem=format_run_not_found(run))
+        forbidden = _check_access(row)
+        if not request.dry_run:
+            add_audit_project(row.project, [run], is_forbidden=bool(forbidden))
+        problem = forbidden or check(row)
+        return None if problem else row, BulkCommandResult(run=run, problem=problem, summary=views.get(row.id))
 
-    if request.dry_run:
-        return await gateway.read(work)
-    results = await gateway.write(work)
-    for result in results:
-        if project := projects.get(result.run):
-            add_audit_project(project, [result.run], is_forbidden=result.run in forbidden)
-    if shards := {get_run_shard(result.run) for result in results if not result.problem}:
-        gateway.wake(shards)
-    return results
+    rows, views = await gateway.read(read)
+    return [*map(check_run, ids)]
+
+
+def _check_access(run: RunRow) -> str:
+    """Return why the caller may not change a run, or an empty string if they may."""
+    try:
+        current_access.get().check(run.project, run.owner)
+    except ForbiddenError as error:
+        return f"run {run.id}: {error}"
+    return ""
 
 
 @router.post("/runs/results", summary="Wait for the results of runs")
@@ -425,7 +419,7 @@ async def poll_results(request: PollResultsRequest, gateway: GatewayDep) -> list
     """Wait until at least one of the given runs has finished, and return all available results.
 
     Repeat the request for the remaining runs. The size of a response is limited, and results that do not fit are
-    returned by the next request. A run with a pending rerun has not finished.
+    returned by the next request.
     """
     runs = await _resolve_run_ids(gateway, request.runs)
     batching_s = min(_DEBOUNCE_S, _BATCHING_PER_RUN_S * (len(runs) - 1), request.wait)
@@ -455,21 +449,18 @@ async def _resolve_run_ids(gateway: GatewayContext, names: Sequence[str]) -> lis
     return [*dict.fromkeys(ids.values())]
 
 
-def _check_cancel(tx: Transaction, run: RunRow) -> str:
+def _check_cancel(run: RunRow) -> str:
     """Return why a run cannot be cancelled, or an empty string if it can."""
-    del tx
-    if run.state in FINAL_RUN_STATES and not run.is_reopening:
+    if run.is_finished:
         return f"run {run.id} has already {_FINAL_STATE_TEXT[run.state]}; there is nothing left to cancel"
     return ""
 
 
-def _check_rerun(tx: Transaction, run: RunRow) -> str:
+def _check_rerun(run: RunRow) -> str:
     """Return why a run's failed and cancelled tasks cannot be rerun, or an empty string if they can."""
-    if run.is_reopening or run.previous_state is not None or is_resume_pending(tx, run):
-        return f"run {run.id} is already about to run again"
-    if problem := check_run_state(run, "rerun"):
-        return problem
-    if run.state not in (RunState.FAILED, RunState.CANCELLED) and not (run.failed or run.cancelled):
+    if not run.is_finished:
+        return f"run {run.id} has not finished; wait for it, or cancel it"
+    if run.state == RunState.SUCCEEDED:
         return f"run {run.id} has no failed or cancelled tasks; there is nothing to rerun"
     return ""
 

@@ -21,6 +21,7 @@ from warrener.core.task_kinds import is_environment_task
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import MAX_PROBLEMS, format_problems
 from warrener.db.rows.pools import PoolDirectory
+from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow, build_annotations
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener.events.workflow_links import list_run_windows
@@ -78,7 +79,8 @@ class ValidatedSubmission:
     """A sample of the first run's distinct tasks that have placement constraints."""
     strict: bool = False
     occurrences: Sequence[ScheduleOccurrenceRow] = ()
-    """The schedule occurrences of manually triggered runs."""
+    """The schedule occurrences of manually triggered runs and of linked runs."""
+    audit_entries: Sequence[RunAuditEntry] = ()
     windows: Sequence[AwaitsOrProducesEntry] = ()
     directory_needs: Sequence[DirectoryNeed] = ()
     priorities: Mapping[str, int] = field(default_factory=dict)

@@ -21,7 +21,7 @@ from datetime import datetime, timedelta
 from warrener.api.runs import SubmitResponse, SubmittedRun
 from warrener.core.errors import OverloadedError, StoreRejectedError, UnavailableError
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
+from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, ScheduleChanges
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.messages.base import split_into_batches
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
@@ -118,7 +118,7 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
     for pending in batch:
         results: list[SubmittedRun] = []
         for row in pending.submission.rows:
-            existing = known.setdefault(row.run_key, row)
+            existing = known.setdefault(row.run_key, _find_successor(tx, row, new) or row)
             if existing is row:
                 new.append(row)
                 definitions[row.digest] = pending.submission.definition
@@ -137,11 +137,21 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
     occurrences = [
         occurrence for pending in batch for occurrence in pending.submission.occurrences if occurrence.run in ids
     ]
+    audit_entries = [entry for pending in batch for entry in pending.submission.audit_entries if entry.run in ids]
+    continued = [(earlier.id, row.id) for row in new if row.continues for earlier in tx.runs.list_chain(row)]
     definition_rows = [definitions[digest] for digest in sorted(definitions)]
     return responses, ChangeSet(
-        runs=RunChanges(definitions=definition_rows, new=new, annotations=annotations),
+        runs=RunChanges(definitions=definition_rows, new=new, annotations=annotations, continued=continued),
+        commands=RunCommandChanges(audit_entries=audit_entries),
         schedules=ScheduleChanges(occurrences=occurrences),
     )
+
+
+def _find_successor(tx: Transaction, row: RunRow, new: Sequence[RunRow]) -> RunRow | None:
+    """Return a run that already continues the run which this one would continue. A chain never forks."""
+    if row.continues is None:
+        return None
+    return next((other for other in (*tx.runs.list_chain(row), *new) if other.continues == row.continues), None)
 
 
 def _describe_key_conflict(existing: RunRow, requested: RunRow) -> str:

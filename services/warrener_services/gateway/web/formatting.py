@@ -109,8 +109,9 @@ def is_for_another_time(run: RunView) -> bool:
 
 
 def list_reruns(run: RunDetailView) -> list[AuditEntryView]:
-    """Return the reruns of a run that took effect, oldest first."""
-    return [entry for entry in run.audit_log if entry.action == "rerun" and not entry.problem]
+    """Return the commands that have started a run and the earlier linked runs of its chain, oldest first."""
+    first_entries = {entry.run: entry for entry in reversed(run.audit_log)}
+    return [first_entries[member.id] for member in run.chain if member.first_run and member.id in first_entries]
 
 
 def is_unbounded(limit: LimitView) -> bool:

@@ -170,8 +170,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'
     if row.pool in tick.state.fleet.pools.confined:
         own_fields += ',"is_confined":true'
-    if row.first_attempt is not None:
-        own_fields += f',"first_attempt":{row.first_attempt}'
+    own_fields += _serialize_chain(tick, row)
     if claim and (layers := list_layers(tick, row)[0]):
         own_fields += f',"layers":{dump_json(layers)}'
     if claim and row.kind in (TaskKind.JOB, TaskKind.STAGE) and '"code"' in spec:
@@ -191,6 +190,13 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
+
+
+def _serialize_chain(tick: Tick, row: TaskRow) -> str:
+    """Serialize the fields that only the tasks of linked runs have."""
+    if (first_run := tick.runs.read(row.run).first_run) is None:
+        return ""
+    return f',"first_run":"{first_run}","checkpoint_owner":{dump_json(row.wait_state.checkpoint_owner)}'
 
 
 def _serialize_secrets(tick: Tick, row: TaskRow, spec: str) -> str:
@@ -242,18 +248,12 @@ def _serialize_shared_fields(  # noqa: PLR0917 - the arguments form the cache ke
 
 
 def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
-    """Return the last progress line of each task's previous attempts, counting only those it can resume from."""
-    first_attempts = {
-        row.ref: row.first_attempt or 1
-        for row in rows
-        if row.attempt > (row.first_attempt or 1) and not row.policy.is_driver
-    }
-    if not first_attempts:
+    """Return the last progress line of each task's previous attempts."""
+    retried = {row.ref for row in rows if row.attempt > 1 and not row.policy.is_driver}
+    if not retried:
         return {}
-    found = [*tick.tx.tasks.list_usage(first_attempts), *tick.attempts.usage.values()]
-    found = [
-        entry for entry in found if entry.attempt >= first_attempts.get(TaskRef(entry.run, entry.n), entry.attempt + 1)
-    ]
+    found = [*tick.tx.tasks.list_usage(retried), *tick.attempts.usage.values()]
+    found = [entry for entry in found if TaskRef(entry.run, entry.n) in retried]
     known = {
         TaskRef(entry.run, entry.n): parse_progress(entry.progress) for entry in found if entry.progress is not None
     }

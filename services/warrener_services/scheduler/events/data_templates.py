@@ -126,7 +126,7 @@ def _render_data_path(template: Template, context: TemplateContext, budget: Temp
 
 
 def _get_logical_time(run: RunRow) -> datetime:
-    if (time := run.logical_time or run.accepted_at).year not in SUPPORTED_YEARS:
+    if (time := run.nominal_time).year not in SUPPORTED_YEARS:
         raise ValueError(
             f"windows support the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}, "
             f"and the logical time is in {time.year}"

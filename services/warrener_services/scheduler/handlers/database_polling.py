@@ -122,19 +122,12 @@ def poll_database(tick: Tick) -> None:
     _expand_accepted(tick, accepted, limit)
     pending = tick.tx.commands.list_pending(state.epochs, limit)
     in_progress: set[RunId] = set()  # Runs with an incomplete command. Their later commands must wait.
-    chunked = {run for run, expansion in state.runs.expansions.items() if expansion.command is not None}
     for command in _iter_unquarantined(
         tick,
         _iter_runnable_commands(tick, _add_quiet_commands(tick, pending, limit)),
         lambda command: (command.run, command.id),
     ):
-        if command.run in chunked or command.id in tick.changes.commands.done:
-            continue
-        if (
-            not tick.is_full
-            and (command.run not in in_progress or _overtakes_rerun(tick, command))
-            and _run_command(tick, command)
-        ):
+        if not tick.is_full and command.run not in in_progress and _run_command(tick, command):
             tick.changes.commands.done.append(command.id)
         else:
             in_progress.add(command.run)
@@ -177,15 +170,6 @@ def _add_quiet_commands(tick: Tick, page: Sequence[RunCommand], limit: int) -> l
     for exclusion in tick.cpu.get_exclusions("run_commands") if len(page) == limit else ():
         found |= {entry.id: entry for entry in tick.tx.commands.list_pending(tick.state.epochs, limit, exclusion)}
     return [found[key] for key in sorted(found)]
-
-
-def _overtakes_rerun(tick: Tick, command: RunCommand) -> bool:
-    """Return whether a run command may execute ahead of a pending rerun of the same run.
-
-    The rerun is waiting for tasks to stop, and a cancel, pause, resume, approval or rejection may be what unblocks it.
-    """
-    may_unblock = command.action in ("cancel", "pause", "resume", "approve", "reject")
-    return may_unblock and any(run.rerun_pending for run in tick.runs.read_many({command.run}).values())
 
 
 def _run_command(tick: Tick, command: RunCommand) -> bool:

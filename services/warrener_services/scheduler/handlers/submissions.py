@@ -35,7 +35,6 @@ from warrener_services.scheduler.lifecycle.admission import (
     check_admission,
     check_limits,
     is_admitted,
-    release_deferred_commands,
 )
 from warrener_services.scheduler.lifecycle.expansion import (
     expand_run,
@@ -195,10 +194,6 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
         return
     if not is_admitted(tick, run):
         return
-    if run.previous_state is not None or run.paused_at is not None:
-        release_deferred_commands(tick, run)
-    if run.previous_state is not None:
-        return  # The run is a queued restart, which its command will perform.
     if run.paused_at is not None:
         tick.state.runs.paused.add(run.id)
     if text is None or run.tasks or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
@@ -241,7 +236,22 @@ def _fail_unplannable_run(tick: Tick, run: RunRow, reason: str) -> None:
     tick.runs.transition(run, RunTransition.FAIL)
 
 
-def write_new_run_chunk(tick: Tick, run: RunRow, chunk: RunPlanChunk | RejectedRunPlan) -> bool:
+def write_next_chunk(tick: Tick) -> None:
+    """Write the next planned chunk of a large run, if one is available."""
+    expansions = tick.state.runs.expansions
+    run_id = next((run_id for run_id, expansion in expansions.items() if expansion.chunks), None)
+    if run_id is None:
+        return
+    chunk = expansions[run_id].chunks.popleft()
+    run = tick.runs.get_for_update(run_id)
+    if run is None or _write_chunk(tick, run, chunk):
+        del expansions[run_id]
+    else:
+        tick.runs.crash_points.append("scheduler.half-written")
+    tick.state.schedule_poll(tick.now)  # The next chunk may already be available.
+
+
+def _write_chunk(tick: Tick, run: RunRow, chunk: RunPlanChunk | RejectedRunPlan) -> bool:
     """Write one chunk of a new large run, and return whether the expansion is finished."""
     if run.state != RunState.ACCEPTED:
         return True  # The run was cancelled before any chunk was written.

@@ -10,7 +10,6 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import dump_json
-from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import MONITORED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
@@ -47,9 +46,6 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
     """Handle a task's expired timer according to the task's state."""
     row = tick.tasks.get_current(loaded)
     if row.due_at is None or row.due_at > tick.now:
-        return
-    if row.run in tick.state.runs.paused and tick.runs.read_many({row.run})[row.run].state in FINAL_RUN_STATES:
-        tick.set_timer(row, tick.now + _RECHECK_DELAY)  # The run is being reopened in chunks.
         return
     match row.state:
         case TaskState.WAITING:

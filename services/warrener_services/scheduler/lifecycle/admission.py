@@ -1,10 +1,9 @@
 """Admission control, the only place that decides whether a run may become active.
 
-Every run passes the same three checks in this order, whether it is new or is restarting after it finished:
+Every run passes the same three checks in this order, also a linked run:
 
 1. **Quotas** of the owner and project. A new run is checked before it is created, because it counts as soon as it
-  exists. If the quota is full, a submission is refused, and a schedule or trigger creates its run later. A
-  restart waits.
+  exists. If the quota is full, a submission is refused, and a schedule or trigger creates its run later.
 2. **The limit of the run's origin:** the `overlap` of its schedule, or one run for a
   trigger with `consume: latest`. Only the leader of the deployed workflow's shard assigns these slots. It creates
   scheduled runs when a slot is free. For a waiting run in another scheduler's shard, it writes an `admit` command, and
@@ -15,8 +14,7 @@ Every run passes the same three checks in this order, whether it is new or is re
 Each limit is therefore enforced by one scheduler at a time, and the shard's epoch fences its decisions. Because the
 order of the checks is fixed, two runs cannot deadlock on each other's slots.
 
-A waiting run is `accepted` and `blocked`. A waiting restart keeps its finished tasks and remembers its previous final
-state. Its command stays in the database, marked as deferred, and is executed after admission.
+A waiting run is `accepted` and `blocked`.
 
 There is one exception to the limits. An active run that is only waiting for a queued run does not count against that
 queued run, because neither could ever finish otherwise.
@@ -34,7 +32,7 @@ from operator import attrgetter
 
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
-from warrener.db.rows.run_commands import REOPENING_ACTIONS, RunAuditEntry, RunCommand
+from warrener.db.rows.run_commands import RunAuditEntry, RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import RunOrigin, ScheduleRow
 from warrener.events.wait_conditions import (
@@ -92,14 +90,6 @@ def is_admitted(tick: Tick, run: RunRow) -> bool:
     return run.blocked is False and run.state not in FINAL_RUN_STATES
 
 
-def queue_restart(tick: Tick, run: RunRow) -> None:
-    """Put a finished run that is to restart in the admission queue, if a quota or run limit applies to it."""
-    has_quota = tick.state.scheduling.has_run_quota(run.owner, run.project)
-    if has_quota or run.origin is not None or run.concurrency is not None:
-        tick.runs.queue(run)
-        run.waits_for, run.blocked = "quota", None
-
-
 def handle_admit(tick: Tick, run: RunRow, _: RunCommand) -> bool:
     """Handle an `admit` command, which tells a waiting run that its schedule or trigger has room for it.
 
@@ -116,16 +106,12 @@ def admit_next(tick: Tick) -> None:
     """Admit the runs that were waiting for the `concurrency` keys of the runs that finished in this tick."""
     for key in sorted({run.concurrency for run in tick.runs.ended if run.concurrency is not None}):
         _admit_by_key(tick, key)
-    for run in tick.runs.ended:
-        if run.blocked and run.state in FINAL_RUN_STATES:
-            release_deferred_commands(tick, run)
 
 
 def recheck_waiting(tick: Tick) -> None:
     """Repeat the admission checks for the next page of waiting runs.
 
-    Polling is needed because no event signals that a quota has freed up, or that an active run has started to wait for
-    a queued one.
+    Polling is needed because no event signals that an active run has started to wait for a queued one.
     """
     state = tick.state
     page = state.runs.read_next_waiting(tick.tx, state.epochs, _PAGE_SIZE, tick.now)
@@ -138,29 +124,8 @@ def recheck_waiting(tick: Tick) -> None:
 
 def cancel_waiting_run(tick: Tick, run: RunRow, reason: str) -> None:
     """Cancel a run that is waiting for admission."""
-    if run.previous_state is None:
-        tick.runs.transition(run, RunTransition.CONFIRM_CANCEL)
-    else:
-        withdraw_restart(tick, run)
+    tick.runs.transition(run, RunTransition.CONFIRM_CANCEL)
     tick.changes.commands.audit_entries.append(RunAuditEntry(run.id, "cancel", tick.now, reason=reason))
-
-
-def withdraw_restart(tick: Tick, run: RunRow, before: int = 0) -> None:
-    """Return a run that is queued to restart to its previous final state, and reject its deferred commands.
-
-    Args:
-        tick: The current tick.
-        run: A run with a `previous_state`.
-        before: Restart commands with a lower ID are also rejected, even if they are not deferred.
-    """
-    for command in tick.tx.commands.list_by_run(run.id):
-        is_deferred = command.deferred or command.id in tick.runs.deferred_commands
-        if command.id not in tick.changes.commands.done and (
-            is_deferred or (command.id < before and command.action in REOPENING_ACTIONS)
-        ):
-            tick.reject_command(command, "the run was cancelled while it waited to restart")
-    tick.runs.unqueue(run)
-    tick.runs.abandon_restart(run)
 
 
 def cancel_superseded_runs(tick: Tick, runs: Iterable[RunRow], by: str) -> None:
@@ -170,14 +135,6 @@ def cancel_superseded_runs(tick: Tick, runs: Iterable[RunRow], by: str) -> None:
         # A second cancellation would also stop the run's `finally` tasks.
         if run.state != RunState.CANCELLING and run.id not in requested:
             tick.add_command(run.id, "cancel", f"{SUPERSEDED} {by}")
-
-
-def release_deferred_commands(tick: Tick, run: RunRow) -> None:
-    """Make the commands that were deferred until a run's admission eligible for execution."""
-    for command in tick.tx.commands.list_by_run(run.id):
-        if command.deferred or command.id in tick.runs.deferred_commands:
-            tick.runs.deferred_commands[command.id] = False
-            tick.state.schedule_poll(tick.now)
 
 
 def get_queue_priority(tick: Tick, run: RunRow) -> int:
@@ -193,15 +150,7 @@ def get_queue_priority(tick: Tick, run: RunRow) -> int:
 
 def _run_admission_checks(tick: Tick, run: RunRow) -> None:
     """Run the admission checks that a run has not passed yet."""
-    if run.waits_for == "quota":
-        if check_quota(tick, run.owner, run.project) is not None:
-            _block(tick, run)
-        elif run.origin is None:
-            _check_key(tick, run)
-        else:
-            run.waits_for = "origin"
-            tick.runs.mark_dirty(run)
-    elif run.waits_for is None and run.concurrency is not None and run.concurrency not in tick.runs.decided_keys:
+    if run.waits_for is None and run.concurrency is not None and run.concurrency not in tick.runs.decided_keys:
         _admit_by_key(tick, run.concurrency)
     if run.waits_for == "origin":
         _check_origin(tick, run)
@@ -358,7 +307,7 @@ def _admit_by_key(tick: Tick, key: str) -> None:
         tick.state.schedule_poll(tick.now)
     active, waiting = [run for run in runs if run.blocked is False], list[RunRow]()
     for run in (other for other in runs if other.blocked is not False):
-        when_full = run.when_full if run.blocked is None and run.previous_state is None else None
+        when_full = run.when_full if run.blocked is None else None
         _block(tick, run)
         # The run passed the check at submission because it raced with another run, or was delayed or scheduled.
         if when_full == "reject":
@@ -400,10 +349,10 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
 def _may_be_awaited(run: RunRow) -> bool:
     """Return whether an active run might be waiting for this queued run.
 
-    That is possible for a restart, and for a run of a schedule, backfill or trigger, because it can be queued behind a
-    run with a later logical time. The database query `runs.list_queued` selects the same runs.
+    That is possible for a linked run, and for a run of a schedule, backfill or trigger, because it can be queued
+    behind a run with a later logical time. The database query `runs.list_queued` selects the same runs.
     """
-    return run.previous_state is not None or run.origin is not None or bool(run.is_backfill)
+    return run.first_run is not None or run.origin is not None or bool(run.is_backfill)
 
 
 @dataclass(slots=True)
@@ -444,9 +393,7 @@ class _AwaitingRunFinder:
         if run.id in awaited.runs or (run.workflow, get_time_key(run.logical_time)) in awaited.times:
             return True
         # A run never waits for data from a later run of its own workflow.
-        is_later = run.workflow == awaited.waiter.workflow and _get_logical_time(run) >= _get_logical_time(
-            awaited.waiter
-        )
+        is_later = run.workflow == awaited.waiter.workflow and run.nominal_time >= awaited.waiter.nominal_time
         return (
             bool(awaited.datasets)
             and not is_later
@@ -475,10 +422,6 @@ class _AwaitingRunFinder:
             return None
         is_working = tick.tasks.list_changed_in_run(run.id) or tick.tx.runs.is_working(run.id)
         return None if is_working else awaited
-
-
-def _get_logical_time(run: RunRow) -> datetime:
-    return run.logical_time or run.accepted_at
 
 
 def check_limits(tick: Tick, definition: WorkflowDefinition) -> list[str]:

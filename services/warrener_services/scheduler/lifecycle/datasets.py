@@ -54,9 +54,14 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
         tick.add_inbox_item(EventProcessorInboxType.PROMISE, format_task_key(row.ref), dump_json(partitions))
 
 
-def succeed_task(tick: Tick, row: TaskRow, transition: TaskTransition, **fields: Any) -> None:
-    """Mark a task as succeeded and publish its results. The task fails instead if a `produces` template fails."""
-    if row.policy.uses_events:
+def succeed_task(
+    tick: Tick, row: TaskRow, transition: TaskTransition, *, is_announced: bool = False, **fields: Any
+) -> None:
+    """Mark a task as succeeded and publish its results, unless an earlier run of its chain has announced them.
+
+    The task fails instead if a `produces` template fails.
+    """
+    if row.policy.uses_events and not is_announced:
         try:
             unresolved_spec = parse_unresolved_spec(row)
             _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
@@ -76,10 +81,12 @@ def succeed_task(tick: Tick, row: TaskRow, transition: TaskTransition, **fields:
     tick.transition(row, transition, **fields)
 
 
-def succeed_from_cache(tick: Tick, row: TaskRow, hit: CacheHit) -> None:
-    """Mark a task as succeeded with a cached result."""
+def succeed_from_cache(tick: Tick, row: TaskRow, hit: CacheHit, *, is_announced: bool = False) -> None:
+    """Mark a task as succeeded with a cached result. `is_announced` is that of `succeed_task`."""
     set_files(tick, row, hit.files)
-    succeed_task(tick, row, TaskTransition.RESOLVE, output=hit.output, cause=None, message=hit.message)
+    succeed_task(
+        tick, row, TaskTransition.RESOLVE, is_announced=is_announced, output=hit.output, cause=None, message=hit.message
+    )
     if row.state is TaskState.SUCCEEDED:
         tick.tasks.set_flag(row, TaskFlag.CACHE_HIT)
         tick.activity.cache_hits += 1

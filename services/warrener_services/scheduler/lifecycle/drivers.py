@@ -14,7 +14,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from datetime import timedelta
 
-from warrener.core.errors import FailureCause, InvalidWorkflowError
+from warrener.core.errors import FailureCause, InvalidStateError, InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import RunState
@@ -25,8 +25,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener_services.scheduler.lifecycle.append import CallAppender
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
-from warrener_services.scheduler.lifecycle.helper_tasks import load_task, load_tasks
-from warrener_services.scheduler.lifecycle.rerun import InvalidStateError
+from warrener_services.scheduler.lifecycle.helper_tasks import load_tasks
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -40,15 +39,6 @@ def find_driver(tick: Tick, run: RunRow) -> TaskRow | None:
     """Return a run's driver task, or None if it has none or is not expanded yet."""
     row = tick.tx.tasks.find_driver(run.id)
     return None if row is None else tick.tasks.get_current(row)
-
-
-def check_driver_command(tick: Tick, run: RunRow, command: RunCommand) -> str:
-    """Return why a command that can reopen tasks is impossible because the run has a driver, if it is."""
-    if (driver := find_driver(tick, run)) is not None:
-        return f"{driver.name} decides which of its tasks run; start that program again instead"
-    if command.action != "change" and (first := load_task(tick, run.id, 0)) is not None and first.policy.is_driver:
-        return f"its workflow function decides which tasks run; when the run has ended, use `warrener rerun {run.id}`"
-    return ""
 
 
 def handle_drive(tick: Tick, run: RunRow, command: RunCommand) -> bool:

@@ -11,14 +11,13 @@ and a helper task installs the same packages again. The env task stays succeeded
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, RECREATE_SUFFIX, TaskKind, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, LEASED_STATES, SkipReason, TaskFlag, TaskState, TaskTransition
-from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
 from warrener_services.scheduler.lifecycle.helper_tasks import add_helper, can_add_helpers, load_task
@@ -79,7 +78,7 @@ def check_environment(tick: Tick, row: TaskRow) -> bool:
     if (builder := load_environment_task(tick, row)) is None:
         return True
     helper = load_task(tick, builder.run, builder.wait_state.helper)
-    latest = builder if helper is None or helper.state is TaskState.SKIPPED else helper  # A rerun skips a failed one.
+    latest = helper or builder
     waiting, message = f"{builder.name} is building its environment", None
     if latest.state is TaskState.SUCCEEDED:
         if latest is builder or (latest.output == builder.output and tick.tasks.get_changed(builder.ref) is None):
@@ -118,56 +117,18 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
     return True
 
 
-def prepare_environments_for_rerun(
-    tick: Tick, run: RunRow, rows: Mapping[int, TaskRow], rerun: Collection[int]
-) -> set[int]:
-    """Return the env tasks that must run again with these tasks.
-
-    They are those that did not succeed, and those of a finished run, whose environments may have been removed since.
-    One must provide the same packages as before if the run keeps results that were computed with them.
-    """
-    builders = [*filter(is_builder, rows.values())]
-    for row in builders:
-        if row.n in rerun and '"pinned_digest"' in row.spec:
-            tick.tasks.replace_spec(row, dump_json(_build_spec(row, is_pinned=False)), templated=row.templated)
-    stale = {
-        row.n
-        for row in builders
-        if row.n not in rerun and row.state in FINAL_TASK_STATES
-        if run.is_finished or row.state is not TaskState.SUCCEEDED
-    }
-    if not stale:
-        return stale
-    jobs = [rows[n] for n in rerun]
-    if any(job.policy.reads_temporary_files and not job.policy.is_finally for job in jobs):
-        jobs += [row for row in rows.values() if row.policy.has_temporary_outputs]  # They may have to run again.
-    # A cancelled env task must not be the only reason for which the run ends as cancelled again.
-    cancelled = {n: row for n, row in rows.items() if row.state is TaskState.CANCELLED and n not in rerun}
-    stale &= _collect_builders(rows, jobs) | (cancelled.keys() - _collect_builders(rows, cancelled.values()))
-    pinned = _collect_builders(rows, (row for n, row in rows.items() if _keeps_work(row, is_rerun=n in rerun)))
-    for row in map(rows.__getitem__, stale):
-        tick.tasks.replace_spec(row, dump_json(_build_spec(row, is_pinned=row.n in pinned)), templated=row.templated)
-    return stale
-
-
 def pin_environment(tick: Tick, row: TaskRow, earlier: TaskRow) -> None:
     """Make an unchanged env task of a linked run provide the packages with which the earlier results were computed."""
     jobs = (job for _, _, job in tick.tx.tasks.list_successors([earlier.ref]))
     is_unchanged = not row.templated and _build_spec(row, is_pinned=False) == _build_spec(earlier, is_pinned=False)
-    if is_unchanged and any(job.state is TaskState.SUCCEEDED or job.for_each for job in jobs):
+    was_pinned = "pinned_digest" in earlier.parse_spec()
+    if is_unchanged and (was_pinned or any(map(_may_have_work, jobs))):
         tick.tasks.replace_spec(row, dump_json(_build_spec(earlier, is_pinned=True)), templated=False)
 
 
-def _collect_builders(rows: Mapping[int, TaskRow], jobs: Iterable[TaskRow]) -> set[int | None]:
-    """Return the numbers of the env tasks of some jobs and map items."""
-    return {_get_environment_number(rows[n]) for n in {job.n if job.parent is None else job.parent for job in jobs}}
-
-
-def _keeps_work(row: TaskRow, *, is_rerun: bool) -> bool:
-    """Return whether a job keeps its result, or may continue from where it has stopped."""
-    if row.state is TaskState.SUCCEEDED:
-        return not is_rerun
-    return row.has_executed and '"checkpoint"' in row.spec
+def _may_have_work(job: TaskRow) -> bool:
+    """Return whether a job may have a result or a checkpoint that a linked run takes over."""
+    return job.state is TaskState.SUCCEEDED or bool(job.for_each) or (job.attempt > 0 and '"checkpoint"' in job.spec)
 
 
 def _build_spec(builder: TaskRow, *, is_pinned: bool) -> dict[str, Json]:

@@ -6,8 +6,8 @@
   one rule covers temporary outputs, cleanups, purged scratch directories and damaged files.
 
 A producer stays succeeded while it is recreated, so no dependency has to be counted again. Contents are found by their
-digests, so a reader never gets a file that came out differently: it reports the file as missing once more. The producer
-and everything downstream of it are then rerun with an ordinary `rerun` command.
+digests, so a reader never gets a file that came out differently: it reports the file as missing once more. It then
+fails, with the command that reruns the producer and everything downstream of it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import COUNTS_AS_FAILED, RunState
+from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import INPUTS_SUFFIX, MERGE_SUFFIX, RECREATE_SUFFIX, TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.events import EventProcessorInboxType
@@ -38,7 +38,6 @@ from warrener.sdk.encoding import iter_shared_files
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, reads_resources, resolve_spec
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec
 from warrener_services.scheduler.lifecycle.environments import check_environment, load_environment_task
-from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
 from warrener_services.scheduler.lifecycle.helper_tasks import (
     add_file_helper,
     add_helper,
@@ -51,9 +50,6 @@ from warrener_services.scheduler.lifecycle.helper_tasks import (
 from warrener_services.scheduler.lifecycle.upstream_files import PendingMerge, list_layers, reads_upstream_files
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
-
-IRREPRODUCIBLE_FIELD = "irreproducible"
-"""The field of a `rerun` command that selects the producers whose outputs came out differently."""
 
 _MAX_BATCH_BYTES = 256 * 1024
 _MAX_RECREATIONS = 5
@@ -172,7 +168,8 @@ def request_input_digests(
 ) -> None:
     """Defer a cached job until a worker has examined its inputs. `send_input_queries` must follow in this tick.
 
-    `earlier` is the same job in the run that this one continues. What that has written itself is not a change.
+    `earlier` is the same job in an earlier run of the chain. What that has written itself is not a change. If it has
+    not succeeded, the worker only says whether a source has changed since it started.
     """
     if (layers := _provide_layers(tick, row)) is None:
         return
@@ -180,7 +177,9 @@ def request_input_digests(
         _postpone(tick, row, None)
         return
     fields = {"n": row.n, "job": job, "layers": layers, "is_fast": is_fast}
-    if earlier is not None and earlier.finished_at is not None and row.kind == TaskKind.JOB:
+    if earlier is not None and earlier.state is not TaskState.SUCCEEDED:
+        fields["time_s"] = (earlier.dispatched_at or tick.runs.read(earlier.run).accepted_at).timestamp()
+    elif earlier is not None and earlier.finished_at is not None and row.kind == TaskKind.JOB:
         fields |= {
             "recorded": parse_task_files(earlier.files),
             "time_s": earlier.finished_at.timestamp(),
@@ -229,13 +228,16 @@ def _apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> N
     tick.tasks.replace_spec(helper, dump_json({FILES_FIELD: {}}), templated=False)  # It is large, and of no more use.
     for row in waiters:
         answer = answers.get(row.n)
+        if answer is not None and answer.change is not None:
+            tick.update_wait_state(row, input_change=answer.change)
         if answer is not None and answer.missing:
             _record_missing(tick, row, helper, answer.missing, "")
         elif answer is not None and answer.digest:
             tick.update_wait_state(
                 row, input_digest=answer.digest, input_parts=answer.parts, project_outputs=answer.project_outputs
             )
-        elif answer is not None or problem:  # The job runs without the cache, and reports a missing input itself.
+        elif problem if answer is None else answer.change is None:
+            # The job runs without the cache, and reports a missing input itself.
             tick.update_wait_state(row, is_uncacheable=True)
             row.cache_miss = to_single_line(answer.problem if answer else problem or "", _MAX_REASON_LENGTH)
 
@@ -323,14 +325,9 @@ def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
             _add_waiter(tick, row, awaited := helper)
         elif _must_recreate(tick, row, producer, helper, missing):
             absent.append(producer)
-    if (changed := next((p for p in absent if TaskFlag.IRREPRODUCIBLE in p.flags), None)) is not None:
-        _request_rerun(tick, row, changed)
-        return False
     builders = (load_environment_task(tick, producer) for producer in absent)
-    is_rerun_pending = tick.runs.read_many({row.run})[row.run].rerun_pending  # The rerun would wait for new helpers.
     if absent and (
-        is_rerun_pending
-        or not can_add_helpers(tick, row.run)
+        not can_add_helpers(tick, row.run)
         or any(builder is not None and builder.state not in FINAL_TASK_STATES for builder in builders)
     ):
         _postpone(tick, row, None)
@@ -356,7 +353,8 @@ def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow 
         if helper.state is TaskState.SUCCEEDED and (helper.finished_at or tick.now) > missing.noticed_after:
             return False
         if helper.state is TaskState.SUCCEEDED and _get_output_digest(helper) != _get_output_digest(producer):
-            tick.tasks.set_flag(producer, TaskFlag.IRREPRODUCIBLE)
+            problem = "came out differently when it was created again, so all tasks that use it must run again"
+            raise _build_lost_error(row, producer, missing, problem)
     is_cacheable = "cache" in producer.parse_spec().get("data", ()) or producer.policy.has_temporary_outputs
     if producer.kind != TaskKind.JOB or not is_cacheable or find_row_fault(producer):
         raise _build_lost_error(row, producer, missing, "is missing or damaged, and that task is not cached")
@@ -367,33 +365,12 @@ def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow 
 
 def _build_lost_error(row: TaskRow, producer: TaskRow, missing: MissingFiles, problem: str) -> TaskFailedError:
     subject = missing.name if missing.name and missing.tasks == (producer.n,) else "an output"
-    advice = f"to create it again, use `warrener rerun {row.run} --from '{producer.name}'`"
+    advice = f"when the run has ended, use `warrener rerun {row.run} --from '{producer.name}'`"
     return TaskFailedError(FailureCause.ERROR, f"{subject} of {producer.name} {problem}; {advice}")
 
 
 def _get_output_digest(row: TaskRow) -> str:
     return parse_task_files(row.files).output_digest
-
-
-def _request_rerun(tick: Tick, row: TaskRow, producer: TaskRow) -> None:
-    """Request a rerun from an irreproducible producer. Raise `TaskFailedError` if that is impossible."""
-    run = tick.runs.get_for_update(row.run)
-    assert run is not None
-    reason = f"{producer.name} did not reproduce its deleted output"
-    # A rerun would wait for the items of a `finally` map, and so for this task.
-    if (
-        run.tasks > LARGE_RUN_TASKS
-        or run.state != RunState.RUNNING
-        or run.halted
-        or producer.policy.is_call
-        or (row.policy.is_teardown and row.parent is not None)
-    ):
-        advice = f"when the run has ended, use `warrener rerun {run.id} --from '{producer.name}'`"
-        raise TaskFailedError(FailureCause.ERROR, f"{reason}, so all tasks that use it must run again; {advice}")
-    if not run.rerun_pending:
-        tick.add_command(run.id, "rerun", reason, dump_json({IRREPRODUCIBLE_FIELD: True}))
-        tick.runs.set_rerun_pending(run, is_pending=True)
-    _postpone(tick, row, f"{reason}, and will be rerun with the tasks that use it")
 
 
 def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow:

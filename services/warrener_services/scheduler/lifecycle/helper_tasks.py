@@ -39,7 +39,7 @@ def load_task(tick: Tick, run: RunId, n: int | None) -> TaskRow | None:
 
 def can_add_helpers(tick: Tick, run: RunId) -> bool:
     """Return whether the numbers of a run's tasks are known, which they are not while its tasks are being stored."""
-    return tick.can_add_tasks and tick.runs.read_many({run})[run].state != RunState.ACCEPTED
+    return tick.runs.read_many({run})[run].state != RunState.ACCEPTED
 
 
 @lru_cache(maxsize=256)

@@ -16,7 +16,6 @@ from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, CommandAction
-from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import DriverState
@@ -118,7 +117,7 @@ def _acquire_state(tick: Tick, row: TaskRow) -> str | None:
     Other schedulers can claim the state at the same time, so a claim is a conditional write, and is checked afterwards.
     """
     state = tick.tx.drivers.get_state(row.project, row.workflow)
-    if _is_backfill(tick, tick.runs.read_many({row.run})[row.run]):
+    if tick.runs.read(row.run).is_backfill:
         return "{}" if state is None else state.value
     if state is not None and state.holder == row.run:
         return state.value
@@ -132,11 +131,6 @@ def _acquire_state(tick: Tick, row: TaskRow) -> str | None:
         row.due_at, row.message = tick.now + _STATE_POLL_INTERVAL, f"run {holder.id} is using the workflow's state"
     tick.state.schedule_poll(row.due_at)
     return None
-
-
-def _is_backfill(tick: Tick, run: RunRow) -> bool:
-    earlier = tick.runs.read_many({run.continues}).get(run.continues) if run.continues else None
-    return bool(run.is_backfill) or (earlier is not None and _is_backfill(tick, earlier))
 
 
 def commit_state(tick: Tick, row: TaskRow) -> None:

@@ -1,9 +1,20 @@
-"""Lets the tasks of a linked run reuse the results of the run that it continues, whether or not they are cached.
+"""Lets the tasks of a linked run take over what the earlier runs of its chain have done.
 
-Before a task starts, its cache key is compared with that of the succeeded task of the same name in the earlier run.
-Both keys come from `compute_cache_key`, and the earlier one has the digest of the inputs that its task recorded. Any
-dependency may stand for a side effect, so the keys also say which execution has produced each upstream result. A task
-that is not reused goes on to the result cache as usual.
+A finished task never starts again. Resuming and rerunning start a *linked run*, which continues the latest run of a
+*chain*. Before one of its tasks starts, it finds its *predecessor*: the latest task of the same name that an earlier
+run has got to. They do the same work if their keys match. Both keys come from `compute_cache_key`, whether or not the
+task is cached. Any dependency may stand for a side effect, so the keys also say which execution has produced each
+upstream result. A worker then checks that the files which the predecessor has read are unchanged.
+
+    the predecessor                                      a task that does the same work
+    has succeeded                                        gets its result
+    has failed, and that was allowed or handled          gets its failure
+    has failed otherwise, or was cancelled               runs, with its checkpoint and its approval
+
+Any other task goes on to the result cache as usual.
+
+A user can select tasks (`RerunMode`). They are *forced*: they neither reuse anything nor take a cached result. Unless
+the mode is `only`, so are the tasks downstream. The other tasks keep their results, and do not run if they have none.
 
 The calls of a workflow function are matched by their signatures instead, because their names depend on their order. The
 driver says which of them follow a call that has run again.
@@ -13,136 +24,353 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from typing import NamedTuple
 
 from warrener.cache.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
 from warrener.cache.result_cache import CHANGED_OUTPUTS_REASON
-from warrener.core.errors import TaskFailedError
-from warrener.core.ids import RunId, TaskRef
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import WORKERLESS_KINDS, TaskKind
-from warrener.core.task_states import TaskFlag, TaskState
+from warrener.core.run_states import RerunMode
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_states import SkipReason, TaskFlag, TaskState, TaskTransition
+from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import hides_shared_files
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
-from warrener.workflows.spec.data_fields import find_attempt_variable
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task, load_tasks
 from warrener_services.scheduler.lifecycle.history import get_driver_state
 from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
+from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
-from warrener_services.scheduler.lifecycle.waits import get_result_ticket, is_forced
+from warrener_services.scheduler.lifecycle.waits import get_result_ticket
+from warrener_services.scheduler.state.runs import EarlierRun
+from warrener_services.scheduler.tick.alerts import build_rerun_alert
+from warrener_services.scheduler.tick.tasks import DependencyResult
 from warrener_services.scheduler.tick.tick import Tick
 
-_REUSABLE_KINDS = (TaskKind.JOB, TaskKind.CALL, TaskKind.STAGE, TaskKind.APPROVE, TaskKind.WAIT)
+
+class _History(NamedTuple):
+    """What the earlier runs of a chain say about a task.
+
+    Attributes:
+        rows: Its earlier rows, newest first. They end at its predecessor, or at the run that `selected_by` names.
+        predecessor: The latest of them that has a result of its own, or has started.
+        selected_by: A run since then, or the task's own run, in which a user has named the task.
+    """
+
+    rows: list[TaskRow]
+    predecessor: TaskRow | None = None
+    selected_by: RunRow | None = None
+
+
+# ── What a user has selected ────────────────────────────────────────────────────────────────────────────────
+
+
+def apply_selection(tick: Tick, row: TaskRow) -> bool:
+    """Force a task if a user has selected it, or end it if a user has skipped it. Return whether it must go on."""
+    if (history := _find_history(tick, row)) is None or TaskFlag.FORCED in row.flags:
+        return True
+    run = tick.runs.read(row.run)
+    selected_by = history.selected_by
+    earlier = history.predecessor
+    follows_selection = run.rerun_mode in (RerunMode.FROM, RerunMode.SKIP) and not row.policy.is_call
+    if selected_by is not None or (follows_selection and _has_forced_dependency(tick, row)):
+        tick.tasks.set_flag(row, TaskFlag.FORCED)
+        _resolve_failure_alert(tick, history)
+    if selected_by is not None and selected_by.rerun_mode == RerunMode.SKIP:
+        override_result(tick, row, selected_by.skip_output)
+        return False
+    if TaskFlag.FORCED in row.flags or earlier is None or TaskFlag.OVERRIDDEN not in earlier.flags:
+        return True
+    if not _has_same_definition(tick, row, earlier):
+        return True  # The edit may have made the override unnecessary.
+    override_result(tick, row, earlier.output)
+    return False
+
+
+def override_result(tick: Tick, row: TaskRow, output: str | None) -> None:
+    """End a waiting task on a user's request: as succeeded with an `output` in JSON, or else as skipped."""
+    tick.tasks.set_flag(row, TaskFlag.OVERRIDDEN)
+    if output is None:
+        tick.transition(row, TaskTransition.SKIP, cause=SkipReason.REQUESTED, message="a user skipped it")
+    else:
+        tick.transition(row, TaskTransition.RESOLVE, cause=None, message=None, output=output)
+
+
+def check_selected(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a task may go on. It fails instead if it has no result, and a user has selected other tasks."""
+    mode = tick.runs.read(row.run).rerun_mode
+    if mode is None or TaskFlag.FORCED in row.flags or row.for_each or row.policy.is_call or not _is_reusable(row):
+        return True
+    if (history := _find_history(tick, row)) is None or (not history.rows and mode != RerunMode.ONLY):
+        return True  # A new task, such as an item for a new file, is needed like any changed input.
+    earlier = history.predecessor
+    if earlier is not None and (earlier.state is TaskState.SUCCEEDED or _is_final_failure(tick, earlier)):
+        return True
+    if earlier is not None and earlier.has_failed:
+        _inherit_failure(tick, row, earlier)
+    else:
+        tick.tasks.set_flag(row, TaskFlag.NOT_REPEATED)
+        message = f"it has no result, and was not selected; to run it, use `warrener rerun {row.run}`"
+        tick.fail(row, FailureCause.CANCELLED, message)
+    return False
+
+
+def _has_forced_dependency(tick: Tick, row: TaskRow) -> bool:
+    return any(result.is_forced for _, result in _iter_dependencies(tick, row))
+
+
+# ── What a task takes over ──────────────────────────────────────────────────────────────────────────────────
 
 
 def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
-    """Return whether a task must go on. Otherwise it has got its earlier result, or waits for its inputs' digest."""
-    earlier = _find_earlier_task(tick, row) if row.cache_miss is None else None
-    if earlier is None or earlier.state is not TaskState.SUCCEEDED:
+    """Return whether a task must go on. Otherwise it has got an earlier result, or waits for a check of its inputs."""
+    if row.cache_miss is not None or TaskFlag.FORCED in row.flags or (history := _find_history(tick, row)) is None:
         return True
-    if row.kind == TaskKind.ENV:
+    earlier = history.predecessor
+    if row.kind == TaskKind.ENV and earlier is not None and earlier.state is TaskState.SUCCEEDED:
         pin_environment(tick, row, earlier)
-        return True
     try:
-        if not _is_reusable(row, earlier, body := _render(tick, row)):
-            return True
-        reason = _find_difference(tick, row, earlier)
+        if _is_reusable(row) and earlier is not None and not _check_predecessor(tick, row, earlier):
+            return False
     except TaskFailedError:
+        return True  # The task reports the error in its templates when it starts.
+    _resolve_failure_alert(tick, history)
+    return True
+
+
+def inherit_start_gate(tick: Tick, row: TaskRow) -> None:
+    """Keep a task from waiting again for an approval or a delay that the same work has passed in an earlier run."""
+    if not row.policy.has_start_gate or TaskFlag.FORCED in row.flags or (history := _find_history(tick, row)) is None:
+        return
+    for earlier in history.rows:
+        is_used_up = earlier.state is TaskState.SUCCEEDED and not row.for_each and row.kind != TaskKind.SWITCH
+        has_same_gate = (earlier.policy.approve, earlier.policy.delay_s) == (row.policy.approve, row.policy.delay_s)
+        if TaskFlag.PASSED_GATE in earlier.flags and not is_used_up and has_same_gate:
+            if tick.runs.read(row.run).rerun_mode == RerunMode.ONLY or _is_same_work(tick, row, earlier):
+                tick.tasks.set_flag(row, TaskFlag.PASSED_GATE)
+            return
+
+
+def inherit_awaited_values(tick: Tick, row: TaskRow) -> None:
+    """Keep a task from waiting again for what it has received in an earlier run.
+
+    Files are checked again unless the task has succeeded, because it may have consumed them in that case.
+    """
+    if '"awaits"' not in row.spec or row.wait_state.last_await or TaskFlag.FORCED in row.flags:
+        return
+    history = _find_history(tick, row)
+    conditions = row.parse_spec().get("data", {}).get("awaits", ())
+    awaits_files = any("file" in condition for condition in conditions)
+    for earlier in history.rows if history and conditions else ():
+        state = earlier.wait_state
+        if state.last_await and state.last_await.is_met and (earlier.state is TaskState.SUCCEEDED or not awaits_files):
+            tick.update_wait_state(row, last_await=state.last_await, awaited=state.awaited)
+            return
+
+
+def _check_predecessor(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
+    """Give a task what its predecessor has left, and return whether the task must go on."""
+    if TaskFlag.OVERRIDDEN in earlier.flags:
         return True
-    if not reason:
-        if row.wait_state.input_digest is not None or not parse_task_files(earlier.files).input_digest:
-            succeed_from_cache(tick, row, _build_hit(earlier))
-        else:
-            request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
+    if earlier.state is TaskState.SUCCEEDED:
+        return _check_success(tick, row, earlier)
+    is_final = _is_final_failure(tick, earlier)
+    if is_final and tick.runs.read(row.run).rerun_mode == RerunMode.ONLY:
+        _inherit_failure(tick, row, earlier)
         return False
+    body = _render(tick, row)
+    if (is_final or body.get("checkpoint") is not None) and _is_same_work(tick, row, earlier):
+        state = row.wait_state
+        if row.kind == TaskKind.JOB and earlier.attempt and state.input_change is None and not state.is_uncacheable:
+            request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
+            return False
+        if state.input_change or state.is_uncacheable:
+            _record_difference(tick, row, state.input_change or "its inputs could not be examined")
+        elif is_final:
+            _inherit_failure(tick, row, earlier)
+            return False
+        elif earlier.attempt and pin_like_run(tick, row, tick.runs.read(earlier.run)):
+            tick.update_wait_state(row, checkpoint_owner=earlier.wait_state.checkpoint_owner or earlier.ref)
+    if TaskFlag.FORCED in earlier.flags:  # The user's request for a new result is still open.
+        tick.tasks.set_flag(row, TaskFlag.FORCED)
+    return True
+
+
+def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
+    """Give a task the result of its predecessor if that still holds, and return whether the task must go on."""
+    if row.policy.is_call and hides_shared_files(json.loads(earlier.output or "null")):
+        return True  # Nothing could check that the files which it has returned are unchanged.
+    body = _render(tick, row)
+    reads_live_state = row.kind == TaskKind.WAIT and (body.get("state") or row.wait_state.last_await)
+    if row.wait_state.is_uncacheable or (row.policy.is_call and reads_live_state):
+        return True
+    is_checked = tick.runs.read(row.run).rerun_mode != RerunMode.ONLY
+    reason = _find_difference(tick, row, earlier) if is_checked else ""
+    if not reason and earlier.files and not pin_like_run(tick, row, tick.runs.read(earlier.run)):
+        reason = f"the files of run {earlier.run} are at another site"
+    if reason:
+        _record_difference(tick, row, reason)
+        return True
+    if is_checked and row.wait_state.input_digest is None and parse_task_files(earlier.files).input_digest:
+        request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
+    else:
+        is_announced = _has_same_definition(tick, row, earlier)
+        succeed_from_cache(tick, row, _build_hit(earlier), is_announced=is_announced)
+    return False
+
+
+def _record_difference(tick: Tick, row: TaskRow, reason: str) -> None:
     tick.tasks.mark_dirty(row)
     row.cache_miss = reason
     if row.policy.has_start_gate:  # The inputs may change again while the task waits.
         tick.update_wait_state(row, input_digest=None)
-    return True
 
 
-def inherit_awaited_values(tick: Tick, row: TaskRow) -> None:
-    """Keep a task from waiting again for events that it has received in the earlier run. Files are checked again."""
-    if '"awaits"' not in row.spec or row.wait_state.last_await or (earlier := _find_earlier_task(tick, row)) is None:
-        return
-    state, conditions = earlier.wait_state, row.parse_spec().get("data", {}).get("awaits", ())
-    if conditions and state.last_await and state.last_await.is_met and not any("file" in one for one in conditions):
-        tick.update_wait_state(row, last_await=state.last_await, awaited=state.awaited)
-
-
-def _find_earlier_task(tick: Tick, row: TaskRow) -> TaskRow | None:
-    """Return the task of the same name in the continued run, unless this one must run in any case."""
-    run, call = tick.runs.read_many({row.run})[row.run], row.wait_state.call
-    if run.continues is None or row.attempt or row.policy.is_finally or is_helper(row):
-        return None
-    repeated: list[str] = json.loads(run.repeated_tasks or "[]")
-    if row.name in repeated or row.policy.group in repeated:
-        tick.tasks.set_flag(row, TaskFlag.FORCED)
-    if row.policy.is_driver or (call is not None and not call.may_reuse):
-        return None
-    if row.run not in (known := tick.state.runs.continued_tasks):
-        known[row.run] = run.continues, _list_continued_tasks(tick, run.continues, repeated)
-    earlier = load_task(tick, run.continues, known[row.run][1].get(row.name if call is None else call.signature))
-    is_comparable = earlier is not None and earlier.kind == row.kind and not earlier.fault
-    if call is not None and earlier is not None and hides_shared_files(json.loads(earlier.output or "null")):
-        return None  # Nothing could check that the files which it has returned are unchanged.
-    # A run with `force` that is resumed keeps its own results, and bypasses only the cache.
-    must_run = is_forced(tick, row) if call is None else TaskFlag.FORCED in row.flags
-    return earlier if is_comparable and not must_run else None
-
-
-def _list_continued_tasks(tick: Tick, run: RunId, repeated: Collection[str]) -> dict[str, int]:
-    """Return the numbers of an earlier run's tasks by their names, or those of its calls by their signatures.
-
-    The calls of a `finally` or `except` block may have undone the earlier ones, such as the start of a cluster. None is
-    reused then, unless the user has said where to start.
-    """
-    driver = load_task(tick, run, 0)
-    if driver is None or not driver.policy.is_driver:
-        return dict(tick.tx.tasks.get_all_numbers(run))
-    starts_over = driver.name in repeated if repeated else get_driver_state(driver).cleanup
-    rows = () if starts_over else tick.tx.tasks.list_top_level(run)
-    return {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in rows}
-
-
-def _is_reusable(row: TaskRow, earlier: TaskRow, body: Mapping[str, Json]) -> bool:
-    """Return whether a succeeded task has really run, and its result can stand for it in another run."""
-    if "publish" in body or find_attempt_variable(body) or row.wait_state.is_uncacheable or earlier.for_each:
-        return False
-    if row.kind == TaskKind.WAIT and (body.get("state") or row.wait_state.last_await):
-        return False
-    has_run = earlier.dispatched_at or earlier.wait_state.cache_hit or earlier.kind in WORKERLESS_KINDS
-    return row.kind in _REUSABLE_KINDS and bool(has_run)
-
-
-def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
-    """Return why a result cannot be reused, if so. Until the digest of the inputs is known, they count as unchanged."""
-    recorded, state = parse_task_files(earlier.files), row.wait_state
-    before = _compute_key(tick, earlier, recorded.input_digest, until=earlier.dispatched_at or earlier.finished_at)
-    after = _compute_key(tick, row, state.input_digest or recorded.input_digest)
-    if before.digest != after.digest:
-        return "its inputs changed" if before.parts == after.parts else describe_key_change(before.parts, after.parts)
-    if earlier.files and not pin_like_run(tick, row, tick.runs.read_many({earlier.run})[earlier.run]):
-        return f"the files of run {earlier.run} are at another site"
-    return "" if state.project_outputs in (None, recorded.output_digest) else CHANGED_OUTPUTS_REASON
+def _inherit_failure(tick: Tick, row: TaskRow, earlier: TaskRow) -> None:
+    tick.tasks.set_flag(row, TaskFlag.NOT_REPEATED)
+    tick.update_wait_state(row, cache_hit=replace(_build_hit(earlier), output="", files=None))
+    message = f"it failed in run {earlier.run}, and was not repeated: {earlier.message}"
+    tick.fail(row, earlier.cause, message, exit_code=earlier.exit_code)
 
 
 def _build_hit(earlier: TaskRow) -> CacheHit:
     producer = {"run": earlier.run, "n": earlier.n, "attempt": earlier.attempt}
     hit = earlier.wait_state.cache_hit or CacheHit("", producer, get_result_ticket(earlier), "")
     return replace(hit, output=earlier.output or "null", files=earlier.files, message=f"reused from run {earlier.run}")
+
+
+def _resolve_failure_alert(tick: Tick, history: _History) -> None:
+    for earlier in history.rows:
+        if earlier.has_failed and not earlier.excused and (alert := build_rerun_alert(earlier)) is not None:
+            tick.alert(alert)
+
+
+def _is_reusable(row: TaskRow) -> bool:
+    """Return whether an earlier result can stand for a task. The others are cheap, or belong to each run."""
+    is_per_run = row.policy.is_finally or row.policy.is_driver or row.name == PUBLISH_TASK_NAME
+    return row.kind not in (TaskKind.ENV, TaskKind.SWITCH) and not is_per_run
+
+
+def _is_final_failure(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a task's failure is a result that its run has accepted: allowed, handled or tolerated."""
+    if not row.has_failed or not row.excused or row.policy.is_call:
+        return False
+    map_task = load_task(tick, row.run, row.parent)
+    return map_task is None or map_task.state is TaskState.SUCCEEDED or bool(map_task.excused)
+
+
+# ── Finding the predecessor ─────────────────────────────────────────────────────────────────────────────────
+
+
+def _find_history(tick: Tick, row: TaskRow) -> _History | None:
+    """Return the history of an unstarted task of a linked run, or None for any other task."""
+    run = tick.runs.read(row.run)
+    if run.continues is None or row.attempt or is_helper(row) or is_reader(row):
+        return None
+    selected_by = run if _is_selected(run, row) else None
+    call = row.wait_state.call
+    if call is not None and not call.may_reuse:
+        return _History([], selected_by=selected_by)
+    rows: list[TaskRow] = []
+    for earlier_run, numbers in _list_earlier_runs(tick, run):
+        earlier = load_task(tick, earlier_run.id, numbers.get(row.name if call is None else call.signature))
+        if earlier is not None and earlier.kind == row.kind and not earlier.fault:
+            rows.append(earlier)
+            if _is_predecessor(earlier):
+                return _History(rows, None if selected_by else earlier, selected_by)
+        if selected_by is None and _is_selected(earlier_run, row):
+            selected_by = earlier_run
+    return _History(rows, selected_by=selected_by)
+
+
+def _is_selected(run: RunRow, row: TaskRow) -> bool:
+    """Return whether a user has named a task, or the map to which it belongs, when they started a run."""
+    if row.name in run.selected_names:
+        return True
+    map_name = row.policy.group if row.policy.is_call else row.history_name
+    return run.rerun_mode != RerunMode.SKIP and map_name in run.selected_names
+
+
+def _is_predecessor(row: TaskRow) -> bool:
+    if TaskFlag.NOT_REPEATED in row.flags:
+        return False
+    return row.has_executed or row.has_failed or bool(row.flags & (TaskFlag.FORCED | TaskFlag.OVERRIDDEN))
+
+
+def _list_earlier_runs(tick: Tick, run: RunRow) -> list[EarlierRun]:
+    """Return the runs from which a linked run can take over work, newest first."""
+    known = tick.state.runs.earlier_runs
+    if run.id not in known:
+        known[run.id] = [*_iter_earlier_runs(tick, run)]
+    return known[run.id]
+
+
+def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
+    later = run
+    while later.continues is not None and (earlier := tick.tx.runs.load([later.continues]).get(later.continues)):
+        driver = load_task(tick, earlier.id, 0)
+        if driver is None or not driver.policy.is_driver:
+            yield EarlierRun(earlier, tick.tx.tasks.get_all_numbers(earlier.id))
+        else:
+            # The calls of a `finally` or `except` block may have undone the earlier ones, such as the start of a
+            # cluster. None is reused then, unless the user has said where to start.
+            selected = later.selected_names
+            if driver.name in selected if selected else get_driver_state(driver).cleanup:
+                return
+            rows = tick.tx.tasks.list_top_level(earlier.id)
+            keys = {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in rows}
+            yield EarlierRun(earlier, keys)
+            if any(row.attempt for row in rows if row.policy.is_call):
+                return  # The calls of older runs may depend on side effects that these have replaced.
+        later = earlier
+
+
+# ── Comparing a task with its predecessor ───────────────────────────────────────────────────────────────────
+
+
+def _has_same_definition(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
+    run = tick.runs.read(row.run)
+    earlier_run = tick.runs.read(earlier.run)
+    return run.digest == earlier_run.digest and json.loads(run.params) == json.loads(earlier_run.params)
+
+
+def _is_same_work(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
+    """Return whether two tasks have the same spec and the same upstream results. Their files are not compared."""
+    until = earlier.dispatched_at or earlier.finished_at
+    if row.for_each or earlier.for_each or row.kind == TaskKind.SWITCH:  # These have no key.
+        return row.spec == earlier.spec and _list_upstream(tick, row) == _list_upstream(tick, earlier, until)
+    try:
+        return _compute_key(tick, row, "").digest == _compute_key(tick, earlier, "", until).digest
+    except TaskFailedError:
+        return False
+
+
+def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
+    """Return why a result cannot be reused, if so. Until the digest of the inputs is known, they count as unchanged."""
+    if earlier.for_each:
+        return "it was a map"
+    recorded = parse_task_files(earlier.files)
+    state = row.wait_state
+    before = _compute_key(tick, earlier, recorded.input_digest, until=earlier.dispatched_at or earlier.finished_at)
+    after = _compute_key(tick, row, state.input_digest or recorded.input_digest)
+    if before.parts != after.parts:
+        return describe_key_change(before.parts, after.parts)
+    if before.digest != after.digest:
+        return state.input_change or "its inputs changed"
+    return "" if state.project_outputs in (None, recorded.output_digest) else CHANGED_OUTPUTS_REASON
 
 
 def _render(tick: Tick, row: TaskRow) -> dict[str, Json]:
@@ -169,31 +397,39 @@ def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | 
 
 
 def _list_upstream(tick: Tick, row: TaskRow, until: datetime | None = None) -> dict[str, list[str]]:
-    """Return a ticket for the result of each dependency, by name. One that ended after `until` matches nothing.
+    """Return a ticket for the result of each dependency, by name. It is empty unless that had ended by `until`."""
+    tickets: dict[str, list[str]] = {}
+    for name, result in _iter_dependencies(tick, row):
+        has_ended = result.finished_at is not None and (until is None or result.finished_at <= until)
+        tickets.setdefault(name, []).append(result.ticket if has_ended else "")
+    return tickets
+
+
+def _iter_dependencies(tick: Tick, row: TaskRow) -> Iterator[tuple[str, DependencyResult]]:
+    """Yield the name and the result of each dependency of a task, or of each upstream item that an item needs.
 
     The dependencies of a switch or a skipped task count too. So do all ancestors of a stage task, because no digest
     covers the upstream outputs that it copies.
     """
     top = TaskRef(row.run, row.n if row.parent is None else row.parent)
-    graph, tickets = get_dependency_graph(tick, row.run), dict[str, list[str]]()
+    graph = get_dependency_graph(tick, row.run)
     position = None if row.parent is None else row.n - _list_item_numbers(tick, top).start
-    pending, seen = [(top.n, position)], set[tuple[int, int | None]]()
+    pending = [(top.n, position)]
+    seen: set[tuple[int, int | None]] = set()
     while pending:
         n, index = pending.pop()
         needed = {} if index is None else graph.list_needed_items(n, index, partial(get_item_needs, tick, row.run))
-        tasks = load_tasks(tick, row.run, graph.needs.get(n, ()))
-        for task, step in ((of, (of.n, one)) for of in tasks for one in needed.get(of.n, [None])):
-            if step in seen or task.kind == TaskKind.ENV:
-                continue
-            seen.add(step)
+        for task in load_tasks(tick, row.run, graph.needs.get(n, ())):
             items = _list_item_numbers(tick, task.ref) if task.for_each else range(0)
-            item = None if step[1] is None else load_task(tick, row.run, next(iter(items[step[1] :]), None))
-            ticket, finished_at = _get_ticket(tick, item or task)
-            is_later = until is not None and (finished_at is None or finished_at > until)
-            tickets.setdefault(task.name, []).append("" if is_later else ticket)
-            if row.kind == TaskKind.STAGE or not _has_worked(item or task, has_items=bool(items)):
-                pending.append(step)
-    return tickets
+            for item_index in needed.get(task.n, [None]):
+                if (task.n, item_index) in seen or task.kind == TaskKind.ENV:
+                    continue
+                seen.add((task.n, item_index))
+                has_item = item_index is not None and item_index < len(items)
+                source = (load_task(tick, row.run, items[item_index or 0]) if has_item else None) or task
+                yield task.name, _get_result(tick, source)
+                if row.kind == TaskKind.STAGE or not _has_worked(source, has_items=bool(items)):
+                    pending.append((task.n, item_index))
 
 
 def _has_worked(row: TaskRow, *, has_items: bool) -> bool:
@@ -205,25 +441,33 @@ def _list_item_numbers(tick: Tick, ref: TaskRef) -> range:
     return range(0) if items is None or not items.size else range(items.first, items.first + items.created)
 
 
-def _get_ticket(tick: Tick, row: TaskRow) -> tuple[str, datetime | None]:
-    """Return a text that is equal for tasks that have the results of the same executions, and when the last ended."""
-    if (key := (row.ref, row.finished_at)) not in tick.tasks.tickets:
-        found = [*_iter_results(tick, [row])]
-        times = [task.finished_at for task, _ in found if task.finished_at is not None]
-        digest = hashlib.sha256(dump_json(sorted(ticket for _, ticket in found)).encode()).hexdigest()
-        tick.tasks.tickets[key] = digest, max(times) if len(times) == len(found) else None
-    return tick.tasks.tickets[key]
+def _get_result(tick: Tick, row: TaskRow) -> DependencyResult:
+    key = row.ref, row.finished_at
+    if key not in tick.tasks.results:
+        items = load_tasks(tick, row.run, _list_item_numbers(tick, row.ref)) if row.for_each else []
+        tasks = [row, *items]
+        tick.tasks.results[key] = DependencyResult(
+            ticket=hashlib.sha256(dump_json(sorted(map(_get_ticket, tasks))).encode()).hexdigest(),
+            finished_at=_get_last_end(tasks),
+            is_forced=any(TaskFlag.FORCED in task.flags for task in tasks),
+        )
+    return tick.tasks.results[key]
 
 
-def _iter_results(tick: Tick, rows: Iterable[TaskRow]) -> Iterator[tuple[TaskRow, str]]:
-    """Yield these tasks and their items, each with a ticket for its own work."""
-    for row in rows:
-        if row.state is TaskState.SKIPPED or row.kind in (TaskKind.SWITCH, TaskKind.ENV):
-            yield row, ""
-        elif row.for_each:
-            yield row, row.state
-            yield from _iter_results(tick, load_tasks(tick, row.run, _list_item_numbers(tick, row.ref)))
-        elif row.kind == TaskKind.STAGE and row.files and is_incoming_stage(row.parse_spec()):
-            yield row, parse_task_files(row.files).output_digest
-        else:
-            yield row, get_result_ticket(row)
+def _get_last_end(rows: Iterable[TaskRow]) -> datetime | None:
+    times = [row.finished_at for row in rows]
+    return None if None in times else max(time for time in times if time is not None)
+
+
+def _get_ticket(row: TaskRow) -> str:
+    """Return a text that identifies a task's own work, without that of its items."""
+    if row.state is TaskState.SKIPPED or row.kind in (TaskKind.SWITCH, TaskKind.ENV):
+        return ""
+    if TaskFlag.OVERRIDDEN in row.flags:
+        return f"overridden with {row.output}"
+    if row.for_each or row.state is TaskState.UPSTREAM_FAILED:
+        return row.state
+    if row.kind == TaskKind.STAGE and row.files and is_incoming_stage(row.parse_spec()):
+        return parse_task_files(row.files).output_digest
+    hit = row.wait_state.cache_hit
+    return get_result_ticket(row) if hit is None else hit.ticket

@@ -69,7 +69,7 @@ _EXPANSION_WAIT = timedelta(seconds=1)
 Until then, the database has neither the run's task numbers nor the map's successors.
 """
 EMPTY_SPEC = "{}"
-"""The spec of an item that finished as soon as it was created. The item gets a real spec if it is rerun.
+"""The spec of an item that finished as soon as it was created.
 
 Storing the templates and their parameters for each of many skipped items would fill the database.
 """
@@ -84,7 +84,7 @@ _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
 
 
 def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> None:
-    """Start a map (a `for_each` task) whose dependencies are met, and compute its items unless it already has them.
+    """Start a map (a `for_each` task) whose dependencies are met, and compute its items.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if the items cannot be computed.
@@ -94,9 +94,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
         tick.set_timer(row, tick.now + _EXPANSION_WAIT)
         return
     fields = unresolved_spec["for_each"]
-    if tick.state.maps.get(row.ref) is not None:
-        _wait_for_items(tick, row)
-    elif "size" in fields and fields.keys().isdisjoint(("links", "outputs", "selection")):
+    if "size" in fields and fields.keys().isdisjoint(("links", "outputs", "selection")):
         _open_with_items(tick, row, fields, fields["size"])
     elif not _end_if_upstream_empty(tick, row, list_links(fields)):
         active_map = ActiveMap(MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0))
@@ -227,12 +225,6 @@ def _fail_upstream(tick: Tick, row: TaskRow, followed: TaskRow) -> None:
     tick.transition(row, TaskTransition.UPSTREAM_FAIL, message=first or f"it needs {followed.name}, which has failed")
 
 
-def get_cached_map_row(tick: Tick, ref: TaskRef) -> MapTaskRow | None:
-    """Return a map's row without a database query, if the map is open or this tick has changed it."""
-    active_map = tick.state.maps.get(ref)
-    return active_map.row if active_map is not None else tick.maps.get_changed(ref)
-
-
 def counts_as_failed(item: TaskRow) -> bool:
     """Return whether a finished item counts against the `tolerate` of its map."""
     return item.has_failed or item.state is TaskState.CANCELLED
@@ -249,18 +241,9 @@ def record_item_end(tick: Tick, row: TaskRow) -> None:
 
 
 def _get_parent_map(tick: Tick, item: TaskRow) -> ActiveMap | None:
-    """Return the unfinished map that an item belongs to, or None if it has finished or has since replaced its items."""
+    """Return the unfinished map that an item belongs to, or None if that is not waiting for it."""
     active_map = None if item.parent is None else tick.state.maps.get(TaskRef(item.run, item.parent))
     return active_map if active_map is not None and active_map.row.is_waiting_for(item.n) else None
-
-
-def reopen_item(tick: Tick, row: TaskRow) -> None:
-    """Remove a finished item from the counts of its open map, because the item is about to run again."""
-    active_map = _get_parent_map(tick, row) if row.state in FINAL_TASK_STATES else None
-    if active_map is not None:
-        active_map.row.ended -= 1
-        active_map.row.failed -= counts_as_failed(row)
-        tick.maps.save(active_map.row)
 
 
 def close_map(tick: Tick, ref: TaskRef) -> None:
@@ -270,24 +253,6 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
         active_map.row.is_open = False
         tick.maps.save(active_map.row)
         tick.state.maps.mark_all_pending(ref.run)  # Other maps may be following this one.
-
-
-def discard_items(tick: Tick, row: TaskRow) -> None:
-    """Discard the previous items of a task that was rerun and finished without items."""
-    if row.for_each and (old := tick.maps.get_row(row.ref)) is not None:
-        tick.maps.save(MapTaskRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
-
-
-def reopen_map(tick: Tick, row: MapTaskRow, retried: int, failed: int) -> None:
-    """Reopen a finished map with the same items.
-
-    `retried` is the number of items that run again, and `failed` is the number that stay failed.
-    """
-    if not row.size:
-        return  # The map has no list yet, and computes one when it starts.
-    row.ended, row.failed, row.is_open = row.created - retried, failed, True
-    tick.maps.save(row)
-    tick.state.maps.add(ActiveMap(row))
 
 
 def advance_maps(tick: Tick) -> None:
@@ -318,8 +283,8 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     """Start more items of a map, or finish the map."""
     template = active_map.template or _load_item_template(tick, active_map)
     task = tick.tasks.get_changed(active_map.row.ref)
-    if template is None or (task is not None and (task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING)):
-        return  # A map that is being rerun may finish before it starts again.
+    if template is None or (task is not None and task.state in FINAL_TASK_STATES):
+        return
     if active_map.is_cancelling:
         if active_map.row.ended == active_map.row.created:
             _finish_map(tick, active_map, template)
@@ -405,7 +370,6 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
     startable, edges = list[tuple[MapItem, list[tuple[ItemLink, bool, TaskRef]]]](), 0
     for item in _list_next_items(tick, active_map, MAX_ITEMS_PER_TICK):
         needs = [(link, indexes) for link, indexes in zip(links, item.needs, strict=True) if link.is_map and indexes]
-        # An upstream map has no list while it is being rerun on its own.
         if edges > 5 * MAX_ITEMS_PER_TICK or any(
             link.n not in maps or max(of) >= maps[link.n].created for link, of in needs
         ):
@@ -559,7 +523,6 @@ def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) ->
     linked = [TaskRef(row.run, link.n) for link in list_links(template.unresolved_spec["for_each"]) if link.is_map]
     if is_tolerated(row, active_map.policy) and any(map(tick.state.maps.get, linked)):
         return  # An upstream map may still fail, and this one with it. Closing that map advances this one again.
-    active_map.ended_by_items = True
     if not is_tolerated(row, active_map.policy):
         allowed = f"; `tolerate` allows {active_map.policy.tolerate}" if active_map.policy.tolerate else ""
         tick.fail(task, None, f"{row.failed:,} of its {row.size:,} items failed{allowed}")

@@ -64,7 +64,9 @@ def pause_run(tick: Tick, run: RunRow) -> bool:
     if run.state in FINAL_RUN_STATES:
         return True
     if run.paused_at is None:
-        start_pause(tick, run)
+        run.paused_at = tick.now
+        tick.runs.mark_dirty(run)
+        tick.state.runs.paused.add(run.id)
         _emit_pause_event(tick, run)
     read = partial(tick.tx.tasks.list_ready_by_run, run.id, _BATCH_SIZE)
     stored, is_complete = tick.state.runs.cursors.read_next(run.id, _BATCH_SIZE, read)
@@ -82,16 +84,11 @@ def resume_run(tick: Tick, run: RunRow) -> bool:
     if run.paused_at is not None:
         end_pause(tick, run)
         _emit_pause_event(tick, run)
-    return release_held_tasks(tick, run)
+    return _release_held_tasks(tick, run)
 
 
-def release_held_tasks(tick: Tick, run: RunRow) -> bool:
-    """Make ready a batch of the tasks that a pause or `max_parallel` held back. Return whether it was the last batch.
-
-    Nothing happens while the run is paused.
-    """
-    if run.paused_at is not None:
-        return True
+def _release_held_tasks(tick: Tick, run: RunRow) -> bool:
+    """Make ready a batch of the tasks that a pause or `max_parallel` held back. Return whether that was the last."""
     throttle = tick.state.runs.throttles.get(run.id)
     found = tick.tx.tasks.list_held(run.id, _BATCH_SIZE, [] if throttle is None else throttle.full_groups)
     stored = [*map(tick.tasks.get_current, found)]
@@ -117,17 +114,8 @@ def _emit_pause_event(tick: Tick, run: RunRow) -> None:
         tick.outbox.add_run_event(run)
 
 
-def start_pause(tick: Tick, run: RunRow) -> None:
-    """Mark a run as paused. Unlike `pause_run`, this leaves the tasks that are already ready in their queues."""
-    run.paused_at = tick.now
-    tick.runs.mark_dirty(run)
-    tick.state.runs.paused.add(run.id)
-
-
 def end_pause(tick: Tick, run: RunRow) -> None:
     """Mark a run as no longer paused. Unlike `resume_run`, this does not make its paused tasks ready."""
-    if run.is_reopening:
-        tick.runs.ended.append(run)  # The finished run held its admission slots while it was being reopened.
     run.paused_at = None
     tick.runs.mark_dirty(run)
     tick.state.runs.paused.discard(run.id)

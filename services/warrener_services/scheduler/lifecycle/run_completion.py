@@ -8,12 +8,11 @@ the other `finally` tasks end.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
 
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
-from warrener.core.run_states import COUNTS_AS_CANCELLED, RunResultBeforeFinally, compute_interim_result
-from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.core.run_states import RunResultBeforeFinally, compute_interim_result
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -38,23 +37,6 @@ def store_run_outcome(tick: Tick, row: TaskRow, outcome: RunResultBeforeFinally)
         tick.tasks.replace_spec(
             row, dump_json({**json.loads(row.spec), "run_status": outcome._asdict()}), templated=True
         )
-
-
-def recompute_run_outcome(tick: Tick, rows: Iterable[TaskRow], rerun: Sequence[TaskRow]) -> None:
-    """Recompute a run's outcome so far, and store it in the specs of the `finally` tasks that are rerun.
-
-    The run's counts cannot be used for this, because they include the results of the `finally` tasks.
-    """
-    work = [row for row in rows if not row.policy.is_finally]
-    if not rerun or any(row.state not in FINAL_TASK_STATES for row in work):
-        return  # The `finally` tasks get the outcome later, when the other tasks have finished.
-    outcome = compute_interim_result(
-        failed=sum(row.has_failed and not row.excused for row in work),
-        cancelled=sum(row.state in COUNTS_AS_CANCELLED for row in work),
-        outcome=None,
-    )
-    for row in rerun:
-        store_run_outcome(tick, row, outcome)
 
 
 _MAX_FAILURES_CHECKED = 1_000
@@ -86,13 +68,18 @@ def _has_unrecoverable_failure(tick: Tick, run: RunRow) -> bool:
     """Return whether a run has a failure that no waiting or running handler task can still recover from."""
     stored = map(tick.tasks.get_current, tick.tx.tasks.list_for_display(run.id, _MAX_FAILURES_CHECKED))
     rows = {row.ref: row for row in (*stored, *tick.tasks.finished) if row.run == run.id}
-    failed = {ref for ref, row in rows.items() if row.has_failed and not row.excused}
+    failed = {ref for ref, row in rows.items() if row.has_failed and not row.excused and _has_failed_now(row)}
     awaited = {
         TaskRef(run.id, upstream)
         for upstream, condition, loaded in tick.tx.tasks.list_successors(failed)
         if can_handle_failure(loaded, condition) and tick.tasks.get_current(loaded).state not in FINAL_TASK_STATES
     }
     return not failed <= awaited
+
+
+def _has_failed_now(row: TaskRow) -> bool:
+    """Return whether a failure is new. An earlier one must not halt the tasks that a user has selected for a rerun."""
+    return TaskFlag.NOT_REPEATED not in row.flags
 
 
 def _start_final_tasks(tick: Tick, run: RunRow) -> None:
@@ -105,8 +92,6 @@ def _start_final_tasks(tick: Tick, run: RunRow) -> None:
         for row in tick.tasks.list_cancellable(run, tick.tx.tasks.list_open(run.id, limit), limit)
         if _is_waiting_final_task(row)
     ]
-    if len(rows) < run.final_task_count:  # A command has reopened the `finally` tasks in this tick.
-        rows = [row for row in tick.tasks.list_by_run(run.id) if _is_waiting_final_task(row)]
     # A corrupt `finally` task finished early without being recognised as one, so the count is too high.
     if len(rows) < run.unfinished:
         run.final_task_count = len(rows) or None

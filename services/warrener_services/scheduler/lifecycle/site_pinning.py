@@ -4,7 +4,6 @@
 
 The first task that uses files pins its run to the site where it runs. If that task is lost with its host and no other
 task has succeeded there, the run needs nothing from the site. It is then unpinned, so that another site can take it.
-The same applies when all tasks that succeeded there are rerun.
 
 A run that stays pinned has ready tasks that cannot start. Those with `on_site_lost: fail` are failed here. Each
 scheduler cycles through its own runs at lost sites, a few per poll.
@@ -13,7 +12,7 @@ scheduler cycles through its own runs at lost sites, a few per poll.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
@@ -108,19 +107,6 @@ def unpin_lost_runs(tick: Tick) -> None:
         run = tick.runs.get_for_update(run_id)
         if run is not None:
             _unpin(tick, run)
-
-
-def unpin_if_site_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
-    """Unpin a run from its site if no worker is available there and no in-flight or succeeded task has files there."""
-    location = tick.state.runs.sites.get(run.id)
-    if location is None or any(map(_has_files_at_site, rows)):
-        return
-    if not any(
-        tick.state.fleet.is_at(worker, location)
-        for task_queue in SITE_BOUND_QUEUES
-        for worker in tick.state.fleet.list_available_for(run.project, task_queue, tick.now)
-    ):
-        _unpin(tick, run)
 
 
 def _has_files_at_site(row: TaskRow) -> bool:

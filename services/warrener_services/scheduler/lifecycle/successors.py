@@ -50,11 +50,16 @@ from warrener_services.scheduler.lifecycle.file_requests import (
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.history import commit_state, end_history, finish_wait, record_call_end
 from warrener_services.scheduler.lifecycle.linked_items import gather_inputs
-from warrener_services.scheduler.lifecycle.linked_runs import check_earlier_result, inherit_awaited_values
+from warrener_services.scheduler.lifecycle.linked_runs import (
+    apply_selection,
+    check_earlier_result,
+    check_selected,
+    inherit_awaited_values,
+    inherit_start_gate,
+)
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
     close_map,
-    discard_items,
     open_map,
     record_item_end,
 )
@@ -109,7 +114,7 @@ def propagate_to_successors(tick: Tick) -> None:
 
 def review_build(tick: Tick, builder: TaskRow) -> list[TaskRow]:
     """Skip an unfinished, generated env task if no job needs it any more, and return its jobs."""
-    if builder.run in tick.state.runs.expansions or not tick.can_add_tasks:
+    if builder.run in tick.state.runs.expansions:
         return []  # Some of its jobs may not be stored yet.
     jobs = [tick.tasks.get_current(row) for _, _, row in _iter_successors(tick, {builder.ref: builder})]
     for job in jobs:
@@ -217,13 +222,7 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         record_item_end(tick, row)
     if row.state is TaskState.SUCCEEDED and row.policy.handles_failure:
         _excuse_handled_failures(tick, row)
-    active_map = tick.state.maps.get(row.ref)
-    if active_map is not None:
-        close_map(tick, row.ref)
-    if active_map is None or (
-        row.state in (TaskState.SKIPPED, TaskState.UPSTREAM_FAILED) and not active_map.ended_by_items
-    ):
-        discard_items(tick, row)
+    close_map(tick, row.ref)
     if row.wait_state.call is not None and (driver := record_call_end(tick, row)) is not None:
         start_task(tick, driver)
     if row.wait_state.call is None and (exception := tick.attempts.exceptions.get(row.ref)):
@@ -285,7 +284,7 @@ def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None
             tick.state.schedule_poll(row.due_at)
         else:
             start_task(tick, row)
-    elif decision is not None:
+    elif decision is not None and apply_selection(tick, row):
         tick.transition(row, TaskTransition.SKIP if decision is JoinDecision.SKIP else TaskTransition.UPSTREAM_FAIL)
 
 
@@ -357,6 +356,8 @@ def start_task(tick: Tick, row: TaskRow) -> None:
 
 
 def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
+    if not apply_selection(tick, row) or not (row.templated or check_selected(tick, row)):
+        return
     if row.templated:
         assign_defer_token(tick, row)
         try:
@@ -399,11 +400,12 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
             message=f"its `when` condition is false: {unresolved_spec['when']}",
         )
         return False
-    has_waited = tick.state.maps.get(row.ref) is not None  # The map is already open if an operator is retrying it.
-    if not has_waited and not (check_environment(tick, row) and check_awaits(tick, row, unresolved_spec, results)):
+    if not (
+        check_selected(tick, row) and check_environment(tick, row) and check_awaits(tick, row, unresolved_spec, results)
+    ):
         return False
     if "for_each" in unresolved_spec or row.kind == TaskKind.SWITCH:
-        if has_waited or (check_delay_and_approval(tick, row) and check_upstream_files(tick, row)):
+        if check_delay_and_approval(tick, row) and check_upstream_files(tick, row):
             _start_workerless_task(tick, row, unresolved_spec, results)
         return False
     has_no_templates = TEMPLATE_OPEN not in row.spec and "target_settings" not in unresolved_spec
@@ -458,9 +460,14 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
     A retry waits for neither.
     """
     policy = row.policy
+    if not policy.has_start_gate:
+        return True
+    inherit_start_gate(tick, row)
+    if TaskFlag.PASSED_GATE in row.flags or row.attempt:
+        return True
     if policy.delay_s and not _check_delay(tick, row, policy.delay_s):
         return False
-    if policy.approve is not None and TaskFlag.APPROVED not in row.flags and not row.tries:
+    if policy.approve is not None:
         timeout, spec = policy.approve.timeout, row.parse_spec() if row.kind == TaskKind.WAIT else {}
         tick.transition(
             row,
@@ -470,20 +477,21 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
             due_at=None if timeout is None else tick.now + timeout,
         )
         return False
+    tick.tasks.set_flag(row, TaskFlag.PASSED_GATE)
     return True
 
 
 def approve_task(tick: Tick, row: TaskRow) -> None:
     """Start a task that was waiting for approval."""
-    tick.tasks.set_flag(row, TaskFlag.APPROVED)
+    tick.tasks.set_flag(row, TaskFlag.PASSED_GATE)
     tick.transition(row, TaskTransition.UNDEFER, message=None, due_at=None)
     start_task(tick, row)
 
 
 def _check_delay(tick: Tick, row: TaskRow, delay_s: float) -> bool:
     """Return whether a task's start delay has passed, and begin the delay if it has not begun yet."""
-    if row.can_resume or row.ready_at is not None:
-        return True  # The first try has already started, or the delay has just ended.
+    if row.ready_at is not None:
+        return True  # The delay has just ended.
     tick.tasks.mark_dirty(row)
     row.ready_at, row.due_at = tick.now, tick.now + timedelta(seconds=delay_s)
     tick.state.schedule_poll(row.due_at)

@@ -151,8 +151,8 @@ class _RunFiles:
     def is_needed(self, producer: TaskRow) -> bool:
         """Return whether the temporary outputs of a producer may still be read, or are being worked on."""
         helper = self.get_helper(producer)
-        if TaskFlag.IRREPRODUCIBLE in producer.flags or (helper is not None and helper.state not in FINAL_TASK_STATES):
-            return helper is None or not helper.name.endswith(DELETE_SUFFIX)
+        if helper is not None and helper.state not in FINAL_TASK_STATES:
+            return not helper.name.endswith(DELETE_SUFFIX)
         if helper is not None and any(map(self._may_row_run, self.load(helper.wait_state.waiters))):
             return True  # They were created again for a job that only names them, and is not among the readers.
         name, index = self._locate(producer)
@@ -165,9 +165,8 @@ class _RunFiles:
         if task is None or task.state is TaskState.SKIPPED:
             return task is None
         if index is not None and task.for_each:
-            # A map that waits for something else may still have the items of its earlier list.
             items = self._tick.maps.get_row(task.ref)
-            if items is None or task.wait_type is not None or task.state is TaskState.WAITING:
+            if items is None:
                 return task.state is not TaskState.SUCCEEDED
             readers = (self._list_rows(name, n) for n in reversed(self._list_readers(task, items, writer, index)))
             return any(not rows or self._may_row_run(rows[0]) for rows in readers)

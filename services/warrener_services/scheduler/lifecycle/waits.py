@@ -42,35 +42,6 @@ def is_blocked(row: TaskRow) -> bool:
     return row.wait_type in (DeferredWaitType.AWAITS, DeferredWaitType.CACHE, DeferredWaitType.FILES)
 
 
-def is_unstarted(row: TaskRow) -> bool:
-    """Return whether a task has not started, and would have to be evaluated again if an upstream task were rerun.
-
-    A ready task counts only if it uses features such as `awaits` or `cache`, whose results the rerun would invalidate.
-    """
-    is_queued = row.state is TaskState.READY and row.policy.uses_events
-    return row.state is TaskState.WAITING or is_blocked(row) or is_queued
-
-
-def clear_wait_state(tick: Tick, row: TaskRow) -> None:
-    """Cancel a task's waits and give up any cache entry that it was to compute, by clearing its wait state.
-
-    The record of its last `awaits` wait and the awaited values are kept.
-    """
-    if row.cache_miss is not None:
-        tick.tasks.mark_dirty(row)
-        row.cache_miss = None
-    if row.wait_state.text is not None and row.wait_state != row.wait_state.history:
-        tick.tasks.mark_dirty(row)
-        row.wait_state = row.wait_state.history
-        tick.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
-
-
-def reset_wait_clock(tick: Tick, row: TaskRow) -> None:
-    """Forget a task's previous wait, so that the next one has its own start time and its own events."""
-    if row.wait_state.last_await is not None:
-        tick.update_wait_state(row, last_await=None)
-
-
 def start_wait(
     tick: Tick, row: TaskRow, wait_type: DeferredWaitType, conditions: Sequence[Condition], *, ticket: str | None = None
 ) -> None:
@@ -142,12 +113,7 @@ def _has_data_field(row: TaskRow, name: str) -> bool:
 
 def is_forced(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task must run even if its result is cached, because of `force` or a rerun."""
-    flags = row.flags if row.parent is None else row.flags | _load_task(tick, TaskRef(row.run, row.parent)).flags
-    return TaskFlag.FORCED in flags or bool(tick.runs.read_many({row.run})[row.run].force)
-
-
-def _load_task(tick: Tick, ref: TaskRef) -> TaskRow:
-    return tick.tasks.load([ref])[ref]
+    return TaskFlag.FORCED in row.flags or bool(tick.runs.read(row.run).force)
 
 
 def compute_task_key(

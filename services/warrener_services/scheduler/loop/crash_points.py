@@ -21,7 +21,6 @@ CRASH_POINTS = {
     "scheduler.accepted": "runs are committed; the reply to their submission is not sent",
     "scheduler.published": "the broker has confirmed a message that is still in the outbox",
     "scheduler.half-written": "some chunks of a new large run are committed, but not the last one",
-    "scheduler.half-reopened": "some chunks of a restarting large run are committed, but not the last one",
     "scheduler.command-started": "a run command takes several ticks, and one of them is committed",
     "scheduler.command-forwarded": "a tick has committed its own run command, such as a halt, "
     "which is not executed yet",

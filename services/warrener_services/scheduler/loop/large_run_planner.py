@@ -1,7 +1,7 @@
 """Plans large runs in the background, and hands their chunks to the ticks, which write one chunk each.
 
-Until the last chunk is written, a new run stays `accepted`, and a run that is being reopened keeps its pending command.
-A scheduler that takes over the shard therefore finds the unfinished work and continues it.
+Until the last chunk is written, a run stays `accepted`. A scheduler that takes over the shard therefore finds
+the unfinished work and continues it.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import structlog
 from warrener.core.clock import Clock
 from warrener.core.ids import RunId
 from warrener_services.scheduler.engine import SchedulerEngine
+from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
 from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, PlanningRunner
 from warrener_services.scheduler.state.runs import ChunkedRunExpansion
 from warrener_services.scheduler.tick.alerts import build_run_quarantined_alert
@@ -51,7 +52,7 @@ class LargeRunPlanner:
         """Plan a large run, and hand its chunks to the ticks until the last one is written or the run is cancelled."""
         state, has_chunks = self._engine.state, False
         try:
-            async with self._runner(self._engine.build_planning_job(run, expansion, self._clock.now())) as chunks:
+            async with self._runner(NewRunPlanningJob(run, self._clock.now())) as chunks:
                 async for chunk in chunks:
                     if not await self._wait_for_capacity(run, expansion, _MAX_BUFFERED_CHUNKS):
                         return
@@ -60,8 +61,7 @@ class LargeRunPlanner:
                     state.schedule_poll(self._clock.now())
                     self._on_chunk()
         except PlanningAbortedError as error:
-            name = run if expansion.command is None else (run, expansion.command.id)
-            state.quarantine_row(name, str(error), self._clock.now(), build_run_quarantined_alert(run, str(error)))
+            state.quarantine_row(run, str(error), self._clock.now(), build_run_quarantined_alert(run, str(error)))
             has_chunks = False
         if has_chunks:
             await self._wait_for_capacity(run, expansion, 0)

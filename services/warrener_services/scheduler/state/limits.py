@@ -172,12 +172,11 @@ class SchedulerLimitShares:
                 changes.retained.append(limit)
 
     def release(self, finished: Iterable[TaskRow], changes: LimitUsageChanges) -> None:
-        """Release the limit units finished tasks kept across their attempts, unless the tasks have been reopened."""
+        """Release the limit units that finished tasks kept across their attempts."""
         for row in finished if self.retained else ():
-            if row.finished_at is not None:
-                for name, units in self.retained.pop(row.ref, {}).items():
-                    self._add_usage(name, -units)
-                    changes.released.append((row.run, row.n, name))
+            for name, units in self.retained.pop(row.ref, {}).items():
+                self._add_usage(name, -units)
+                changes.released.append((row.run, row.n, name))
 
     def list_needed(self, row: TaskRow) -> Sequence[LimitUse]:
         """Return the limits that a task needs to start, except those that it still holds from an earlier attempt."""

@@ -61,8 +61,6 @@ class ActiveMap:
     """The most recently created item."""
     is_cancelling: bool = False
     """Whether the map was cancelled, and will finish when its active items have."""
-    ended_by_items: bool = False
-    """Whether the map's result came from its items rather than its dependencies. If so, the items are kept."""
 
 
 @dataclass(slots=True)

@@ -1,6 +1,6 @@
 """What a scheduler keeps in memory about the runs in its shards.
 
-Operations on large runs span many ticks. A large run is written in chunks when it is created or reopened, and the
+Operations on large runs span many ticks. A large run is written in chunks when it is created, and the
 chunks wait here until a tick writes them. Cancelling, pausing or resuming a large run uses a cursor. No index covers
 the unfinished tasks of a run, so a query from the start would scan all tasks that were already processed. The cursor is
 only a hint: a final query over all tasks decides whether the operation is complete.
@@ -12,14 +12,13 @@ from collections import deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import NamedTuple
 
 from warrener.core.ids import RunId
 from warrener.core.site_location import SiteLocation
 from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet
 from warrener.db.rows.map_tasks import MapItemChunkRow
 from warrener.db.rows.retention import DIGEST_CACHE_TTL
-from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
@@ -60,30 +59,21 @@ class RejectedRunPlan:
     reason: str
 
 
-@dataclass(frozen=True, slots=True)
-class RunReopenChunk:
-    """One chunk of the changes that reopen a finished run.
-
-    In the last chunk, `run` is the run's new row, or None if the run stays finished.
-    """
-
-    changes: ChangeSet
-    run: RunRow | None = None
-    is_last: bool = False
-
-
-ExpansionChunk = RunPlanChunk | RejectedRunPlan | RunReopenChunk
+ExpansionChunk = RunPlanChunk | RejectedRunPlan
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ChunkedRunExpansion:
-    """The buffered chunks of a run that is being written in chunks.
+    """The buffered chunks of a run that is being written in chunks."""
 
-    `command` is the command that reopens a finished run, or None if the run is new.
-    """
-
-    command: RunCommand | None = None
     chunks: deque[ExpansionChunk] = field(default_factory=deque)
+
+
+class EarlierRun(NamedTuple):
+    """A run from which a linked run can take over work, and the numbers of its tasks by name or call signature."""
+
+    run: RunRow
+    numbers: Mapping[str, int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,10 +146,10 @@ class UnfinishedRuns:
     partial_submissions: dict[bytes, Sequence[SubmissionResult]] = field(default_factory=dict)
     """The results so far of submissions that span several ticks, keyed by message body."""
     item_needs: dict[RunId, dict[int, Sequence[Sequence[int]]]] = field(default_factory=dict)
-    """The `MapItem.needs` that have been loaded, by task number. A new list of items gets new numbers."""
+    """The `MapItem.needs` that have been loaded, by task number."""
     dependency_graphs: dict[RunId, DependencyGraph] = field(default_factory=dict)
-    continued_tasks: dict[RunId, tuple[RunId, dict[str, int]]] = field(default_factory=dict)
-    """For each linked run, the run that it continues, and the numbers of that run's tasks by name."""
+    earlier_runs: dict[RunId, list[EarlierRun]] = field(default_factory=dict)
+    """For each linked run, the earlier runs of its chain, newest first."""
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
     overdue_drivers: set[RunId] = field(default_factory=set)
     """The runs whose driver is in the grace period after its lease."""
@@ -202,9 +192,9 @@ class UnfinishedRuns:
         self.temporary_graphs.pop(run, None)
         self.dependency_graphs.pop(run, None)
         self.item_needs.pop(run, None)
-        if continued := self.continued_tasks.pop(run, None):
-            self.dependency_graphs.pop(continued[0], None)
-            self.item_needs.pop(continued[0], None)
+        for earlier in self.earlier_runs.pop(run, ()):
+            self.dependency_graphs.pop(earlier.run.id, None)
+            self.item_needs.pop(earlier.run.id, None)
         self.overdue_drivers.discard(run)
         self.cursors.clear(run)
 

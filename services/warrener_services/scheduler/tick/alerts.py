@@ -12,7 +12,7 @@ from shlex import quote
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -24,7 +24,7 @@ _ALERT_KIND_BY_STATE = {TaskState.FAILED: AlertKind.TASK_FAILED, TaskState.EXPIR
 def build_task_end_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
     """Return the alerts for a task that has just failed, expired or finished after its deadline."""
     found: list[Alert] = []
-    kind = None if row.excused else _get_alert_kind(row)
+    kind = None if row.excused or TaskFlag.NOT_REPEATED in row.flags else _get_alert_kind(row)
     if kind is not None:
         found.append(
             _build_poison_alert(row, run) if kind is AlertKind.TASK_POISON else _build_failure_alert(kind, row, run)
@@ -40,8 +40,8 @@ def build_recovery_alert(row: TaskRow, handler: TaskRow) -> Alert:
     return _build_task_alert(kind, row, f"{handler.name} has handled the failure of {row.name}.", resolved=True)
 
 
-def build_reopen_alert(row: TaskRow) -> Alert | None:
-    """Return the alert that resolves a task's failure alert on a retry. Call this before the task's state changes."""
+def build_rerun_alert(row: TaskRow) -> Alert | None:
+    """Return the alert that resolves a task's failure alert, because a linked run repeats or skips the task."""
     kind = _get_alert_kind(row)
     return None if kind is None else _build_task_alert(kind, row, f"{row.name} is being retried.", resolved=True)
 

@@ -18,7 +18,6 @@ from warrener.core.run_states import (
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
-from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -29,13 +28,6 @@ from warrener_services.scheduler.tick.activity import TickActivity, get_run_star
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts, build_task_end_alerts
 from warrener_services.scheduler.tick.outbox import TickOutbox
 
-_RESTART_TRANSITIONS = (RunTransition.REOPEN, RunTransition.REPLAN, RunTransition.QUEUE)
-_START_TRANSITIONS = (RunTransition.EXPAND, RunTransition.REOPEN)
-_FINAL_TRANSITIONS = {
-    RunState.SUCCEEDED: RunTransition.SUCCEED,
-    RunState.FAILED: RunTransition.FAIL,
-    RunState.CANCELLED: RunTransition.CONFIRM_CANCEL,
-}
 _EVENT_STATES = FINAL_RUN_STATES | {RunState.RUNNING}
 """The run states that emit an event."""
 
@@ -62,18 +54,14 @@ class TickRuns:
         """The runs to plan in the background."""
         self.crash_points: list[str] = []
         """The crash points to trigger after the commit, because this tick leaves work on a run for later ticks."""
-        self._released: dict[RunId, RunRow] = {}
-        """The runs whose `rerun_pending` was cleared since the last call to `count_finished`."""
         self.ended: list[RunRow] = []
-        """The runs that released their admission slots in this tick. They may have restarted since."""
+        """The runs that released their admission slots in this tick."""
         self.schedules_to_refresh: set[str] = set()
         """The deployed workflows to evaluate again, because one of their runs awaits admission or freed a slot."""
         self.decided_keys: set[str] = set()
         """The `concurrency` keys for which this tick has already decided admission."""
         self.expanded: set[RunId] = set()
         """The runs that this tick has expanded, so that some or all of their tasks are not committed yet."""
-        self.deferred_commands: dict[int, bool] = {}
-        """The IDs of the commands that this tick defers until their run is admitted (True) or releases (False)."""
         self._keys: dict[RunIdempotencyKey, RunRow | None] = {}
         """The run keys that were looked up, each with its run, or None if it has none."""
 
@@ -166,10 +154,10 @@ class TickRuns:
         if run.id not in self.new:
             self.changed[run.id] = run
 
-    def expand_in_chunks(self, run: RunRow, command: RunCommand | None = None) -> None:
-        """Request that a run, or a command that reopens it, be planned in the background and written in chunks."""
+    def expand_in_chunks(self, run: RunRow) -> None:
+        """Request that a run be planned in the background and written in chunks."""
         if run.id not in self._state.runs.expansions:
-            self._state.runs.expansions[run.id] = ChunkedRunExpansion(command)
+            self._state.runs.expansions[run.id] = ChunkedRunExpansion()
             self.large.append(run.id)
 
     def transition(self, run: RunRow, transition: RunTransition) -> None:
@@ -181,9 +169,7 @@ class TickRuns:
         run.state = apply_run_transition(run.state, transition)
         run.finished_at = self._now if run.state in FINAL_RUN_STATES else None
         self.mark_dirty(run)
-        if transition in _RESTART_TRANSITIONS:
-            run.deadline_base_at = self._now
-        if transition in _START_TRANSITIONS:
+        if transition is RunTransition.EXPAND:
             self._activity.started_runs.append(run)
         if run.state in FINAL_RUN_STATES:
             run.paused_at = run.not_before = run.expires_at = run.waits_for = run.cancelled_by_operator = None
@@ -195,39 +181,6 @@ class TickRuns:
         if run.state in _EVENT_STATES:
             self._outbox.add_run_event(run)
 
-    def queue(self, run: RunRow) -> None:
-        """Move a finished run back to `accepted` so that it can wait to restart, and remember its final state."""
-        run.previous_state, run.previous_finished_at = run.state, run.finished_at
-        self.transition(run, RunTransition.QUEUE)
-
-    def unqueue(self, run: RunRow) -> None:
-        """Return a run that was waiting to restart to its previous final state.
-
-        The caller must reopen the run in this tick, or call `abandon_restart`.
-        """
-        assert run.previous_state is not None
-        run.state = apply_run_transition(run.state, _FINAL_TRANSITIONS[run.previous_state])
-        run.finished_at = run.previous_finished_at or self._now
-        run.previous_state = run.previous_finished_at = run.waits_for = None
-        self.mark_dirty(run)
-
-    def abandon_restart(self, run: RunRow) -> None:
-        """Abandon a run's restart, and wake the tasks that are waiting for it. Its owner is not notified again."""
-        run.paused_at = None
-        self._state.runs.paused.discard(run.id)
-        self.ended.append(run)
-        self._outbox.add_run_event(run)
-
-    def set_rerun_pending(self, run: RunRow, *, is_pending: bool) -> None:
-        """Set or clear `rerun_pending`, which keeps a run from finishing while its tasks are stopped for a rerun.
-
-        After the flag is cleared, the next call to `count_finished` checks whether the run has finished.
-        """
-        if run.rerun_pending and not is_pending:
-            self._released[run.id] = run
-        run.rerun_pending = is_pending or None
-        self.mark_dirty(run)
-
     def count_finished(self, finished: Sequence[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
         """Add finished tasks to the counts of their runs, raise their alerts, and finish the runs that are complete.
 
@@ -235,7 +188,7 @@ class TickRuns:
             The runs that appear to have only `finally` tasks left, and the runs that a failure should halt.
         """
         self.fetch({row.run for row in finished})
-        counted, self._released = self._released, {}
+        counted: dict[RunId, RunRow] = {}
         for row in finished:
             run = counted[row.run] = self[row.run]
             if row.state is not TaskState.SUCCEEDED or row.deadline_at < self._now:
@@ -243,11 +196,8 @@ class TickRuns:
             run.unfinished -= 1
             run.failed += row.has_failed and not row.excused
             run.cancelled += row.state in COUNTS_AS_CANCELLED and row.wait_state.call is None  # Its driver decides.
-        for run in [*counted.values()]:
-            if run.rerun_pending:
-                self._state.schedule_poll(self._now)  # The last task that the rerun is waiting for may have stopped.
-                del counted[run.id]
-            elif run.unfinished == 0:
+        for run in counted.values():
+            if run.unfinished == 0:
                 self.transition(
                     run, choose_final_transition(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
                 )
@@ -258,9 +208,8 @@ class TickRuns:
         )
 
     def finalize(self) -> None:
-        """Add the runs and the deferred commands to the tick's changes, and cache the runs for later ticks."""
-        runs, commands = self._changes.runs, self._changes.commands
+        """Add the runs to the tick's changes, and cache the runs for later ticks."""
+        runs = self._changes.runs
         runs.definitions = list(self.definitions.values())
         runs.new, runs.updated = list(self.new.values()), list(self.changed.values())
-        commands.deferred = [entry for entry in self.deferred_commands.items() if entry[0] not in commands.done]
         self._state.runs.cache([*runs.new, *runs.updated], self._state.epochs)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 from warrener.cache.cache_keys import CacheKey
 from warrener.cache.result_cache import ResultUse
@@ -13,7 +13,6 @@ from warrener.core.task_states import (
     TaskFlag,
     TaskState,
     TaskTransition,
-    apply_transition,
     can_transition,
 )
 from warrener.db.base import Transaction
@@ -26,6 +25,20 @@ from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
 CacheLookup = tuple[dict[str, Any], CacheKey | None, ResultCacheEntryRow | None]
 """A task's rendered spec, its key unless its inputs must be hashed first, and the entry with that key."""
+
+
+class DependencyResult(NamedTuple):
+    """What a task of a linked run needs to know about one of its dependencies.
+
+    Attributes:
+        ticket: A text that is equal for tasks that have the results of the same executions.
+        finished_at: When the task and all of its items had finished, if they have.
+        is_forced: Whether a user has selected the task or one of its items.
+    """
+
+    ticket: str
+    finished_at: datetime | None
+    is_forced: bool
 
 
 class TickTasks:
@@ -54,8 +67,8 @@ class TickTasks:
         """The cache hits, by run and project."""
         self.ancestors: dict[TaskRef, Any] = {}
         """The upstream manifests of the maps whose items have needed them in this tick."""
-        self.tickets: dict[tuple[TaskRef, datetime | None], tuple[str, datetime | None]] = {}
-        """The tickets for the results of the dependencies that tasks of linked runs have compared in this tick."""
+        self.results: dict[tuple[TaskRef, datetime | None], DependencyResult] = {}
+        """The results of the dependencies that tasks of linked runs have compared in this tick."""
         self.await_tickets: dict[tuple[RunId, LastAwaitRecord], str] = {}
         """The tickets of the waits for `awaits` conditions that began in this tick. Equal waits share a ticket."""
         self._loaded: dict[TaskRef, TaskRow] = {}
@@ -144,21 +157,6 @@ class TickTasks:
         """Set or clear a flag of a task."""
         self.mark_dirty(row)
         row.flags = row.flags | flag if value else row.flags & ~flag
-
-    def reset_resume_point(self, row: TaskRow) -> None:
-        """Make a task's next attempt start from scratch, without an earlier checkpoint or progress."""
-        if row.can_resume:
-            self.mark_dirty(row)
-            row.first_attempt = row.attempt + 1
-
-    def cancel_in_finished_run(self, row: TaskRow) -> None:
-        """Cancel a task that a half-written restart has reopened in a run that is still marked as finished.
-
-        Unlike `Tick.transition`, this leaves the run's counts alone, because they still count the task as finished.
-        """
-        self.mark_dirty(row)
-        row.state = apply_transition(row.state, TaskTransition.CANCEL)
-        row.wait_type = None
 
     def add_finished(self, row: TaskRow) -> None:
         self.finished.append(row)

@@ -45,7 +45,6 @@ from warrener.workflows.planning.unresolved_spec import TaskResults
 from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
-from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.storage_quotas import StoredItem
 from warrener_services.scheduler.tick.activity import TickActivity, get_run_start
@@ -141,8 +140,6 @@ class Tick:
         """The changed failure records of hosts. None deletes a record."""
         self.current_row: Hashable | None = None
         """The key of the row being processed, which is quarantined if the tick raises."""
-        self.can_add_tasks = True
-        """False while a large run is reopened in the background, where only existing tasks can be changed."""
         self._fenced_shards: set[int] = set()
 
     def prepare_plan(self, plan: RunPlan, *, late: bool = False) -> RunPlan:
@@ -312,7 +309,7 @@ class Tick:
                 worker or row.worker,
                 row.dispatched_at,
                 row.started_at,
-                row.finished_at or self.now,  # A task that is rerun may have finished long ago.
+                self.now,
                 cause,
                 message,
                 exit_code,
@@ -333,31 +330,6 @@ class Tick:
     def has_changes(self) -> bool:
         """Whether any task or run was added, changed or fetched for modification."""
         return bool(self.tasks.changed or self.tasks.new or self.runs.new or self.runs.changed or self.attempts.usage)
-
-    def merge_changes(self, changes: ChangeSet) -> None:
-        """Add a chunk of changes, which background planning computed for a finished run, to this tick."""
-        for change in changes.tasks.updated:
-            self.tasks.changed[change.row.ref] = change
-            self.state.schedule_poll(change.row.due_at)
-            if change.row.state in FINAL_TASK_STATES and change.row.state is not change.old_state:
-                self.activity.finished_task_states.append(change.row.state)
-        for entry in changes.maps.new:
-            self.maps.save(entry, is_new=True)
-        for entry in changes.maps.updated:
-            self.maps.save(entry)
-        for entry in (*changes.maps.new, *changes.maps.updated):
-            if entry.is_open:
-                self.state.maps.add(ActiveMap(entry))
-        self.changes.maps.new_items += changes.maps.new_items
-        self.changes.maps.removed_items += changes.maps.removed_items
-        self.changes.attempts.ended += changes.attempts.ended
-        self.changes.commands.new += changes.commands.new
-        self.changes.commands.audit_entries += changes.commands.audit_entries
-        self.changes.workers.cleared_crash_counts += changes.workers.cleared_crash_counts
-        self.changes.events.inbox_items += changes.events.inbox_items
-        self.changes.alerts += changes.alerts
-
-    # ── Runs ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def expand(self, run: RunRow, tasks: Iterable[TaskRow], needs: Iterable[DependencyEdge]) -> None:
         """Add all of a run's tasks, or one chunk of them.
@@ -430,12 +402,6 @@ class Tick:
         self.changes.commands.audit_entries.append(
             RunAuditEntry(command.run, command.action, self.now, command.actor, command.reason, command.detail, problem)
         )
-
-    def reject_command(self, command: RunCommand, problem: str) -> None:
-        """Delete a stored command without executing it."""
-        self.changes.commands.done.append(command.id)
-        self.state.quarantine.remove((command.run, command.id))  # SQLite may reuse this ID for the next command.
-        self.audit_command(command, problem)
 
     def alert(self, alert: Alert) -> None:
         """Raise an alert when this tick commits. If the alert is already open, only its count increases."""

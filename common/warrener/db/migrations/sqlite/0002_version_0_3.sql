@@ -23,8 +23,6 @@ ALTER TABLE runs ADD COLUMN is_backfill BOOLEAN;
 UPDATE runs SET waits_for = NULL, blocked = NULL WHERE origin_type = 'backfill' AND waits_for = 'origin';
 UPDATE runs SET is_backfill = TRUE, origin_type = NULL, origin_id = NULL, origin_max = NULL, origin_workflow = NULL
 WHERE origin_type = 'backfill';
-DROP INDEX runs_queued;
-CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
 
 -- Triggers and sources no longer batch or limit their events, data sets have no checks and no maximum age,
 -- and subscriptions are not pushed. An alert reports each definition that used one of these features.
@@ -95,12 +93,30 @@ ALTER TABLE subscriptions DROP COLUMN holder;
 ALTER TABLE subscriptions DROP COLUMN due_at;
 ALTER TABLE subscriptions DROP COLUMN faults;
 ALTER TABLE subscriptions DROP COLUMN message;
+
+-- A finished task no longer starts again. A run that was waiting or about to restart keeps its final state.
+UPDATE runs SET state = previous_state, finished_at = previous_finished_at, blocked = NULL, waits_for = NULL
+WHERE previous_state IS NOT NULL;
+UPDATE tasks SET state = 'cancelled', cause = 'cancelled', due_at = NULL, wait_type = NULL, finished_at = runs.finished_at
+FROM runs WHERE runs.id = tasks.run AND runs.finished_at IS NOT NULL AND runs.paused_at IS NOT NULL
+    AND tasks.finished_at IS NULL;
+UPDATE runs SET paused_at = NULL WHERE finished_at IS NOT NULL AND paused_at IS NOT NULL;
+DELETE FROM run_commands WHERE action IN ('rerun', 'release') OR deferred IS TRUE;
+UPDATE tasks SET flags = flags | 8192 WHERE state = 'skipped' AND cause = 'requested';  -- TaskFlag.OVERRIDDEN
+
 -- Sub-workflows and some other fields of workflows are gone. An unfinished run that uses one fails, because it would
 -- otherwise go on without it. A run without tasks is rejected when it is planned. Child runs become ordinary runs.
+-- A run whose tasks have been reopened fails too.
+CREATE TEMPORARY TABLE reopened_runs AS
+SELECT id AS run FROM runs WHERE finished_at IS NULL AND (rerun_pending IS TRUE OR EXISTS (
+    SELECT 1 FROM audit_entries WHERE audit_entries.run = runs.id AND action IN ('rerun', 'skip') AND problem IS NULL
+));
 CREATE TEMPORARY TABLE unsupported_runs AS
 SELECT runs.id AS run, CAST(strftime('%s', 'now') AS BIGINT) * 1000000 AS at,
     (SELECT MIN(n) FROM tasks WHERE tasks.run = runs.id AND tasks.finished_at IS NULL) AS failed_n,
-    CASE WHEN runs.parent IS NULL
+    CASE WHEN runs.parent IS NULL AND runs.id IN (SELECT run FROM reopened_runs)
+        THEN 'it had been resumed or rerun when Warrener was upgraded; `warrener rerun ' || runs.id || '` continues it'
+        WHEN runs.parent IS NULL
         THEN 'its workflow uses a field that Warrener 0.3 has removed; `warrener validate FILE` says what to write '
             || 'instead, and `warrener rerun ' || runs.id || ' --with FILE` then continues the run'
         ELSE 'Warrener 0.3 has removed sub-workflows; to continue, see `warrener status ' || runs.parent || '`'
@@ -108,6 +124,7 @@ SELECT runs.id AS run, CAST(strftime('%s', 'now') AS BIGINT) * 1000000 AS at,
 FROM runs JOIN workflows ON workflows.digest = runs.digest
 WHERE runs.finished_at IS NULL AND runs.tasks > 0 AND (
     runs.parent IS NOT NULL
+    OR runs.id IN (SELECT run FROM reopened_runs)
     OR definition LIKE '%run.aborted%'
     OR definition LIKE '%"with_generated":%'
     OR EXISTS (SELECT 1 FROM json_each(definition) WHERE json_each.key IN ('workflows', 'groups'))
@@ -140,6 +157,7 @@ UPDATE maps SET is_open = FALSE WHERE run IN (SELECT run FROM unsupported_runs);
 DELETE FROM retained_limits WHERE run IN (SELECT run FROM unsupported_runs);
 DELETE FROM run_commands WHERE run IN (SELECT run FROM unsupported_runs);
 DROP TABLE unsupported_runs;
+DROP TABLE reopened_runs;
 UPDATE tasks SET policy = json_remove(policy, '$.retries.change', '$.retries.child')
 WHERE policy LIKE '%"change":%' OR policy LIKE '%"child":%';
 DROP INDEX runs_children;
@@ -164,3 +182,27 @@ CREATE TABLE email_addresses (
 );
 INSERT INTO email_addresses SELECT owner, address FROM old_email_addresses;
 DROP TABLE old_email_addresses;
+
+-- Linked runs form chains. Those of version 0.2 have used their own IDs in templates, so each starts a chain.
+DROP INDEX runs_concurrent;
+DROP INDEX runs_origin_slots;
+DROP INDEX runs_queued;
+DROP INDEX run_commands_shard;
+ALTER TABLE runs DROP COLUMN previous_state;
+ALTER TABLE runs DROP COLUMN previous_finished_at;
+ALTER TABLE runs DROP COLUMN rerun_pending;
+ALTER TABLE tasks DROP COLUMN first_attempt;
+ALTER TABLE run_commands DROP COLUMN deferred;
+ALTER TABLE runs RENAME COLUMN repeated_tasks TO selected_tasks;
+ALTER TABLE runs ADD COLUMN first_run TEXT;
+ALTER TABLE runs ADD COLUMN first_accepted_at BIGINT;
+ALTER TABLE runs ADD COLUMN latest_run TEXT;
+ALTER TABLE runs ADD COLUMN rerun_mode TEXT;
+ALTER TABLE runs ADD COLUMN skip_output TEXT;
+UPDATE runs SET rerun_mode = 'from' WHERE selected_tasks IS NOT NULL;
+CREATE INDEX runs_chain ON runs (first_run) WHERE first_run IS NOT NULL;
+CREATE UNIQUE INDEX runs_continues ON runs (continues) WHERE first_run IS NOT NULL;
+CREATE INDEX runs_concurrent ON runs (concurrency, blocked, accepted_at, id) WHERE concurrency IS NOT NULL AND finished_at IS NULL;
+CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS NOT NULL AND finished_at IS NULL;
+CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
+CREATE INDEX run_commands_shard ON run_commands (shard, id);

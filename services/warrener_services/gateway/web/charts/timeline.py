@@ -151,7 +151,7 @@ def _describe_cause(timeline: RunTimelineView, part: CriticalGroupView, phase: s
         for previous, bar in pairwise(bars)
         if previous.state is TaskState.FAILED and bar.phase == "waiting"
     )
-    return "for a retry or rerun after it failed" if after_failures_s > part.waiting_s / 2 else ""
+    return "for a retry after it failed" if after_failures_s > part.waiting_s / 2 else ""
 
 
 def _list_moves(timeline: RunTimelineView) -> list[tuple[str, str]]:

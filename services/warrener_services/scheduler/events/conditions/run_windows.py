@@ -21,7 +21,7 @@ from itertools import islice
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.timezones import MIN_DATETIME, SECOND, format_timestamp
+from warrener.core.timezones import MIN_DATETIME, format_timestamp
 from warrener.db.rows.events import ANY_KEY, RunWithLogicalTime, TaskWaitRow, TaskWakeReason
 from warrener.db.rows.schedules import (
     ScheduleOccurrenceRow,
@@ -53,14 +53,12 @@ from warrener_services.scheduler.events.conditions.base import (
 _STATE_LABELS: dict[str, str] = {
     RunWindowMemberState.BEFORE_FIRST: "before the first run",
     RunWindowMemberState.PURGED: "outcome purged",
-    RunWindowMemberState.RESTARTING: "about to run again",
 }
 _FAILED_STATES = (RunState.FAILED, RunState.CANCELLED)
 _ADVICE: dict[str, str] = {
     RunWindowMemberState.BEFORE_FIRST: "before_first: ignore",
     RunWindowMemberState.SKIPPED: "skipped: ok",
 }
-_RESTART_POLL = 5 * SECOND
 """A rejected restart produces no event, so the window is checked again after this interval."""
 _MAX_ROWS = 5 * MAX_WINDOW_MEMBERS
 _MEMBER_COST, _SEARCH_COST = 50_000, 10_000
@@ -130,7 +128,7 @@ def _evaluate_window(
     member_states: dict[str, _Member] = {
         f"an earlier run ({n + 1})": (members.missing_state, None) for n in range(members.missing)
     }
-    runs = {item.run: item for item in journal.rows.list_runs_by_id(members.runs)} if members.runs else {}
+    runs = journal.rows.list_runs_by_id(members.runs) if members.runs else {}
     member_states |= _get_run_states(journal, row, members.runs, runs)
     if members.times and row is not None:
         member_states |= _get_time_states(journal, row, members.times)
@@ -160,9 +158,6 @@ def _evaluate_window(
     found = found._replace(
         message=found.message + (f" (recomputed for workflow version {members.version})" if members.version else ""),
         interests=interests,
-        recheck_at=journal.now + _RESTART_POLL
-        if any(state == RunWindowMemberState.RESTARTING for state, _ in member_states.values())
-        else None,
         search_count=searches,
     )
     return found, members if is_resolved else None
@@ -262,13 +257,13 @@ def _get_run_states(
     journal: EventJournal, row: ScheduleRow | None, members: Sequence[RunId], runs: Mapping[RunId, RunWithLogicalTime]
 ) -> dict[str, _Member]:
     """Return the state of each awaited run. A later run with the same logical time replaces a failed one."""
-    member_states = {
-        run: (_get_run_state(runs[run]) if run in runs else RunWindowMemberState.PURGED, run) for run in members
+    member_states: dict[RunId, _Member] = {
+        run: (runs[run].state, runs[run].run) if run in runs else (RunWindowMemberState.PURGED, run) for run in members
     }
     failed = {
-        item.time.isoformat(): item.run
-        for item in sorted(runs.values(), key=RunWithLogicalTime.get_sort_key)
-        if _get_run_state(item) in _FAILED_STATES
+        item.time.isoformat(): run
+        for run, item in sorted(runs.items(), key=lambda entry: entry[1].get_sort_key())
+        if item.state in _FAILED_STATES
     }
     latest = _get_time_states(journal, row, [*failed]) if failed and row is not None and row.deployed.rule else {}
     replaced = {
@@ -301,12 +296,12 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
         if run is None:
             member_states[text] = _get_state_without_run(row, time, occurrence_states[time], first), None
         elif (
-            _get_run_state(run) in _FAILED_STATES
+            run.state in _FAILED_STATES
             and _get_state_without_run(row, time, occurrence_states[time], first) == RunWindowMemberState.EXPECTED
         ):
             member_states[text] = RunWindowMemberState.EXPECTED, None
         else:
-            member_states[text] = _get_run_state(run), run.run
+            member_states[text] = run.state, run.run
     return member_states
 
 
@@ -320,17 +315,13 @@ def _get_deleted_runs(occurrences: Sequence[ScheduleOccurrenceRow]) -> dict[RunI
     }
 
 
-def _get_run_state(run: RunWithLogicalTime) -> str:
-    return RunWindowMemberState.RESTARTING if run.is_restarting else run.state
-
-
 def _get_run_rank(run: RunWithLogicalTime) -> tuple[bool, bool, datetime, str]:
     """Return a sort key that picks, as the maximum, the run that counts among several with the same logical time.
 
     An unfinished run wins, and otherwise the last one that was not cancelled.
     """
     return (
-        _get_run_state(run) not in FINAL_RUN_STATES,
+        run.state not in FINAL_RUN_STATES,
         run.state != RunState.CANCELLED,
         run.finished_at or MIN_DATETIME,
         get_creation_key(run.run),
