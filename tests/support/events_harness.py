@@ -115,6 +115,9 @@ class EventsHarness(SchedulesHarness):
                 return
         raise AssertionError("the dispatcher finds no rest")
 
+    def notice_new_runs(self) -> None:
+        self.settle()
+
     def purge(self, run: RunId) -> None:
         """Delete a finished run from the store, together with the other finished runs of its shard."""
         self.transact(

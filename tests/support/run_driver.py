@@ -84,6 +84,16 @@ class RunDriver:
         self.harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
         self.settle()
 
+    def rerun(self, *tasks: str, only: bool = False, **request: Any) -> None:
+        """Continue the finished run in a linked run, which `run` then refers to. See `SchedulerHarness.rerun`."""
+        self.run = self.harness.rerun(self.run, *tasks, only=only, **request)
+        self.settle()
+
+    def skip_failed(self, task: str, **request: Any) -> None:
+        """Continue the finished run without a task. See `SchedulerHarness.skip_failed`."""
+        self.run = self.harness.skip_failed(self.run, task, **request)
+        self.settle()
+
     def cancel(self) -> None:
         """Cancel the run as an operator."""
         self.harness.deliver(CancelRunsMessage(owner="me", runs=[self.run]))

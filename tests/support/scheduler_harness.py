@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import sqlite3
-from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import cache
 from random import Random
+from types import SimpleNamespace
 from typing import Any, Literal, TypeVar
+from unittest.mock import patch
 from weakref import finalize
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -20,6 +23,7 @@ from sqlalchemy.pool import StaticPool
 from tests.support.inline_sqlite import InlineSqliteDriver
 from tests.support.statement_cache import create_engine
 from tests.support.stored_plans import forget_definitions
+from warrener.api.runs import RerunRequest, RunCommandResponse, SkipTaskRequest
 from warrener.broker.base import BrokerDelivery, Message
 from warrener.broker.topology import INBOX_EXCHANGE, get_report_queue
 from warrener.core.cpu_limit import CpuClock, stopped_cpu_clock
@@ -63,6 +67,9 @@ from warrener.messages.submissions import CancelRunsMessage, RunSubmission, Subm
 from warrener.scheduling.alerts import Alert
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.routes import run_commands as command_routes
+from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
 from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
@@ -485,6 +492,63 @@ class SchedulerHarness:
         delivery = self.make_delivery(submit, reply_to="replies.client", correlation_id="c")
         self.deliver(delivery)
         return self._replies.pop("c")
+
+    @property
+    def gateway(self) -> GatewayContext:
+        """A gateway on the same store."""
+        self.announce_write()
+        clock = SimpleNamespace(now=lambda: self.now)
+        return GatewayContext(
+            self.store,
+            None,
+            clock,
+            Random(next(self._numbers)),
+            "gateway",
+            shards=self.config.shards,
+            cpu_clock=self.config.cpu_clock,
+        )
+
+    def rerun(self, run: RunId, *tasks: str, only: bool = False, **request: Any) -> RunId:
+        """Continue a finished run as `warrener rerun` does, and return the linked run after it has been expanded.
+
+        `tasks` are those of `--from` or, with `only`, of `--only`. `request` can have an edited `workflow` or `params`.
+        """
+        linked = self.request_rerun(run, *tasks, only=only, **request)
+        self.notice_new_runs()
+        return linked
+
+    def request_rerun(self, run: RunId, *tasks: str, only: bool = False, **request: Any) -> RunId:
+        """Make the gateway accept a linked run as for `rerun`, but run no tick."""
+        body = RerunRequest(tasks=[*tasks], skip_downstream=only, **request)
+        return self._call_route(lambda gateway: command_routes.rerun(run, body, gateway))
+
+    def skip_failed(self, run: RunId, task: str, **request: Any) -> RunId:
+        """Continue a finished run as `warrener tasks skip` does. `request` can have `succeeded` and an `output`."""
+        body = SkipTaskRequest(task=task, **request)
+        linked = self._call_route(lambda gateway: command_routes.skip(run, body, gateway))
+        self.notice_new_runs()
+        return linked
+
+    def notice_new_runs(self) -> None:
+        """Wake the scheduler as a gateway does, and tick until it is idle. The clock does not move."""
+        for _ in range(200):
+            self.deliver(SchedulerWakeupMessage(shards=[*self.epochs]))
+            if self.engine.state.next_poll_at > self.now:
+                return
+        raise AssertionError("the scheduler never becomes idle")
+
+    def _call_route(self, route: Callable[[GatewayContext], Awaitable[RunCommandResponse]]) -> RunId:
+        gateway = self.gateway
+
+        async def send() -> RunId:
+            writer = asyncio.create_task(gateway.submission_writer.run())
+            try:
+                return RunId((await route(gateway)).id)
+            finally:
+                writer.cancel()
+
+        with patch.object(validation, "_rng", self.config.rng):  # The run's ID and shard then depend on the seed.
+            return asyncio.run(send())
 
     def last_dispatch(self, name: str | None = None) -> Dispatch:
         """Return the most recent dispatch, of the task called `name` if that is given."""

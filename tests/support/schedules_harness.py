@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from datetime import datetime
-from random import Random
-from types import SimpleNamespace
 from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, run_sync
@@ -44,20 +42,6 @@ class SchedulesHarness(SchedulerHarness):
         self.now, self.worker = datetime.fromisoformat(now), FakeWorker("hand", slots=2_000)
         self.crash()
         self.add_workers(self.worker)
-
-    @property
-    def gateway(self) -> GatewayContext:
-        self.announce_write()
-        clock = SimpleNamespace(now=lambda: self.now)
-        return GatewayContext(
-            self.store,
-            None,
-            clock,
-            Random(next(self._numbers)),
-            "gateway",
-            shards=self.config.shards,
-            cpu_clock=self.config.cpu_clock,
-        )
 
     def deploy(self, schedule: Any, **top: Any) -> DeployResponse:
         request = DeployRequest(
