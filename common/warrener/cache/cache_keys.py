@@ -20,7 +20,7 @@ from warrener.workflows.planning.job_templates import describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener.workflows.templates.compiler import compile_template
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
+from warrener.workflows.templates.filters import TemplateOutputBudget, to_text
 
 _NO_CALLERS: list[Json] = []
 """Version 0.2 put the enclosing tasks of a sub-workflow into a key. The empty list keeps its cached results valid."""
@@ -79,16 +79,14 @@ class CacheKey(NamedTuple):
     parts: dict[str, str]
 
 
-def render_cached_spec(
-    unresolved_spec: Mapping[str, Any], results: TaskResults, eval_budget: TemplateCostBudget
-) -> dict[str, Json]:
+def render_cached_spec(unresolved_spec: Mapping[str, Any], results: TaskResults) -> dict[str, Json]:
     """Render the spec of a cached task without its `defer` token, which must not affect the key.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
     without_token = {**unresolved_spec, "known": {**unresolved_spec["known"], "defer_token": ""}}
-    body: dict[str, Json] = json.loads(resolve_spec_once(without_token, results, eval_budget=eval_budget))
+    body: dict[str, Json] = json.loads(resolve_spec_once(without_token, results))
     return body
 
 
@@ -118,7 +116,6 @@ def compute_cache_key(
     input_digest: str,
     input_parts: Mapping[str, str],
     upstream: Mapping[str, Sequence[str]],
-    eval_budget: TemplateCostBudget,
 ) -> CacheKey:
     """Compute the cache key of a task.
 
@@ -130,7 +127,6 @@ def compute_cache_key(
         input_digest: The `digest` of a job's `InputDigests`.
         input_parts: Their `parts`, which only explain a miss.
         upstream: For each task in `cache.after`, the tickets of the cache entries that hold its results.
-        eval_budget: The budget for rendering an explicit key.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if an explicit key does not render to a usable value.
@@ -140,14 +136,14 @@ def compute_cache_key(
     if cache["key"] == "auto":
         if "reads_resources" in unresolved_spec:
             first_attempt = {**context, "attempt": 1, "defer_token": ""}
-            commands = describe_commands(unresolved_spec["template"], first_attempt, TemplateOutputBudget(eval_budget))
+            commands = describe_commands(unresolved_spec["template"], first_attempt, TemplateOutputBudget())
             application = unresolved_spec.get("target_settings", {}).get("command") or None
             body = {**body, "argv": application, **commands}
         values = _group_fields(body)
         values |= {"awaited values": context.get("awaited"), "logical time": _get_logical_time(run, cache)}
         values |= {_UPSTREAM_PREFIX + name: tickets for name, tickets in upstream.items()}
     else:
-        key = _render_key(cache["key"], context, unresolved_spec.get("item", {}), eval_budget)
+        key = _render_key(cache["key"], context, unresolved_spec.get("item", {}))
         values = {"key": key, "declared outputs": [*map(body.get, ("outputs", "temporary", "optional"))]}
         if "environment" in body:  # No template can put the installed packages into the key.
             values["environment"] = _get_relevant_value("environment", body["environment"])
@@ -199,10 +195,8 @@ def _get_logical_time(run: RunRow, cache: Mapping[str, Json]) -> Json:
     return [time, run.key] if cache.get("is_default") and run.trigger_chain else time
 
 
-def _render_key(
-    text: str, context: Mapping[str, Json], item: Mapping[str, Json], eval_budget: TemplateCostBudget
-) -> Json:
-    budget = TemplateOutputBudget(eval_budget=eval_budget)
+def _render_key(text: str, context: Mapping[str, Json], item: Mapping[str, Json]) -> Json:
+    budget = TemplateOutputBudget()
     try:
         template = compile_template(text)
         value = template.render(context, budget)

@@ -1,7 +1,6 @@
 """Limits on measured CPU time, for work whose cost depends on a user's input.
 
-Cost estimates (`TemplateCostBudget`) reject most expensive inputs, and do so in the same way on every host. A
-`CpuTimeLimit` is the backstop for inputs that the estimates miss. Like `asyncio.timeout`, it applies to everything that
+Like `asyncio.timeout`, it applies to everything that
 runs inside its `with` block, so it also covers code that forgets to count its cost. The code that parses and evaluates
 templates polls `get_cpu_limit_error`.
 """

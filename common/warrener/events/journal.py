@@ -35,13 +35,9 @@ from warrener.db.rows.events import (
 from warrener.events.topics import format_topic, get_display_name
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.workflows.spec.data_fields import EVENT_RETENTION
-from warrener.workflows.templates.filters import TemplateCostBudget
 
-EXPRESSION_BUDGET = 2_000_000
-"""The budget for the expressions that are evaluated for one event, in `TemplateCostBudget` units."""
-_MAX_TRANSACTION_COST = 200_000_000
 TIME_SLICE_S = 0.1
-"""The measured CPU time after which a pass ends. It is a backstop for work that the cost estimates miss."""
+"""The measured CPU time after which a pass ends."""
 
 
 class EventJournal:
@@ -59,28 +55,25 @@ class EventJournal:
         self.shards_to_wake: set[int] = set()
         """The shards whose leaders have work to do after the commit."""
         self.cache_stats: dict[str, Counter[str]] = defaultdict(Counter)
-        self.cost = 0
         self.cpu_clock, self._started_s = cpu_clock, cpu_clock()
         self._entries: list[EventJournalEntryRow] = []
 
     @property
     def is_over_budget(self) -> bool:
-        """Whether this transaction has used up its estimated cost or CPU time, and must leave the rest for the next."""
-        return self.cost >= _MAX_TRANSACTION_COST or self.cpu_clock() - self._started_s >= TIME_SLICE_S
+        """Whether this pass has used up its CPU time, and must leave the rest for the next."""
+        return self.cpu_clock() - self._started_s >= TIME_SLICE_S
 
-    def reset_budget(self, cost: int) -> None:
-        """Start a new CPU time slice, and reset the estimated cost to `cost`."""
-        self.cost, self._started_s = cost, self.cpu_clock()
+    def reset_budget(self) -> None:
+        """Start a new CPU time slice."""
+        self._started_s = self.cpu_clock()
 
-    @contextmanager
-    def open_budget(self) -> Iterator[TemplateCostBudget]:
-        """Provide a cost and CPU limit for evaluating expressions, and add what they use to this transaction's cost."""
-        eval_budget = TemplateCostBudget(EXPRESSION_BUDGET)
-        try:
-            with CpuTimeLimit(self.cpu_clock):
-                yield eval_budget
-        finally:
-            self.cost += eval_budget.cost
+    def add_time(self, seconds: float) -> None:
+        """Count time that this pass has spent waiting for another thread against its time slice."""
+        self._started_s -= seconds
+
+    def limit_cpu(self) -> CpuTimeLimit:
+        """Return the CPU limit for the expressions that are evaluated for one event."""
+        return CpuTimeLimit(self.cpu_clock)
 
     def append(self, topic: str, key: str, body: str, *, lines: int = 1, retention: timedelta = EVENT_RETENTION) -> int:
         """Append an entry and return its offset."""

@@ -62,17 +62,15 @@ def wrap_plugin_errors(location: str) -> Iterator[None]:
 
 T = TypeVar("T")
 ADAPTER_TIMEOUT_S, ADAPTER_COOLDOWN_S = 1.0, 60.0
-_COST_PER_SECOND = 2_000_000_000
-"""The cost units charged per second spent in an adapter. 0.1 s uses up the budget of one event processor pass."""
 _cooldowns: dict[str, tuple[Thread, float]] = {}
 """The timed-out thread and the end of the cooldown for each external system. Like threads, this is per process."""
 
 
-def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[int], None]) -> T:
+def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[float], None]) -> T:
     """Call an adapter function in a thread with a timeout, and return its result.
 
-    The time that the call took is passed to `charge`, in cost units. An exception from the call is raised again in the
-    caller's thread.
+    The seconds that the call took are passed to `charge`, because the caller's CPU clock does not see them. An
+    exception from the call is raised again in the caller's thread.
 
     Raises:
         ValueError: If the call times out, or if the adapter is temporarily disabled after an earlier timeout.
@@ -87,7 +85,7 @@ def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[int]
     thread.start()
     thread.join(ADAPTER_TIMEOUT_S)
     elapsed_s = monotonic() - started_s
-    charge(int(elapsed_s * _COST_PER_SECOND))
+    charge(elapsed_s)
     if elapsed_s >= ADAPTER_TIMEOUT_S or not result.done():
         _cooldowns[system] = thread, monotonic() + ADAPTER_COOLDOWN_S
         raise ValueError(

@@ -21,7 +21,6 @@ from warrener.sdk.task_fields import FieldBuilder, expand_patterns, iter_leaves,
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 _POLL_INTERVAL_S = 1.0
 
@@ -48,7 +47,7 @@ def _run_command(command: str, builder: FieldBuilder) -> Any:
     task = {**fields, "shell": builder.build_script(command), "cache": False}
     definition = WorkflowDefinition.parse({"workflow": "shell", "tasks": {"shell": task}})
     plan = definition.plan({}, run=RunAttributes(RunId("0" * 16), "local")).tasks[0]
-    spec = resolve_spec(plan.spec, {}, eval_budget=TemplateCostBudget()) if plan.is_unresolved else plan.spec
+    spec = resolve_spec(plan.spec, {}) if plan.is_unresolved else plan.spec
     outputs = builder.get_files("outputs") or None
     for path in iter_leaves(outputs):
         Path(os.path.dirname(path.partition("*")[0])).mkdir(parents=True, exist_ok=True)  # noqa: PTH120

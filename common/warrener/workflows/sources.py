@@ -51,7 +51,7 @@ from warrener.workflows.spec.job_files import flatten_files, list_file_locations
 from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec, is_job
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError
+from warrener.workflows.templates.filters import TemplateError
 
 _RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
 _OWN_FILES = LocalAccess(trusts_workflows=True)
@@ -361,9 +361,7 @@ class KnownRun:
         """Return the spec of a task as far as it can be rendered, or else unrendered."""
         problems: list[ValidationProblem] = []
         context = {"params": {}, "run": {}, **(self.known or {}), "attempt": 1, **item}
-        spec = render_spec(
-            task.kind, task.spec, context, (), problems, eval_budget=TemplateCostBudget(), keep_deferred=True
-        )
+        spec = render_spec(task.kind, task.spec, context, (), problems, keep_deferred=True)
         return task.spec if problems else spec
 
     def iter_copied_and_listed_paths(self) -> Iterator[str]:
@@ -494,7 +492,6 @@ class KnownRun:
                     if one[0].count("*") <= text.count("*")
                 ]
             else:
-                self._parser.eval_budget = TemplateCostBudget()
                 found = [(name, "") for name in self._parser.render(text, {}) if isinstance(name, str)]
             inline = task.spec.get("files", ())
             yield from (((*task.spec_path, *location), name, at) for name, at in found if name and name not in inline)

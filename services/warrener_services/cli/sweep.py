@@ -32,7 +32,6 @@ from warrener.workflows.loader import parse_plain_scalar, parse_yaml
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.cli.formatting.terminal import OverloadRetryPrinter, format_json, print_line, print_stderr
 from warrener_services.cli.options import open_client
 
@@ -161,8 +160,6 @@ def _parse_cell(spec: ParamSpec, cell: str) -> Json:
 
 _MAX_BATCH_CHARS = 256 * 1024
 """The maximum total length of the parameters of all runs in one request."""
-_MAX_BATCH_COST = 1_000_000_000
-"""The maximum planning cost of one request, which is a third of the gateway's limit."""
 _PROGRESS_INTERVAL_S = 5.0
 
 
@@ -185,7 +182,7 @@ class ParameterSweep:
         Raises:
             InvalidRequestError: If any row is invalid. In that case, nothing is submitted.
         """
-        rows, batch_size = self._validate_rows()
+        rows = self._validate_rows()
         summary = _SweepSummary(as_json=as_json)
         progress = _SweepProgressPrinter(f"submitted {{:,}} of {rows:,} rows")
         try:
@@ -196,7 +193,7 @@ class ParameterSweep:
                     project=self.run.project,
                     on_progress=print_stderr,
                 )
-                for batch in self._build_batches(batch_size):
+                for batch in self._build_batches():
                     summary.add(client.submit_many(definition, batch, owner=self.owner))
                     progress.report(summary.runs)
         except (WarrenerError, KeyboardInterrupt):
@@ -204,19 +201,16 @@ class ParameterSweep:
             raise
         summary.finish()
 
-    def _validate_rows(self) -> tuple[int, int]:
-        """Validate all rows, and return their number and the maximum number of rows per request."""
+    def _validate_rows(self) -> int:
+        """Validate all rows, and return their number."""
         rows = invalid = 0
-        max_cost = 1
         progress = _SweepProgressPrinter("checked {:,} rows")
         for row in self._read_rows():
             rows += 1
-            budget = TemplateCostBudget()
-            if problems := row.problems or self._validate_params(row.params, budget):
+            if problems := row.problems or self._validate_params(row.params):
                 invalid += 1
                 for problem in problems:
                     print_stderr(f"{self.file}:{row.line}: {problem}")
-            max_cost = max(max_cost, budget.cost)
             progress.report(rows)
         if invalid:
             raise InvalidRequestError(
@@ -224,28 +218,28 @@ class ParameterSweep:
             )
         if not rows:
             raise InvalidRequestError(f"{self.file} has no rows, so there is nothing to submit")
-        return rows, max(1, min(MAX_PAGE_SIZE, _MAX_BATCH_COST // max_cost))
+        return rows
 
     def _read_rows(self) -> Iterator[SweepFileEntry]:
         """Yield each row merged with the shared parameters. The row's own values take precedence."""
         for row in read_param_rows(self.file, self.definition.params):
             yield replace(row, params={**self.run.params, **row.params})
 
-    def _validate_params(self, params: Mapping[str, Json], budget: TemplateCostBudget) -> list[str]:
+    def _validate_params(self, params: Mapping[str, Json]) -> list[str]:
         facts = RunAttributes("0" * 16, self.owner or get_default_owner(), self.run.logical_time, self.run.priority)
         try:
-            self.definition.plan(params, run=facts, eval_budget=budget)
+            self.definition.plan(params, run=facts)
         except InvalidWorkflowError as error:
             return list(error.problems)
         return []
 
-    def _build_batches(self, batch_size: int) -> Iterator[list[RunRequest]]:
+    def _build_batches(self) -> Iterator[list[RunRequest]]:
         runs = (
             self.run.model_copy(update={"params": row.params, "key": self._build_run_key(row.params)})
             for row in self._read_rows()
         )
         return split_into_batches(
-            runs, lambda run: len(dump_json(run.params)), max_items=batch_size, max_size=_MAX_BATCH_CHARS
+            runs, lambda run: len(dump_json(run.params)), max_items=MAX_PAGE_SIZE, max_size=_MAX_BATCH_CHARS
         )
 
     def _build_run_key(self, params: Mapping[str, Json]) -> str:

@@ -31,7 +31,6 @@ from warrener.scheduling.timetables.schedule import EPSILON, Schedule
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.schedule import load_schedule, render_schedule_params, try_load_schedule
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import (
     check_deployment_owner,
@@ -185,7 +184,7 @@ def _render_params(schedules: Sequence[Schedule], logical_time: datetime) -> dic
         for schedule in schedules
         if schedule.timetable.with_bounds().seek(logical_time - EPSILON) == logical_time
     )
-    return render_schedule_params(next(with_time, schedules[0]), logical_time, TemplateCostBudget())
+    return render_schedule_params(next(with_time, schedules[0]), logical_time)
 
 
 def _limit_concurrency(gateway: GatewayContext, runs: Sequence[RunRow], tag: str, parallel: int) -> None:
@@ -265,7 +264,7 @@ def _match_manual_runs(
 
     If the schedule's parameters do not depend on the time, the run must also have that logical time.
     """
-    workflow, budget = WorkflowDefinition.load_stored(dump_json(definition)), TemplateCostBudget()
+    workflow = WorkflowDefinition.load_stored(dump_json(definition))
     params_identify_time = TEMPLATE_OPEN in dump_json(schedule.params)
 
     def identify(logical_time: datetime | None, params: dict[str, Json]) -> tuple[datetime | None, str]:
@@ -278,7 +277,7 @@ def _match_manual_runs(
         with suppress(InvalidWorkflowError, ValueError):  # The run may have used another version's parameters.
             runs[identify(logical_time, json.loads(params))] = run
     for moment in times:
-        with suppress(InvalidWorkflowError):  # All times share one budget here.
-            if found := runs.get(identify(moment, render_schedule_params(schedule, moment, budget))):
+        with suppress(InvalidWorkflowError):
+            if found := runs.get(identify(moment, render_schedule_params(schedule, moment))):
                 matches.append(ManualRunView(logical_time=moment, run=found))
     return matches

@@ -64,7 +64,6 @@ from warrener.workflows.spec.schedule import (
 )
 from warrener.workflows.targets_config import diff_configs
 from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory, list_directory_needs
 from warrener_services.gateway.notify_checks import check_recipients
@@ -177,9 +176,7 @@ async def _validate_run(
     schedule_params = (
         {}
         if rule is None
-        else await asyncio.to_thread(
-            lambda: render_schedule_params(load_schedule(rule), logical_time, TemplateCostBudget())
-        )
+        else await asyncio.to_thread(lambda: render_schedule_params(load_schedule(rule), logical_time))
     )
     run = {"owner": deployed.owner if keeps_owner else None, "logical_time": logical_time.isoformat()}
     return await validate_submission(

@@ -84,7 +84,7 @@ from warrener.workflows.spec.task import CACHE_OFF_REASON
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError
+from warrener.workflows.templates.filters import TemplateError
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
@@ -655,7 +655,7 @@ class _RunPredictor:
         try:
             return compute_cache_key(
                 lookup.spec, lookup.body, lookup.results, self._run, upstream=lookup.tickets,
-                input_digest=inputs.digest, input_parts=inputs.parts, eval_budget=TemplateCostBudget(),
+                input_digest=inputs.digest, input_parts=inputs.parts,
             )  # fmt: skip
         except TaskFailedError as error:
             return _predict_failure(name, error)
@@ -764,14 +764,14 @@ def _check_when(
         return _predict_unknown(name, "whether it runs depends on the outcome of the run")
     if unknown := sorted(references.tasks & pending.keys()):
         return _predict_unknown(name, f"whether it runs depends on {pending[unknown[0]].name}")
-    if evaluate_when(spec, results, eval_budget=TemplateCostBudget()):
+    if evaluate_when(spec, results):
         return None
     return _Prediction(name, "skip", f"its `when` condition is false: {when}", state=TaskState.SKIPPED)
 
 
 def _predict_switch(name: str, spec: Mapping[str, Any], results: TaskResults, pending: Collection[str]) -> _Prediction:
     """Predict the case of a switch. A switch does no work, so it is not listed."""
-    case = None if pending else json.dumps(evaluate_switch(spec, results, eval_budget=TemplateCostBudget()))
+    case = None if pending else json.dumps(evaluate_switch(spec, results))
     return _Prediction(name, "unknown", output=case)
 
 
@@ -788,7 +788,7 @@ def _render(
     # An item always gets the result of the item that it follows, even if no template uses it.
     text = json.dumps([spec["template"], spec.get("data", {}).get("cache")]) if pending else ""
     used = (item for need, item in pending.items() if need in spec["task_numbers"] or _mentions_task(text, need))
-    return next(used, None) or render_cached_spec(spec, results, TemplateCostBudget())
+    return next(used, None) or render_cached_spec(spec, results)
 
 
 def _mentions_task(text: str, name: str) -> bool:

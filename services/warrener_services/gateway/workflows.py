@@ -37,7 +37,6 @@ from warrener.workflows.loader import format_param_text, parse_param_text
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.spec.params import ParamSpec, apply_env_values, parse_params
 from warrener.workflows.spec.schedule import render_schedule_params, try_load_schedule
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view, load_schedule_details, trigger_run
 from warrener_services.gateway.explain.placement import PlacementExplainer
@@ -240,7 +239,7 @@ def _render_scheduled_params(source: _WorkflowSource, now: datetime) -> Mapping[
     if schedule is None:
         return {}
     try:
-        return render_schedule_params(schedule, now.replace(microsecond=0), TemplateCostBudget())
+        return render_schedule_params(schedule, now.replace(microsecond=0))
     except InvalidWorkflowError:  # Starting the run reports the problem.
         return schedule.params
 

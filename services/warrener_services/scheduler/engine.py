@@ -94,7 +94,7 @@ from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 from warrener_services.scheduler.tick.activity import TickActivity
-from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
+from warrener_services.scheduler.tick.tick import Tick
 
 _RUN_TIME_BATCH_SIZE = 500
 """The maximum number of run time means saved in one transaction."""
@@ -326,7 +326,7 @@ def _handle_deliveries(tick: Tick, deliveries: Sequence[BrokerDelivery]) -> list
     for delivery, body in fresh:
         if not isinstance(body, SubmitMessage):
             _handle_message(tick, body)
-        elif tick.cost.planning >= MAX_PLANNING_COST or not _submit(tick, delivery, body):
+        elif not _submit(tick, delivery, body):
             postponed.append(delivery)
     return postponed
 

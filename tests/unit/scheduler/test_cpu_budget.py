@@ -28,7 +28,7 @@ from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.submissions import RunSubmission, SubmitMessage
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.templates.compiler import compile_expression
-from warrener.workflows.templates.filters import FILTERS, TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.filters import FILTERS, TemplateError, TemplateOutputBudget
 from warrener_services.gateway import submission_admission
 from warrener_services.scheduler.events import wait_changes
 from warrener_services.scheduler.handlers import database_polling, event_processor_bridge
@@ -182,9 +182,7 @@ def test_too_expensive_step_fails_its_task_and_pauses_its_owner(harness: Harness
 def test_traversal_of_one_large_value_is_interrupted(expression: str) -> None:
     readings = count()
     with CpuTimeLimit(lambda: next(readings) / 2), pytest.raises(TemplateError, match="CPU time limit"):
-        compile_expression(expression).render(
-            {"params": {"l": [1] * 100_000}}, TemplateOutputBudget(TemplateCostBudget())
-        )
+        compile_expression(expression).render({"params": {"l": [1] * 100_000}}, TemplateOutputBudget())
 
 
 def test_run_that_is_expensive_to_plan_is_planned_outside_tick(harness: Harness) -> None:

@@ -26,7 +26,6 @@ from warrener.workflows.planning.map_items import ItemSourceSpec
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 FILES = {
     "plot.py": "import style, os\nfrom lib import axes", "style.py": "", "lib/axes.py": "", "lib/unused.py": "",
@@ -52,7 +51,7 @@ def save(project: Path, tasks: dict[str, Any], **top: Any) -> Path:
 def list_sources(project: Path, tasks: dict[str, Any]) -> list[str]:
     """Return the files that the last task gets from the project."""
     task = load_workflow(save(project, tasks)).plan({}, run=RUN).tasks[-1]
-    body = resolve_spec(task.spec, {}, eval_budget=TemplateCostBudget()) if task.is_unresolved else task.spec
+    body = resolve_spec(task.spec, {}) if task.is_unresolved else task.spec
     resolver = InputResolver(JobSpec(**body), FileView(), SourceReader(LocalAccess(trusts_workflows=True), None))
     return [entry.path for entry in resolver.resolve().entries if entry.kind == "file"]
 

@@ -20,7 +20,6 @@ from warrener.workflows.targets_config import (
     validate_jobs,
     validate_sub_workflow_jobs,
 )
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 GIB = 1024**3
 TARGETS_CONFIG = parse_targets_config(
@@ -200,14 +199,11 @@ def test_resource_limit_applies_to_values_resolved_at_run_time():
     body = resolve_spec(
         unresolved,
         {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}},
-        eval_budget=TemplateCostBudget(),
     )
     assert body["argv"] == ["gmx", "$(id)"]
     assert body["resources"] == {"cpus": 2, "memory": 2 * GIB}
     with pytest.raises(TaskFailedError, match="resources\\.cpus: 99 exceeds the maximum per job on hpc: 16"):
-        resolve_spec(
-            unresolved, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, eval_budget=TemplateCostBudget()
-        )
+        resolve_spec(unresolved, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}})
 
 
 def test_retry_growth_stops_at_maximum_of_target():

@@ -88,7 +88,7 @@ from warrener.workflows.spec.template_checks import (
 from warrener.workflows.spec.triggers import find_self_loops, parse_trigger
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import NO_REFERENCES, RUN_FIELDS, compile_expression
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, check_cpu_limit
+from warrener.workflows.templates.filters import TemplateError, check_cpu_limit
 
 T = TypeVar("T")
 
@@ -99,8 +99,6 @@ _MAX_CACHED_LENGTH = 512 * 1024
 The cache pays off because submissions usually repeat the same workflow.
 """
 _MAX_STORED_PLAN_LENGTH = 16 * 1024 * 1024
-_FILE_MATCHING_COST = 100_000
-"""The cost per task of comparing inputs and outputs again for a run, in `TemplateCostBudget` units."""
 _FOLLOWER_FIELDS = ("as", "max_items", "max_parallel", "tolerate", "on_failure")
 """The `for_each` fields that still apply to a map that takes its items from another map."""
 _NO_FILES = TaskFileDependencies()
@@ -171,7 +169,7 @@ class WorkflowDefinition:
             raise InvalidWorkflowError([f"{locate(())}: {message}"])
         if locate is format_location and len(text) <= _MAX_CACHED_LENGTH:
             return _parse_cached(text)
-        return _parse_definition(json.loads(text), locate, TemplateCostBudget())
+        return _parse_definition(json.loads(text), locate)
 
     @classmethod
     def parse_json(cls, text: str) -> WorkflowDefinition:
@@ -196,7 +194,7 @@ class WorkflowDefinition:
             if (plan := decode_plan(text, read_plan())) is not None:
                 loaded = _load_fields(definition, plan)
             else:
-                loaded = _parse_definition(definition, format_location, TemplateCostBudget(), accepted=True)
+                loaded = _parse_definition(definition, format_location, accepted=True)
             if len(text) <= _MAX_CACHED_LENGTH:
                 _loaded.put(text, loaded)
         return loaded
@@ -248,10 +246,9 @@ class WorkflowDefinition:
         params: Mapping[str, Json],
         *,
         run: RunAttributes,
-        eval_budget: TemplateCostBudget | None = None,
         problems: list[ValidationProblem] | None = None,
     ) -> RunPlan:
-        """Build the plan of a run. The cost of planning is added to `eval_budget`.
+        """Build the plan of a run.
 
         The errors in tasks are also added to `problems`, an empty list, so that a caller can find their lines.
 
@@ -260,25 +257,21 @@ class WorkflowDefinition:
         """
         filled = self.resolve_params(params)
         context: dict[str, dict[str, Json]] = {"params": filled, "run": self._get_run_fields(run)}
-        eval_budget = eval_budget or TemplateCostBudget()
         with _wrap_template_errors():
             problems = [] if problems is None else problems
-            parsed = self._get_tasks(context, eval_budget, problems)
+            parsed = self._get_tasks(context, problems)
             relative = get_project_paths(self.params, filled, self.directory)
-            tasks, size = plan_tasks(parsed, context, run.priority, eval_budget, problems, command_params=relative)
+            tasks, size = plan_tasks(parsed, context, run.priority, problems, command_params=relative)
         if any(use.name.endswith("*") for use in self.limits):
-            tasks = resolve_limits(tasks, context, eval_budget)
+            tasks = resolve_limits(tasks, context)
         if run.is_throttled and "" not in self.groups:
             tasks = add_to_run_group(tasks)
         return RunPlan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
 
-    def _get_tasks(
-        self, known: Mapping[str, Json], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
-    ) -> Sequence[ParsedTask]:
+    def _get_tasks(self, known: Mapping[str, Json], problems: list[ValidationProblem]) -> Sequence[ParsedTask]:
         """Return the tasks with the dependencies that their files have for these values of `params` and `run`."""
         if self._graph is None:
             return self._tasks
-        eval_budget.cost += _FILE_MATCHING_COST * len(self._tasks)
         files = self._graph.infer_files(known, problems)
         is_same = problems or files.by_task == self._graph.files.by_task
         tasks = self._tasks if is_same else _link_tasks(replace(self._graph, files=files), problems)
@@ -286,19 +279,15 @@ class WorkflowDefinition:
             raise InvalidWorkflowError(format_problems(problems))
         return tasks
 
-    def get_concurrency_key(
-        self, params: Mapping[str, Json], run: RunAttributes, eval_budget: TemplateCostBudget
-    ) -> str:
+    def get_concurrency_key(self, params: Mapping[str, Json], run: RunAttributes) -> str:
         """Render the `concurrency` key for a run that has no ID yet. Raise `InvalidWorkflowError` on failure."""
         assert self.concurrency is not None
         run_fields = {name: value for name, value in self._get_run_fields(run).items() if name != "id"}
-        return render_concurrency_key(
-            self.concurrency.key, {"params": self.resolve_params(params), "run": run_fields}, eval_budget
-        )
+        return render_concurrency_key(self.concurrency.key, {"params": self.resolve_params(params), "run": run_fields})
 
     def find_static_problems(self) -> list[ValidationProblem]:
         """Return the errors in `when` conditions and `for_each` lists that do not depend on a run's parameters."""
-        return validate_constant_conditions(self._tasks, TemplateCostBudget())
+        return validate_constant_conditions(self._tasks)
 
     def _get_run_fields(self, run: RunAttributes) -> dict[str, Json]:
         timestamp = run.logical_time.astimezone(UTC).isoformat() if run.logical_time else None
@@ -323,7 +312,7 @@ def _load_fields(definition: dict[str, Json], stored: Mapping[str, Json]) -> Wor
 
 
 def _parse_text(text: str) -> WorkflowDefinition:
-    parsed = _parse_definition(json.loads(text), format_location, TemplateCostBudget())
+    parsed = _parse_definition(json.loads(text), format_location)
     _loaded.put(parsed.text, parsed)  # A scheduler in the same process is about to need it.
     return parsed
 
@@ -339,7 +328,6 @@ _parse_json_cached = cache_by_text(
 def _parse_definition(
     definition: dict[str, Any],
     locate: Callable[[JsonPath], str],
-    eval_budget: TemplateCostBudget,
     *,
     accepted: bool = False,
 ) -> WorkflowDefinition:
@@ -348,7 +336,6 @@ def _parse_definition(
     Args:
         definition: The workflow as JSON.
         locate: Formats the location of a problem.
-        eval_budget: Accumulates the cost of the definition's constant templates.
         accepted: Whether to skip the checks that the definition has already passed at submission.
     """
     problems: list[ValidationProblem] = []
@@ -365,7 +352,7 @@ def _parse_definition(
             problems.extend(find_unrendered_templates(definition, variables))
             for task in workflow.tasks:
                 problems.extend(find_unretried_defaults(task))
-        validate_constant_templates(tasks, eval_budget, problems)
+        validate_constant_templates(tasks, problems)
         _validate_schedule_and_trigger(definition, workflow, problems)
     if problems or workflow is None:
         raise InvalidWorkflowError(format_problems(sort_problems(problems, definition), locate))

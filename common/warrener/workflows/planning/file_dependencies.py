@@ -320,7 +320,7 @@ class _FileMatcher:
             context = self.parser.get_context(self._references[n].items)
             if context is not None:
                 fields = {name: value for name, value in for_each.to_fields().items() if name != "key"}
-                budget = TemplateOutputBudget(self.parser.eval_budget, MAX_ITEMS_CHARS)
+                budget = TemplateOutputBudget(MAX_ITEMS_CHARS)
                 try:
                     items = resolve_values(fields | {"max_items": _MAX_EXPANDED_ITEMS}, context, budget)
                 except TemplateError:

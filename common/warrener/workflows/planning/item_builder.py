@@ -50,7 +50,6 @@ from warrener.workflows.spec.control_flow import RESERVED_NAMES
 from warrener.workflows.spec.globs import bind_wildcards, list_wildcards, to_star_pattern
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition
 from warrener.workflows.templates.filters import (
-    TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
     check_cpu_limit,
@@ -91,7 +90,7 @@ def finish(steps: Steps[T]) -> T:
 
 def build_items(
     spec: Mapping[str, Json], context: Mapping[str, Json], linked: Sequence[LinkedItems | None], *,
-    listed: Iterable[Json] | None = None, is_partial: bool = False, eval_budget: TemplateCostBudget | None = None,
+    listed: Iterable[Json] | None = None, is_partial: bool = False,
 ) -> Steps[list[MapItem]]:  # fmt: skip
     """Build the items of a map, or the only item of a task that gathers.
 
@@ -103,12 +102,11 @@ def build_items(
             each file that the `for_each` names.
         is_partial: Whether some lists or files are not known yet, as before the run. A variable that would come from
             those is `UNKNOWN`, so that one item stands for all the real ones.
-        eval_budget: Accumulates the cost of evaluating the list.
 
     Raises:
         TemplateError: If the items are invalid. The message starts with the table's line, if there is one.
     """
-    builder = _ItemBuilder(spec, context, eval_budget or TemplateCostBudget(), is_partial=is_partial)
+    builder = _ItemBuilder(spec, context, is_partial=is_partial)
     return builder.build(linked, listed)
 
 
@@ -178,11 +176,11 @@ class _Group(NamedTuple):
 
 class _ItemBuilder:
     def __init__(
-        self, spec: Mapping[str, Json], context: Mapping[str, Json], eval_budget: TemplateCostBudget, *,
+        self, spec: Mapping[str, Json], context: Mapping[str, Json], *,
         is_partial: bool,
     ) -> None:  # fmt: skip
         self._fields, self._is_map = get_item_fields(spec), "for_each" in spec
-        self._context, self._eval_budget, self._is_partial = {**spec["known"], **context}, eval_budget, is_partial
+        self._context, self._is_partial = {**spec["known"], **context}, is_partial
         self._links = list_links(self._fields)
         self._keys: list[str] = [*dict.fromkeys((*self._fields.get("group_by", ()), *self._fields.get("keys", ())))]
         self._inputs = [ItemPath(text, spec["known"]) for text in self._fields.get("inputs", ())]
@@ -291,13 +289,13 @@ class _ItemBuilder:
                     raise TemplateError(f"{name} has more than {limit:,} lines; raise max_items if this is intended")
             given = fields if listed is None else {**fields, "over": listed}
             try:
-                values = resolve_values(given, self._context, TemplateOutputBudget(self._eval_budget, MAX_ITEMS_CHARS))
+                values = resolve_values(given, self._context, TemplateOutputBudget(MAX_ITEMS_CHARS))
             except TemplateError:
                 if not self._is_partial:
                     raise
                 yield MapItem("", {})
                 return
-            yield from iter_items(fields, values, self._context, self._eval_budget)
+            yield from iter_items(fields, values, self._context)
         else:
             yield MapItem("", {})
 
@@ -407,7 +405,7 @@ class _ItemBuilder:
         if any(row.variables.get(name) == UNKNOWN for name in compile_expression(when).references.names):
             return False
         try:
-            budget = TemplateOutputBudget(TemplateCostBudget())
+            budget = TemplateOutputBudget()
             return not evaluate_condition(when, {**self._context, "tasks": {}, **row.variables}, budget)
         except TemplateError:
             check_cpu_limit()
@@ -628,7 +626,7 @@ class _ItemBuilder:
     def _name_items(self, items: list[MapItem]) -> Steps[list[MapItem]]:
         """Name items by the values in their outputs, or else by the first columns that tell them apart."""
         if "key" in self._fields and not self._is_partial:
-            keys = list_custom_keys(self._fields["key"], items, self._context, self._eval_budget)
+            keys = list_custom_keys(self._fields["key"], items, self._context)
             return [item._replace(key=key) for item, key in zip(items, keys, strict=True)]
         columns = [name for name, value in items[0].variables.items() if isinstance(value, str)]
         choices = [self._keys, columns[:1], columns[:2], columns[:3]]

@@ -18,7 +18,6 @@ from warrener.workflows.planning.path_patterns import PathIndex
 from warrener.workflows.spec.control_flow import RESERVED_NAMES
 from warrener.workflows.templates.compiler import Template, compile_template
 from warrener.workflows.templates.filters import (
-    TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
     check_cpu_limit,
@@ -81,7 +80,7 @@ class ItemPath:
             return "*" if value == UNKNOWN else value
         if any(variables.get(name) == UNKNOWN for name in piece.references.names):
             return "*"
-        budget = TemplateOutputBudget(TemplateCostBudget())
+        budget = TemplateOutputBudget()
         try:
             value = piece.render({**self._context, **variables}, budget)
             is_list = len(self._template.pieces) == 1 and isinstance(value, (list, tuple))

@@ -27,8 +27,6 @@ from warrener.workflows.spec.globs import get_glob_error, list_wildcards
 from warrener.workflows.spec.task_kinds import TaskKindSpec, WorkflowDirectorySpec
 from warrener.workflows.templates.compiler import compile_expression, compile_template, render_value
 from warrener.workflows.templates.filters import (
-    ITEM_COST,
-    TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
     to_text,
@@ -41,8 +39,6 @@ CHUNK_MAX_ITEMS, CHUNK_MAX_CHARS = 1_000, 1_000_000
 _MAX_KEY_LENGTH = 100
 _NATURAL_KEY_PATTERN = re.compile(r"\w[\w.+@=,: -]{0,63}(?<! )")
 """The values that can name an item. They contain nothing that is special in a URL, a glob or a quoted string."""
-_EXCLUDE_COMPARISON_COST = 10
-"""The cost of comparing one combination with one character of `exclude`, in `TemplateCostBudget` units."""
 MAX_ITEMS_CHARS = 64 * 1024 * 1024
 """The maximum total length of the items of one map."""
 ITEM_SOURCE_FIELDS = frozenset({"over", "matrix", "include", "exclude", "literal", "templated", "batch", "max_items"})
@@ -205,9 +201,6 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
             f"{size:,} combinations exceed max_items ({max_items:,}); raise max_items if this is intended"
         )
     excluded = fields.get("exclude", ())
-    _charge_matrix_cost(
-        size * (2 * ITEM_COST * len(values) + _EXCLUDE_COMPARISON_COST * len(dump_json(excluded))), budget.eval_budget
-    )
     longest = sum(max((len(dump_json(entry)) for entry in axis), default=0) for axis in values.values())
     budget.consume(size * longest)
     combined = (dict(zip(values, axis, strict=True)) for axis in itertools.product(*values.values()))
@@ -215,22 +208,11 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
     return [*included, *fields.get("include", ())]
 
 
-def _charge_matrix_cost(cost: int, eval_budget: TemplateCostBudget) -> None:
-    """Deduct the cost of expanding a `for_each` matrix from the run's budget, or raise `TemplateError` if too high."""
-    try:
-        eval_budget.consume(cost)
-    except TemplateError:
-        message = "the run's matrices take too long to expand; generate the list in a task, and use its output in over:"
-        raise TemplateError(message) from None
-
-
 def _matches_subset(item: Mapping[str, Json], subset: Mapping[str, Json]) -> bool:
     return all(name in item and item[name] == value for name, value in subset.items())
 
 
-def iter_items(
-    fields: Mapping[str, Json], values: Sequence[Json], context: Mapping[str, Json], eval_budget: TemplateCostBudget
-) -> Iterator[MapItem]:
+def iter_items(fields: Mapping[str, Json], values: Sequence[Json], context: Mapping[str, Json]) -> Iterator[MapItem]:
     """Yield an item for each value. Without a `key`, distinct short strings name their items, and indexes all others.
 
     Raises:
@@ -238,7 +220,7 @@ def iter_items(
     """
     if "key" in fields:
         unnamed = [MapItem("", bind_item(fields, value)) for value in values]
-        keys: Iterable[Json] = list_custom_keys(fields["key"], unnamed, context, eval_budget)
+        keys: Iterable[Json] = list_custom_keys(fields["key"], unnamed, context)
     else:
         natural = [*itertools.takewhile(bool, (_get_natural_key(fields, value) for value in values))]
         keys = natural if len({*natural}) == len(values) else map(str, range(len(values)))
@@ -253,16 +235,14 @@ def _get_natural_key(fields: Mapping[str, Json], item: Json) -> str | None:
     return key if _NATURAL_KEY_PATTERN.fullmatch(key) else None
 
 
-def list_custom_keys(
-    expression: str, items: Sequence[MapItem], context: Mapping[str, Json], eval_budget: TemplateCostBudget
-) -> list[str]:
+def list_custom_keys(expression: str, items: Sequence[MapItem], context: Mapping[str, Json]) -> list[str]:
     """Evaluate a `key` expression for each item. Raise `TemplateError` unless all keys are valid and distinct."""
     if len(items) > MAX_KEYED_ITEMS:
         message = f"{len(items):,} items are too many for a custom key; remove key to identify items by their index"
         raise TemplateError(message)
     first: dict[str, int] = {}
     for n, item in enumerate(items):
-        budget = TemplateOutputBudget(eval_budget=eval_budget)
+        budget = TemplateOutputBudget()
         key = to_text(compile_expression(expression).render({**context, **item.variables}, budget), budget)
         if not 0 < len(key) <= _MAX_KEY_LENGTH or not key.isprintable() or "]" in key:
             raise TemplateError(
@@ -370,7 +350,7 @@ def build_listing(spec: Mapping[str, Json], context: Mapping[str, Json], task_qu
     fields, source = spec["for_each"], spec["for_each"]["source"]
 
     def render(text: str) -> Json:
-        return compile_template(text).render(context, TemplateOutputBudget(TemplateCostBudget(), _MAX_PATH_LENGTH))
+        return compile_template(text).render(context, TemplateOutputBudget(_MAX_PATH_LENGTH))
 
     if "pattern" in source:
         glob = render(source["pattern"])

@@ -24,7 +24,6 @@ from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import Template, TemplateReferences, compile_template
 from warrener.workflows.templates.filters import (
-    TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
     check_cpu_limit,
@@ -80,7 +79,6 @@ class PathParser:
     def __init__(self, known: Mapping[str, Json] | None) -> None:
         self._known = known
         self._cache: dict[tuple[str, ItemScope | None], list[PathPattern]] = {}
-        self.eval_budget = TemplateCostBudget()
         self.needs_params = False
         """Whether any result would have been more precise with `known`."""
 
@@ -120,7 +118,7 @@ class PathParser:
         template = Template.from_expression(node)
         references, expression = template.references, repr(node)
         if (context := self.get_context(references, item)) is not None:
-            budget = TemplateOutputBudget(eval_budget=self.eval_budget)
+            budget = TemplateOutputBudget()
             try:
                 value = template.render({**context, **item}, budget)
                 return list(value) if is_whole and isinstance(value, (list, tuple)) else to_text(value, budget)

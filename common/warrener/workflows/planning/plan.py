@@ -43,14 +43,16 @@ from warrener.workflows.templates.compiler import (
     evaluate_condition,
     render_value,
 )
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.filters import (
+    TemplateError,
+    TemplateOutputBudget,
+    check_cpu_limit,
+)
 
 MAX_SPEC_BYTES = 512 * 1024
 """The maximum size of a rendered task spec. It must fit into a dispatch message, which is limited to 1 MiB."""
 MAX_PLAN_BYTES = 128 * 1024 * 1024
 """The maximum total size of the task specs of one run. A large parameter may be copied into many tasks."""
-_TASK_COST, _SPEC_COST = 1_000, 25_000
-"""The costs of planning one task and of rendering its spec, in `TemplateCostBudget` units."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,26 +188,25 @@ def plan_tasks(
     parsed: Sequence[ParsedTask],
     known: dict[str, dict[str, Json]],
     priority: int | None,
-    eval_budget: TemplateCostBudget,
     problems: list[ValidationProblem],
     *,
     command_params: Mapping[str, Json],
 ) -> tuple[tuple[TaskPlan, ...], int]:
     """Plan the tasks of a run. Return the task plans and the total size of their specs.
 
-    `known` holds the values of `params` and `run`. The cost of planning is added to `eval_budget`.
+    `known` holds the values of `params` and `run`.
     `command_params` replaces some parameters in the jobs that run a command.
 
     Raises:
         InvalidWorkflowError: If any task cannot be planned. The details are also added to `problems`.
     """
     tasks, size = [], 0
-    eval_budget.cost += _TASK_COST * len(parsed)
     large = LargeParameters(known["params"])
     for_commands = {**known, "params": {**known["params"], **command_params}}
     for task in parsed:
+        check_cpu_limit()
         context = for_commands if task.plan.kind is TaskKind.JOB and "function" not in task.plan.spec else known
-        planned = _plan_task(_refer_to_large_params(task, large), context, eval_budget, problems)
+        planned = _plan_task(_refer_to_large_params(task, large), context, problems)
         if priority is not None and priority != planned.priority:
             planned = replace(planned, priority=priority)
         tasks.append(planned)
@@ -213,7 +214,7 @@ def plan_tasks(
         if size > MAX_PLAN_BYTES:
             message = f"the task specs of this run exceed {MAX_PLAN_BYTES:,} bytes in total; pass large data in files"
             problems.append(ValidationProblem(("tasks",), message))
-        if len(problems) > MAX_PROBLEMS or size > MAX_PLAN_BYTES or (problems and eval_budget.is_exhausted):
+        if len(problems) > MAX_PROBLEMS or size > MAX_PLAN_BYTES:
             break
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
@@ -241,17 +242,11 @@ def _refer_to_large_params(task: ParsedTask, large: LargeParameters) -> ParsedTa
     return replace(task, plan=replace(task.plan, spec=spec), references=replace(task.references, params=used - unused))
 
 
-def validate_constant_templates(
-    parsed: Sequence[ParsedTask], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
-) -> None:
-    """Render the templates that have the same value in every run, and add their errors to `problems`.
-
-    `eval_budget` limits the cost for the whole definition.
-    """
+def validate_constant_templates(parsed: Sequence[ParsedTask], problems: list[ValidationProblem]) -> None:
+    """Render the templates that have the same value in every run, and add their errors to `problems`."""
     for task in parsed:
         references = task.references
-        if eval_budget.is_exhausted:
-            return
+        check_cpu_limit()
         if not (
             task.is_constant
             or task.when
@@ -261,39 +256,33 @@ def validate_constant_templates(
             or references.run
             or references.is_deferred
         ):
-            _validate_rendered_spec(task, {"attempt": 1}, eval_budget, problems)
+            _validate_rendered_spec(task, {"attempt": 1}, problems)
 
 
-def validate_constant_conditions(
-    parsed: Sequence[ParsedTask], eval_budget: TemplateCostBudget
-) -> list[ValidationProblem]:
+def validate_constant_conditions(parsed: Sequence[ParsedTask]) -> list[ValidationProblem]:
     """Return the errors in `when` conditions and `for_each` lists that are the same in every run.
 
     This takes as long as planning a run.
     """
     problems: list[ValidationProblem] = []
     for task in parsed:
-        if eval_budget.is_exhausted:
-            break
         references = task.references if task.for_each is None else task.references | task.for_each.references
         if (task.when or task.for_each) and not (references.params or references.run) and len(problems) <= MAX_PROBLEMS:
-            _plan_task(task, {"params": {}, "run": {}}, eval_budget, problems)
+            _plan_task(task, {"params": {}, "run": {}}, problems)
     return problems
 
 
 def _plan_task(
     task: ParsedTask,
     known: dict[str, dict[str, Json]],
-    eval_budget: TemplateCostBudget,
     problems: list[ValidationProblem],
 ) -> TaskPlan:
     if task.for_each is not None:
-        return _plan_map(task, task.for_each, known, eval_budget, problems)
+        return _plan_map(task, task.for_each, known, problems)
     if task.is_constant:
         return task.plan
-    spec, is_unresolved = _render_or_defer(task, known, eval_budget, problems)
+    spec, is_unresolved = _render_or_defer(task, known, problems)
     text = serialize_spec(spec, task.plan.spec_path, problems)
-    eval_budget.cost += _SPEC_COST + len(text)
     return replace(task.plan, spec=spec, is_unresolved=is_unresolved, spec_json=text)
 
 
@@ -315,7 +304,6 @@ def get_spec_size_error(spec: str) -> str | None:
 def _render_or_defer(
     task: ParsedTask,
     known: dict[str, dict[str, Json]],
-    eval_budget: TemplateCostBudget,
     problems: list[ValidationProblem],
 ) -> tuple[dict[str, Json], bool]:
     """Render a task spec, or build an unresolved spec if it depends on values that are known only later.
@@ -324,12 +312,10 @@ def _render_or_defer(
     errors early, unless `when` may prevent the task from running.
     """
     plan, path, references = task.plan, task.plan.spec_path, task.references
-    guarded = task.when is not None and not _is_true_at_submission(task, known, eval_budget, problems)
+    guarded = task.when is not None and not _is_true_at_submission(task, known, problems)
     if not guarded and "gather" not in task.data:
         context, is_deferred = {**known, "attempt": 1}, references.is_deferred
-        rendered = render_spec(
-            plan.kind, plan.spec, context, path, problems, eval_budget=eval_budget, keep_deferred=is_deferred
-        )
+        rendered = render_spec(plan.kind, plan.spec, context, path, problems, keep_deferred=is_deferred)
         body = {} if is_deferred else validate_spec(plan.kind, rendered, path, problems)
         if not plan.is_unresolved:
             return body, False
@@ -340,7 +326,6 @@ def _plan_map(
     task: ParsedTask,
     for_each: ParsedForEach,
     known: dict[str, dict[str, Json]],
-    eval_budget: TemplateCostBudget,
     problems: list[ValidationProblem],
 ) -> TaskPlan:
     """Plan a `for_each` task. Its items are resolved now, unless they depend on the results of other tasks."""
@@ -349,13 +334,13 @@ def _plan_map(
     is_listed = fields.keys() & {"over", "matrix"} and not any(link.sources for link in list_links(fields))
     if when is not None and for_each.is_when_per_item:
         fields["when"], when = when, None  # The condition is evaluated for each item.
-    elif when is not None and _is_true_at_submission(task, known, eval_budget, problems):
+    elif when is not None and _is_true_at_submission(task, known, problems):
         when = None
     chunks: tuple[ItemChunk, ...] = ()
     if when is None and not for_each.references.is_deferred and is_listed:
         try:
-            values = resolve_values(fields, known, TemplateOutputBudget(eval_budget, MAX_ITEMS_CHARS))
-            items = [*iter_items(fields, values, known, eval_budget)]
+            values = resolve_values(fields, known, TemplateOutputBudget(MAX_ITEMS_CHARS))
+            items = [*iter_items(fields, values, known)]
         except TemplateError as problem:
             problems.append(ValidationProblem(("tasks", plan.name, "for_each"), str(problem)))
             return plan
@@ -364,12 +349,11 @@ def _plan_map(
             "size": len(items)
         }
         if items and "when" not in fields:
-            _validate_rendered_spec(task, {**known, "attempt": 1, **items[0].variables}, eval_budget, problems)
+            _validate_rendered_spec(task, {**known, "attempt": 1, **items[0].variables}, problems)
     else:
         task = replace(task, references=task.references | for_each.references)
     unresolved_spec = _build_unresolved_spec(task, known, when=when, for_each=fields)
     text = serialize_spec(unresolved_spec, task.plan.spec_path, problems)
-    eval_budget.cost += _SPEC_COST + len(text)
     return replace(plan, spec=unresolved_spec, is_unresolved=True, spec_json=text, items=chunks)
 
 
@@ -410,28 +394,24 @@ def _build_unresolved_spec(
     }
 
 
-def _validate_rendered_spec(
-    task: ParsedTask, context: Mapping[str, Json], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
-) -> None:
+def _validate_rendered_spec(task: ParsedTask, context: Mapping[str, Json], problems: list[ValidationProblem]) -> None:
     """Add the problems that the task's spec would have if it were rendered with `context`."""
     plan, path = task.plan, task.plan.spec_path
     is_deferred = task.references.is_deferred
     found: list[ValidationProblem] = []
-    spec = render_spec(plan.kind, plan.spec, context, path, found, eval_budget=eval_budget, keep_deferred=is_deferred)
+    spec = render_spec(plan.kind, plan.spec, context, path, found, keep_deferred=is_deferred)
     if not is_deferred and not found:
         validate_spec(plan.kind, spec, path, found)
     problems.extend(found)
 
 
-def _is_true_at_submission(
-    task: ParsedTask, known: Mapping[str, Json], eval_budget: TemplateCostBudget, problems: list[ValidationProblem]
-) -> bool:
+def _is_true_at_submission(task: ParsedTask, known: Mapping[str, Json], problems: list[ValidationProblem]) -> bool:
     """Return whether a task's `when` condition is already known to be true at submission."""
     assert task.when is not None
     if "gather" in task.data or compile_expression(task.when).references.is_deferred:
         return False
     try:
-        return evaluate_condition(task.when, known, TemplateOutputBudget(eval_budget=eval_budget))
+        return evaluate_condition(task.when, known, TemplateOutputBudget())
     except TemplateError as problem:
         problems.append(ValidationProblem(("tasks", task.plan.name, "when"), str(problem)))
         return False
@@ -446,45 +426,39 @@ def add_limits(key: SchedulingKey, extra: Iterable[LimitUse]) -> SchedulingKey:
     return key._replace(limits=tuple(sorted(uses.values())))
 
 
-def resolve_limits(
-    tasks: Sequence[TaskPlan], context: Mapping[str, Json], eval_budget: TemplateCostBudget
-) -> tuple[TaskPlan, ...]:
+def resolve_limits(tasks: Sequence[TaskPlan], context: Mapping[str, Json]) -> tuple[TaskPlan, ...]:
     """Render the templated limit names of all tasks. Raise `InvalidWorkflowError` if a name is invalid."""
     first_task_names = {(task.scheduling_key, task.templated_limits): task.name for task in reversed(tasks)}
     keys = {
-        (key, uses): add_limits(
-            key, [_resolve_limit(use, context, eval_budget, ("tasks", name, "limits")) for use in uses]
-        )
+        (key, uses): add_limits(key, [_resolve_limit(use, context, ("tasks", name, "limits")) for use in uses])
         for (key, uses), name in first_task_names.items()
     }
     return tuple(replace(task, scheduling_key=keys[task.scheduling_key, task.templated_limits]) for task in tasks)
 
 
-def _resolve_limit(
-    use: LimitUse, context: Mapping[str, Json], eval_budget: TemplateCostBudget, path: JsonPath
-) -> LimitUse:
+def _resolve_limit(use: LimitUse, context: Mapping[str, Json], path: JsonPath) -> LimitUse:
     """Render the templates in the name of a concurrency limit. Raise `InvalidWorkflowError` if it is invalid."""
-    name = _render_name(use.name, context, eval_budget, path)
+    name = _render_name(use.name, context, path)
     if not LIMIT_NAME_PATTERN.fullmatch(name) or name.startswith(QUOTA_PREFIX):
         raise InvalidWorkflowError(format_problems([ValidationProblem(path, format_invalid_limit_name(name))]))
     return use._replace(name=name)
 
 
-def render_concurrency_key(template: str, context: Mapping[str, Json], eval_budget: TemplateCostBudget) -> str:
+def render_concurrency_key(template: str, context: Mapping[str, Json]) -> str:
     """Render a run's concurrency key. Raise `InvalidWorkflowError` if the key is invalid.
 
     An empty key is rejected, because unrelated runs would share it.
     """
-    key = _render_name(template, context, eval_budget, ("concurrency", "key"))
+    key = _render_name(template, context, ("concurrency", "key"))
     if not key.strip() or len(key) > _MAX_CONCURRENCY_KEY_LENGTH or not key.isprintable():
         message = f"expected text of 1 to {_MAX_CONCURRENCY_KEY_LENGTH} characters, got {describe_value(key)}"
         raise InvalidWorkflowError([f"concurrency.key: {message}"])
     return key
 
 
-def _render_name(template: str, context: Mapping[str, Json], eval_budget: TemplateCostBudget, path: JsonPath) -> str:
+def _render_name(template: str, context: Mapping[str, Json], path: JsonPath) -> str:
     problems: list[ValidationProblem] = []
-    value = render_value(template, context, TemplateOutputBudget(eval_budget=eval_budget), path, problems)
+    value = render_value(template, context, TemplateOutputBudget(), path, problems)
     if not isinstance(value, (str, int)):
         problems.append(ValidationProblem(path, f"expected text or a whole number, got {describe_value(value)}"))
     if problems:

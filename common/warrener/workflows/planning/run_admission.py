@@ -9,10 +9,10 @@ This module also implements admission control, which rejects new runs that excee
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from random import Random
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT, RunIdempotencyKey, choose_shard, new_run_id
@@ -25,33 +25,17 @@ from warrener.messages.submissions import RunSubmission
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.notify import get_notify_spec
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
 
-T = TypeVar("T")
-
-_MAX_SUBMISSION_COST = 3_000_000_000
-"""The maximum cost of planning all runs of one submission, in `TemplateCostBudget` units. This is a few seconds."""
-_PROBLEM_COST = 5_000_000
-"""The cost of formatting one problem, in `TemplateCostBudget` units."""
-
 
 class SubmissionPlanner:
-    """Creates and plans the runs of one submission, and limits the total cost of doing so.
-
-    The limit is needed because all other work waits during planning.
-
-    A short message can request ten thousand runs of a workflow with thousands of tasks. The budget depends neither on
-    elapsed time nor on the host, so that every scheduler plans the same runs.
-    """
+    """Creates and plans the runs of one submission."""
 
     def __init__(self, definition: WorkflowDefinition, sequence_start: int = 0) -> None:
         """Create a planner. `sequence_start` is the number of runs already accepted with the same timestamp."""
         self._definition, self._sequence = definition, itertools.count(sequence_start)
-        self.cost = 0
-        """The cost of planning so far, in `TemplateCostBudget` units."""
 
     def create_run(
         self,
@@ -72,9 +56,7 @@ class SubmissionPlanner:
         key = None
         if self._definition.concurrency is not None:
             run_context = RunAttributes("", owner, request.logical_time)
-            key = self._run_within_budget(
-                lambda eval_budget: self._definition.get_concurrency_key(request.params, run_context, eval_budget)
-            )
+            key = self._definition.get_concurrency_key(request.params, run_context)
             # Distinct timestamps make runs with the same key start in submission order.
             now += timedelta(microseconds=next(self._sequence))
         return build_run_row(
@@ -82,24 +64,8 @@ class SubmissionPlanner:
         )
 
     def plan(self, run: RunRow, params: Mapping[str, Json]) -> RunPlan:
-        """Plan a run. Raise `InvalidWorkflowError` if it is invalid, or if earlier runs have used up the budget."""
-        return self._run_within_budget(
-            lambda eval_budget: self._definition.plan(params, run=get_run_context(run), eval_budget=eval_budget)
-        )
-
-    def _run_within_budget(self, func: Callable[[TemplateCostBudget], T]) -> T:
-        if self.cost > _MAX_SUBMISSION_COST:
-            raise InvalidWorkflowError(
-                ["the earlier runs in this submission used up its planning budget; submit this run separately"]
-            )
-        eval_budget = TemplateCostBudget()
-        try:
-            return func(eval_budget)
-        except InvalidWorkflowError as error:
-            self.cost += _PROBLEM_COST * len(error.problems)
-            raise
-        finally:
-            self.cost += eval_budget.cost
+        """Plan a run. Raise `InvalidWorkflowError` if it is invalid."""
+        return self._definition.plan(params, run=get_run_context(run))
 
 
 def build_run_row(

@@ -15,7 +15,6 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.sdk.encoding import PREVIEW, parse_output
 from warrener.workflows.planning.plan import MAX_SPEC_BYTES
 from warrener.workflows.planning.unresolved_spec import TaskResults
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
@@ -28,18 +27,15 @@ PREVIEW_ALLOWANCE = 8
 """Outputs of up to this multiple of a size limit are read, because their previews do not count against it."""
 _ITEM_PREVIEW_BYTES = 1024
 _PAGE_ITEMS = 1_000
-_BYTE_COST = 20
-"""The cost of reading one byte of output, in `TemplateCostBudget` units."""
 
 
 def load_task_results(
     tx: Transaction, run: RunId, unresolved_spec: Mapping[str, Any], dirty_tasks: Mapping[TaskRef, TaskRow] = _NO_TASKS,
-    dirty_maps: Mapping[TaskRef, MapTaskRow] = _NO_MAPS, *, eval_budget: TemplateCostBudget,
+    dirty_maps: Mapping[TaskRef, MapTaskRow] = _NO_MAPS,
 ) -> TaskResults:  # fmt: skip
     """Load the states and outputs of the upstream tasks that a task's unrendered templates refer to.
 
     `dirty_tasks` and `dirty_maps` hold finished tasks and changed maps that have not been written to the database yet.
-    The cost of reading is added to `eval_budget`.
 
     Raises:
         TaskFailedError: With the cause `TEMPLATE`, if the outputs of a map are too large in total.
@@ -57,9 +53,9 @@ def load_task_results(
             continue
         (state, output), row = found[ref], maps[ref] if ref in maps and maps[ref].size else None
         results[name] = (
-            _build_task_result(name, state, output, eval_budget)
+            _build_task_result(name, state, output)
             if row is None
-            else _build_map_result(tx, name, state, row, dirty_tasks, eval_budget)
+            else _build_map_result(tx, name, state, row, dirty_tasks)
         )
     return results
 
@@ -74,13 +70,10 @@ def format_output_page(tx: Transaction, row: MapTaskRow, start: int) -> tuple[st
     return ("," if start else "[") + text + ("]" if end == row.created else ""), None if end == row.created else end
 
 
-def _build_task_result(
-    name: str, state: TaskState, output: str | None, eval_budget: TemplateCostBudget
-) -> dict[str, Json]:
+def _build_task_result(name: str, state: TaskState, output: str | None) -> dict[str, Json]:
     if state is not TaskState.SUCCEEDED:
         return {"state": state.value}
     length = len(output or "")
-    eval_budget.cost += _BYTE_COST * length
     if length > _MAX_MAP_OUTPUT_BYTES:
         raise _build_too_long_error(f"the items of '{name}'", length)
     value = parse_output(output)
@@ -90,20 +83,18 @@ def _build_task_result(
     return {"state": state.value, "output": value, **states}
 
 
-def _build_map_result(  # noqa: PLR0917 - the map and the sources of its items
+def _build_map_result(
     tx: Transaction,
     name: str,
     state: TaskState,
     row: MapTaskRow,
     dirty_tasks: Mapping[TaskRef, TaskRow],
-    eval_budget: TemplateCostBudget,
 ) -> dict[str, Json]:
     """Return the state and output of a `for_each` task, as templates see them.
 
     The output is the list of the items' outputs in order, with null for items that have none.
     """
     length = tx.tasks.get_output_length(row.run, range(row.first, row.first + row.created))
-    eval_budget.cost += _BYTE_COST * length
     with_previews = MAX_SPEC_BYTES + row.created * _ITEM_PREVIEW_BYTES
     _check_length(name, row.created, length, min(with_previews, PREVIEW_ALLOWANCE * MAX_SPEC_BYTES))
     items = range(row.first, row.first + row.created)

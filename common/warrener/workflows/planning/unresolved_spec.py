@@ -41,7 +41,7 @@ from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, get_spec_path
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition, render_value
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget, to_text
+from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget, to_text
 
 if TYPE_CHECKING:
     from warrener.db.rows.tasks import TaskRow
@@ -51,7 +51,7 @@ TaskResults = Mapping[str, Mapping[str, Json]]
 _MAP_ONLY_FIELDS = ("for_each", "when", "data")
 _EMPTY: Mapping[str, Json] = {}
 _ENTRY_OVERHEAD_CHARS = 500
-_resolved_specs = TextCache[tuple[str, int]](40_000_000)
+_resolved_specs = TextCache[str](40_000_000)
 
 
 def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
@@ -102,10 +102,10 @@ def get_approval_fields(spec: str) -> dict[str, Json]:
 
 
 @contextmanager
-def _evaluate_field(task: str, field: str, eval_budget: TemplateCostBudget) -> Iterator[TemplateOutputBudget]:
+def _evaluate_field(task: str, field: str) -> Iterator[TemplateOutputBudget]:
     """Provide the budget for the expressions in a task's field, and convert their errors to `TaskFailedError`."""
     try:
-        yield TemplateOutputBudget(eval_budget)
+        yield TemplateOutputBudget()
     except TemplateError as problem:
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{task}', {field}: {problem}") from problem
 
@@ -114,8 +114,6 @@ def evaluate_when(
     unresolved_spec: Mapping[str, Json],
     results: TaskResults,
     item: Mapping[str, Json] = _EMPTY,
-    *,
-    eval_budget: TemplateCostBudget,
 ) -> bool:
     """Return whether the `when` condition of a task, or of one of its items, is true.
 
@@ -127,7 +125,7 @@ def evaluate_when(
     when = unresolved_spec["for_each"].get("when") if item else unresolved_spec.get("when")
     if when is None:
         return True
-    with _evaluate_field(unresolved_spec["task"], "when", eval_budget) as budget:
+    with _evaluate_field(unresolved_spec["task"], "when") as budget:
         return evaluate_condition(when, build_context(unresolved_spec, results, item), budget)
 
 
@@ -137,9 +135,7 @@ def list_switch_cases(unresolved_spec: Mapping[str, Json]) -> list[str]:
     return sorted({*switch["cases"].values(), switch.get("default")} - {None})
 
 
-def evaluate_switch(
-    unresolved_spec: Mapping[str, Json], results: TaskResults, *, eval_budget: TemplateCostBudget
-) -> str:
+def evaluate_switch(unresolved_spec: Mapping[str, Json], results: TaskResults) -> str:
     """Return the case that a switch selects.
 
     Raises:
@@ -147,7 +143,7 @@ def evaluate_switch(
     """
     switch, context = unresolved_spec["template"], build_context(unresolved_spec, results)
     cases, default, on = switch["cases"], switch.get("default"), switch.get("on")
-    with _evaluate_field(unresolved_spec["task"], "cases" if on is None else "on", eval_budget) as budget:
+    with _evaluate_field(unresolved_spec["task"], "cases" if on is None else "on") as budget:
         if on is None:
             found = next((name for text, name in cases.items() if evaluate_condition(text, context, budget)), default)
             value = "no case matches"
@@ -165,7 +161,6 @@ def evaluate_switch(
 def resolve_spec(
     unresolved_spec: Mapping[str, Json], results: TaskResults, item: Mapping[str, Json] = _EMPTY, *,
     attempt: int = 1, granted: Mapping[str, Json] | None = None,
-    eval_budget: TemplateCostBudget,
 ) -> dict[str, Json]:  # fmt: skip
     """Render the remaining templates of a task spec, and return the final spec that is sent to a worker.
 
@@ -181,7 +176,7 @@ def resolve_spec(
     context = build_context(unresolved_spec, results, item)
     context |= {"attempt": attempt}
     context |= {} if granted is None else {GRANTED_KEY: granted}
-    spec = render_spec(kind, unresolved_spec["template"], context, path, problems, eval_budget=eval_budget)
+    spec = render_spec(kind, unresolved_spec["template"], context, path, problems)
     body = {} if problems else validate_spec(kind, spec, path, problems)
     if "target_settings" in unresolved_spec and not problems:
         body = apply_target_settings(body, parse_target_settings(unresolved_spec["target_settings"]), path, problems)
@@ -197,22 +192,19 @@ def resolve_spec(
 def resolve_spec_once(
     unresolved_spec: Mapping[str, Json], results: TaskResults, *, attempt: int = 1,
     granted: Mapping[str, Json] | None = None,
-    eval_budget: TemplateCostBudget,
 ) -> str:  # fmt: skip
     """Return the result of `resolve_spec` as JSON, and raise its errors.
 
     Recent results are kept by a digest of everything that goes into them. A task's cache lookup, its dispatch, and the
-    same task in a dry run or a later run therefore share one rendering. Each of them is charged its cost.
+    same task in a dry run or a later run therefore share one rendering.
     """
     source = dump_json([*map(unresolved_spec.get, ("kind", "template", "target_settings"))])
     context = {"defer_token": "", **build_context(unresolved_spec, results if "tasks" in source else _EMPTY)}
     key = hashlib.sha256((source + dump_json([context, attempt, granted])).encode()).hexdigest()
     if (known := _resolved_specs.get(key)) is not None:
-        eval_budget.add_cost(known[1])
-        return known[0]
-    before = eval_budget.cost
-    text = dump_json(resolve_spec(unresolved_spec, results, attempt=attempt, granted=granted, eval_budget=eval_budget))
-    _resolved_specs.put(key, (text, eval_budget.cost - before), min_chars=len(text) + _ENTRY_OVERHEAD_CHARS)
+        return known
+    text = dump_json(resolve_spec(unresolved_spec, results, attempt=attempt, granted=granted))
+    _resolved_specs.put(key, text, min_chars=len(text) + _ENTRY_OVERHEAD_CHARS)
     return text
 
 
@@ -242,11 +234,10 @@ def render_spec(
     path: JsonPath,
     problems: list[ValidationProblem],
     *,
-    eval_budget: TemplateCostBudget,
     keep_deferred: bool = False,
 ) -> dict[str, Json]:
     """Render the templates in a task spec. With `keep_deferred`, templates that need task results are kept as is."""
-    literal, budget = LITERAL_FIELDS[kind], TemplateOutputBudget(eval_budget=eval_budget)
+    literal, budget = LITERAL_FIELDS[kind], TemplateOutputBudget()
     if kind is TaskKind.JOB:
         return JobRenderer(spec, context, budget, path, problems, keep_deferred).render()
     return {

@@ -68,7 +68,7 @@ from warrener.workflows.spec.secrets import validate_secret_params
 from warrener.workflows.spec.triggers import find_data_references
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import TemplateReferences, compile_template, iter_strings, render_value
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget
 from warrener.workflows.templates.time_filters import to_zoned_time
 
 MAX_CRON_LINES = 20
@@ -516,7 +516,7 @@ _ALLOWED_REFERENCES = TemplateReferences(names=frozenset(_TEMPLATE_VARIABLES))
 _MAX_PARAMS_CHARS = 128 * 1024
 
 
-def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: TemplateCostBudget) -> dict[str, Json]:
+def render_schedule_params(schedule: Schedule, logical: datetime) -> dict[str, Json]:
     """Render the parameters of the scheduled run that is due at `logical`. Raise `InvalidWorkflowError` on failure."""
     if not schedule.params:
         return {}
@@ -528,7 +528,7 @@ def render_schedule_params(schedule: Schedule, logical: datetime, eval_budget: T
     }
     problems: list[ValidationProblem] = []
     params: dict[str, Json] = render_value(
-        schedule.params, context, TemplateOutputBudget(eval_budget, _MAX_PARAMS_CHARS), _PARAMS_PATH, problems
+        schedule.params, context, TemplateOutputBudget(_MAX_PARAMS_CHARS), _PARAMS_PATH, problems
     )
     if problems := problems or list(find_non_json(params, _PARAMS_PATH)):
         raise InvalidWorkflowError(format_problems(problems))

@@ -18,19 +18,17 @@ from warrener.core.json_utils import Json
 from warrener.core.validation_messages import MAX_SUGGESTION_CANDIDATES, format_name, suggest_name
 from warrener.workflows.templates.filters import (
     FILTERS,
-    NODE_COST,
     FileList,
-    TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
     check_cpu_limit,
     reject_file_patterns,
     to_text,
+    walk_values,
 )
 
 _MAX_MAGNITUDE = 2**63
-_SUGGESTION_COST, _MAX_SUGGESTION_COST = 30_000, 50_000_000
-"""The cost of comparing one candidate with a missing name, and the total cost above which no name is suggested."""
+_CONTAINERS = (list, tuple, Mapping)
 
 
 class _UndefinedValueError(TemplateError):
@@ -46,7 +44,6 @@ class _UndefinedValueError(TemplateError):
 
 def evaluate(node: nodes.Node, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
     """Return the value of a syntax tree node of a compiled template. The only exception raised is `TemplateError`."""
-    budget.eval_budget.cost += NODE_COST
     try:
         return NODE_EVALUATORS[type(node)](node, context, budget)
     except ZeroDivisionError:
@@ -78,7 +75,7 @@ def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: TemplateOut
     if isinstance(container, Mapping) and isinstance(key, str):
         if key in container:
             return container[key]
-        raise _UndefinedValueError(lambda: _format_missing_key(node.node, container, key, budget.eval_budget))
+        raise _UndefinedValueError(lambda: _format_missing_key(node.node, container, key))
     if isinstance(container, (list, tuple)) and isinstance(key, int) and not isinstance(key, bool):
         if -len(container) <= key < len(container):
             return container[key]
@@ -91,15 +88,12 @@ def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: TemplateOut
     )
 
 
-def _format_missing_key(
-    node: nodes.Node, container: Mapping[str, Json], key: str, eval_budget: TemplateCostBudget
-) -> str:
+def _format_missing_key(node: nodes.Node, container: Mapping[str, Json], key: str) -> str:
     if isinstance(node, nodes.Name) and node.name == "tasks":
         return f"there is no output of task '{format_name(key)}'"
     if key == "output" and container.keys() == {"state"}:
         return f"{_format_node(node)} has no output, because it is {str(container['state']).replace('_', ' ')}"
-    names = [*islice(container, MAX_SUGGESTION_CANDIDATES)] if eval_budget.cost < _MAX_SUGGESTION_COST else []
-    eval_budget.cost += _SUGGESTION_COST * len(names)
+    names = [*islice(container, MAX_SUGGESTION_CANDIDATES)]
     return f"{_format_node(node)} has no '{format_name(key)}'{suggest_name(key, names) or _format_keys(container)}"
 
 
@@ -144,9 +138,6 @@ def _evaluate_filter(node: Any, context: Mapping[str, Json], budget: TemplateOut
     check_cpu_limit()
     if not FILTERS[node.name].accepts_patterns:
         reject_file_patterns(value)
-    budget.eval_budget.consume(
-        sum(len(item) for item in (value, *arguments) if isinstance(item, (str, list, tuple, Mapping)))
-    )
     return FILTERS[node.name].compute(budget, value, *arguments)
 
 
@@ -185,7 +176,8 @@ def _evaluate_comparison(node: Any, context: Mapping[str, Json], budget: Templat
     for operand in node.ops:
         right = evaluate(operand.expr, context, budget)
         check_cpu_limit()
-        budget.eval_budget.consume_values(left, right)
+        if isinstance(left, _CONTAINERS) and isinstance(right, _CONTAINERS):
+            walk_values(left, right)
         try:
             is_true = _COMPARISONS[operand.op](left, right)
         except TypeError:

@@ -1,4 +1,4 @@
-"""Template filters (`{{ value | filter }}`), and the budgets that limit evaluation cost and output size."""
+"""Template filters (`{{ value | filter }}`), and the limit on the size of their output."""
 
 from __future__ import annotations
 
@@ -21,12 +21,6 @@ if TYPE_CHECKING:
 
 MAX_RENDERED_CHARS = 1024 * 1024
 """The maximum number of characters that the templates of one task spec may produce, including intermediate values."""
-MAX_EVALUATION_COST = 32 * 1024 * 1024
-"""The maximum number of characters and items that a run's templates may scan in comparisons, `in` and filters."""
-ITEM_COST = 50
-"""The cost of processing one list item, in `TemplateCostBudget` units."""
-NODE_COST = 300
-"""The cost of evaluating one node or measuring one value. It is added to `cost`, but does not use up the limit."""
 MAX_VALUE_DEPTH = 64
 _VALUES_PER_POLL = 1_000
 _MAX_NUMBER_LENGTH = 40
@@ -34,8 +28,6 @@ _MAX_ROUND_DIGITS = 15
 
 _DATE_FORMAT_PATTERN = re.compile(r"(?:%[YmdeHIMSfjyUWVGuwabABpZz%]|[^%])*")
 _MAX_DATE_FORMAT_LENGTH = 500
-_TIME_COST = 2_000
-"""The cost of computing one timestamp, in `TemplateCostBudget` units."""
 
 
 class TemplateError(ValueError):
@@ -91,62 +83,30 @@ def check_cpu_limit() -> None:
         raise TemplateError(error)
 
 
-class TemplateCostBudget:
-    """Limits how much data templates may scan. All task specs of a run share one budget.
+def walk_values(*values: Json) -> None:
+    """Visit all nested items of JSON values, and raise `TemplateError` at the CPU limit.
 
-    The unit of cost is the time that it takes to scan one character. `cost` accumulates the total cost of planning the
-    run, including work that does not count against the limit.
+    Call this before an operation that visits them too, but cannot be interrupted. A short template can build a list
+    that refers to a large value thousands of times.
     """
-
-    def __init__(self, limit: int = MAX_EVALUATION_COST) -> None:
-        self._remaining = limit
-        self.cost = 0
-
-    def consume(self, size: int) -> None:
-        """Deduct `size` scanned characters from the remaining budget. Raise `TemplateError` if it is exceeded."""
-        self.cost += size
-        self._remaining -= size
-        if self._remaining < 0:
-            raise TemplateError(
-                f"the templates of a run may scan at most {MAX_EVALUATION_COST:,} characters in total; "
-                "use smaller values or fewer templates"
-            )
-
-    @property
-    def is_exhausted(self) -> bool:
-        """Whether the budget has been exceeded. Every further template would fail with the same message."""
-        return self._remaining < 0
-
-    def add_cost(self, cost: int) -> None:
-        """Add to the total `cost` without reducing the remaining budget. This is for work that has its own limit."""
-        self.cost += cost
-
-    def consume_values(self, *values: Json) -> None:
-        """Deduct the cost of scanning JSON values, including all nested items, from the remaining budget."""
-        pending, visited = list(values), 0
-        while pending:
-            if not (visited := visited + 1) % _VALUES_PER_POLL:
-                check_cpu_limit()
-            item = pending.pop()
-            self.cost += NODE_COST
-            if isinstance(item, str):
-                self.consume(len(item))
-            elif isinstance(item, (list, tuple)):
-                self.consume(ITEM_COST * len(item))
-                pending.extend(item)
-            elif isinstance(item, Mapping):
-                self.consume(2 * ITEM_COST * len(item))
-                pending.extend(item)
-                pending.extend(item.values())
+    pending = list(values)
+    visited = 0
+    while pending:
+        visited += 1
+        if not visited % _VALUES_PER_POLL:
+            check_cpu_limit()
+        item = pending.pop()
+        if isinstance(item, (list, tuple)):
+            pending.extend(item)
+        elif isinstance(item, Mapping):
+            pending.extend(item.values())
 
 
 class TemplateOutputBudget:
-    """Limits how many characters the templates of one task spec may produce. `eval_budget` limits what they scan."""
+    """Limits how many characters the templates of one task spec may produce."""
 
-    def __init__(self, eval_budget: TemplateCostBudget, characters: int = MAX_RENDERED_CHARS) -> None:
-        """Create a budget. `eval_budget` is required, so that no template escapes the budget of the whole input."""
+    def __init__(self, characters: int = MAX_RENDERED_CHARS) -> None:
         self._remaining_chars = characters
-        self.eval_budget = eval_budget
 
     def consume(self, characters: int) -> None:
         """Deduct a number of output characters from the remaining budget. Raise `TemplateError` if it is exceeded."""
@@ -168,7 +128,6 @@ def charge_value_size(value: Json, budget: TemplateOutputBudget) -> None:
         if not (visited := visited + 1) % _VALUES_PER_POLL:
             check_cpu_limit()
         item, depth = pending.pop()
-        budget.eval_budget.cost += NODE_COST
         if depth > MAX_VALUE_DEPTH:
             raise TemplateError(f"a value is nested more than {MAX_VALUE_DEPTH} levels deep")
         if isinstance(item, str):
@@ -216,7 +175,6 @@ def _filter_tojson(budget: TemplateOutputBudget, value: Json) -> str:
 def _filter_join(budget: TemplateOutputBudget, value: Json, separator: Json = "") -> str:
     separator_text = to_text(separator, budget)
     items = [to_text(item, budget) for item in _require_list(value, "join")]
-    budget.eval_budget.cost += ITEM_COST * len(items)
     budget.consume(sum(map(len, items)) + len(separator_text) * len(items))
     return separator_text.join(items)
 
@@ -224,7 +182,6 @@ def _filter_join(budget: TemplateOutputBudget, value: Json, separator: Json = ""
 def _filter_prefix(budget: TemplateOutputBudget, value: Json, option: Json) -> FileList:
     flag, words = _require_string(option, "prefix"), FileList(())
     for item in value if isinstance(value, (list, tuple)) else [value]:
-        budget.eval_budget.consume(ITEM_COST)
         text = to_text(item, budget)
         words.extend(map(budget.consume_text, [flag + text] if flag.endswith("=") else [flag, text]))
     return words
@@ -232,7 +189,6 @@ def _filter_prefix(budget: TemplateOutputBudget, value: Json, option: Json) -> F
 
 def _filter_split(budget: TemplateOutputBudget, value: Json) -> list[str]:
     text = budget.consume_text(_require_string(value, "split"))
-    budget.eval_budget.consume(NODE_COST * len(text))  # The lexer takes one character at a time.
     try:
         return shlex.split(text)
     except ValueError as error:
@@ -272,7 +228,6 @@ def _format_date(budget: TemplateOutputBudget, value: Json, format_spec: Json = 
 def _filter_date(budget: TemplateOutputBudget, value: Json, *format_spec: Json) -> Json:
     if not isinstance(value, (list, tuple)):
         return _format_date(budget, value, *format_spec)
-    budget.eval_budget.consume(_TIME_COST * len(value))
     return [_format_date(budget, item, *format_spec) for item in value]
 
 
@@ -281,7 +236,6 @@ def _filter_shift(budget: TemplateOutputBudget, *arguments: Json) -> Json:
         found = time_filters.shift(*arguments)
     except ValueError as problem:
         raise TemplateError(f"the filter 'shift': {problem}") from problem
-    budget.eval_budget.consume(_TIME_COST)
     charge_value_size(found, budget)
     return found
 
@@ -381,7 +335,6 @@ def _build_path_filter(name: str, compute: Callable[[str], str]) -> TemplateFilt
     def apply_to_all(budget: TemplateOutputBudget, value: Json) -> Json:
         if not isinstance(value, (list, tuple)):
             return apply(budget, value)
-        budget.eval_budget.consume(ITEM_COST * len(value))
         parts = [apply(budget, path) for path in value]
         return FileList(parts) if isinstance(value, FileList) else parts
 

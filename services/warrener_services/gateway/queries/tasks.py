@@ -36,7 +36,6 @@ from warrener.workflows.planning.unresolved_spec import (
     resolve_spec,
 )
 from warrener.workflows.spec.directory import to_wildcards
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.queries.runs import build_map_views, build_task_view, build_task_views, build_views
 
 _CHANGE_CURSOR = re.compile(r"([0-9]{1,18})-([0-9a-f]{8})")
@@ -127,9 +126,8 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
 
     def render(granted: dict[str, Json] | None = None) -> dict[str, Json]:
         try:
-            budget = TemplateCostBudget()
-            ends = load_task_results(tx, task.run, spec, eval_budget=budget)
-            return resolve_spec(spec, ends, attempt=attempt, granted=granted, eval_budget=budget)
+            ends = load_task_results(tx, task.run, spec)
+            return resolve_spec(spec, ends, attempt=attempt, granted=granted)
         except TaskFailedError as error:  # The upstream outputs have changed since then.
             raise NotFoundError(
                 f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"
@@ -153,8 +151,8 @@ def render_task_spec(tx: Transaction, task: TaskRow) -> dict[str, Json]:
     """Return a task's spec with its templates rendered. Raise `TaskFailedError` if that is impossible."""
     if not (spec := parse_unresolved_spec(task)):
         return task.parse_spec()
-    results = load_task_results(tx, task.run, spec, eval_budget=TemplateCostBudget())
-    return resolve_spec(spec, results, attempt=max(1, task.attempt), eval_budget=TemplateCostBudget())
+    results = load_task_results(tx, task.run, spec)
+    return resolve_spec(spec, results, attempt=max(1, task.attempt))
 
 
 def list_task_layers(tx: Transaction, task: TaskRow) -> list[Layer]:

@@ -19,7 +19,6 @@ from warrener.workflows.planning.run_admission import get_run_context
 from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
 from warrener.workflows.templates.compiler import estimate_parse_time_s
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.permissions import current_access
@@ -67,7 +66,7 @@ async def _plan_submission(
 def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[DryRunCall]) -> RunPlan:
     """Return a plan with the calls of a Python workflow in place of its tasks. Each is planned as a scheduler would."""
     header = {name: value for name, value in definition.definition.items() if name in SHARED_FIELDS}
-    tasks, budget = dict[str, TaskPlan](), TemplateCostBudget()
+    tasks = dict[str, TaskPlan]()
     for call in calls:
         if call.name in tasks or "needs" in call.task or "for_each" in call.task:
             raise InvalidRequestError(f"calls: {call.name} is not a valid call")
@@ -76,7 +75,7 @@ def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[D
             {**header, "tasks": {"call": fields}},
             locate=lambda path, name=call.name: format_path((name, *path[2:])),  # type: ignore[misc]
         )
-        task, *builders = one.plan({}, run=plan.run, eval_budget=budget).tasks
+        task, *builders = one.plan({}, run=plan.run).tasks
         spec = {**task.spec, "task": call.name} if task.is_unresolved else task.spec
         for builder in builders:
             spec["task_numbers"] = {builder.name: tasks.setdefault(builder.name, replace(builder, n=len(tasks))).n}

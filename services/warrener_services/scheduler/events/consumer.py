@@ -91,7 +91,6 @@ class PendingEventBatches:
 ENTRY_BATCH_SIZE = 500
 _LATEST_KEY = "latest"
 _MAX_DETAIL_LENGTH = 500
-_ENTRY_COST, _CHARACTER_COST = 50_000, 50
 _SHORT_RETRY_DELAY = timedelta(seconds=0.1)
 
 
@@ -201,15 +200,15 @@ class EventConsumer:
         With `may_stop`, parsing stops when it has used up a budget of its own, which leaves time to process those
         entries.
         """
-        journal, initial_cost, found = self._journal, self._journal.cost, dict[int, ParsedEventJournalEntry | None]()
+        journal = self._journal
+        found: dict[int, ParsedEventJournalEntry | None] = {}
         for entry in entries:
-            with journal.open_budget() as eval_budget:
-                found[entry.offset] = parse_entry(self._rule, entry, eval_budget)
-            journal.cost += _ENTRY_COST + _CHARACTER_COST * (len(entry.body) + len(self._row.rule))
+            with journal.limit_cpu():
+                found[entry.offset] = parse_entry(journal, self._rule, entry)
             if may_stop and journal.is_over_budget:
                 break
         if may_stop:
-            journal.reset_budget(initial_cost)
+            journal.reset_budget()
         self._parsed |= found
         return len(found)
 

@@ -35,7 +35,7 @@ from warrener.db.rows.events import DatasetReadRow, EventConsumerRow, EventJourn
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import RunOrigin, WorkflowDeploymentRow, build_schedule_name
 from warrener.events.datasets import DatasetAnnouncement, announce
-from warrener.events.journal import MAX_SUBSCRIPTIONS, EventJournal, publish_event
+from warrener.events.journal import EventJournal, publish_event
 from warrener.events.topics import format_topic, get_display_name
 from warrener.external.base import DatasetVersionAnnounced, ExternalJobAdapter, ExternalJobEnded
 from warrener.external.registry import call_with_timeout, get_adapter, wrap_plugin_errors
@@ -48,7 +48,7 @@ from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_ac
 from warrener.workflows.spec.secrets import validate_secret_params
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig, load_active_targets
 from warrener.workflows.templates.compiler import compile_expression, compile_template, evaluate_condition, render_value
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
+from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line, wrap_template_errors
 
 
@@ -80,10 +80,10 @@ class ParsedEventJournalEntry(NamedTuple):
 
 
 def parse_entry(
-    rule: Mapping[str, Json], entry: EventJournalEntryRow, eval_budget: TemplateCostBudget
+    journal: EventJournal, rule: Mapping[str, Json], entry: EventJournalEntryRow
 ) -> ParsedEventJournalEntry | None:
     """Parse an entry according to a consumer's rule. Return None if the entry is irrelevant to the trigger."""
-    body, budget = json.loads(entry.body), TemplateOutputBudget(eval_budget=eval_budget)
+    body, budget = json.loads(entry.body), TemplateOutputBudget()
     found = ParsedEventJournalEntry(entry, {}, root=body.get("root"))
     if "datasets" in rule:
         value = body["value"]
@@ -103,7 +103,7 @@ def parse_entry(
         if system := rule.get("map", {}).get("external"):
             with wrap_plugin_errors(f"the filter of {system}"):
                 is_relevant = partial(get_adapter(system).filter, context["event"], context["headers"])
-                if not call_with_timeout(system, is_relevant, eval_budget.add_cost):
+                if not call_with_timeout(system, is_relevant, journal.add_time):
                     return found._replace(outcome=EventDeliveryOutcome.FILTERED)
         return found._replace(context=context, key=_evaluate_key(rule, context, budget) or found.key)
     except TaskFailedError as error:
@@ -139,7 +139,6 @@ def _evaluate_key(rule: Mapping[str, Json], context: Mapping[str, Json], budget:
     return key
 
 
-_RUN_COST, _NOTIFICATION_COST, _COPY_CHARACTER_COST = 500_000, 50_000, 50
 _MAX_NOTIFICATIONS = 1_000
 
 
@@ -160,6 +159,10 @@ class RunCreationContext:
     quota_tracker: RunQuotaTracker = field(default_factory=RunQuotaTracker)
     active_policy: ActiveSchedulingPolicy = field(default_factory=ActiveSchedulingPolicy)
     active_targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
+
+
+_ANNOUNCEMENT_BATCH_SIZE = 50
+"""Announcements are written in batches of this size, so that the time slice sees the copying to subscriptions."""
 
 
 class EventConsumerActions:
@@ -211,8 +214,8 @@ class EventConsumerActions:
         context = {**entries[-1].context, "key": entries[-1].key}
         if entries[-1].version is not None:
             context["announcements"] = [entry.context["announcement"] for entry in entries]
-        with journal.open_budget() as eval_budget:
-            budget = TemplateOutputBudget(eval_budget=eval_budget)
+        with journal.limit_cpu():
+            budget = TemplateOutputBudget()
             if "run" in fields:
                 return self._start_run(entries, self._build_run_request(context, budget, entries[-1].entry.offset))
             root = entries[-1].root  # Only sources have the other actions, and they handle one event at a time.
@@ -238,21 +241,24 @@ class EventConsumerActions:
         journal.changes.runs.new = [*journal.changes.runs.new, *self.runs]
         journal.shards_to_wake.update(run.shard for run in self.runs)
         journal.rows.reads.put(*self._reads, keep_existing=True)
-        if self._announced:
-            announce(journal, self._consumer.project, self._announced)
+        self._write_announcements()
 
     def _announce(self, announcement: DatasetAnnouncement) -> None:
-        """Queue a data set announcement, and count the cost of copying it to each subscription."""
         self._announced.append(announcement)
-        self._journal.cost += _COPY_CHARACTER_COST * len(dump_json(announcement)) * self._subscription_count
+        if len(self._announced) >= _ANNOUNCEMENT_BATCH_SIZE:
+            self._write_announcements()
+
+    def _write_announcements(self) -> None:
+        if self._announced:
+            announce(self._journal, self._consumer.project, self._announced)
+            self._announced = []
 
     def _handle_notifications(self, system: str, event: Json, root: RunId | None) -> None:
         """Record the finished jobs and new data that an external system's adapter finds in an event."""
         journal, jobs_topic = self._journal, format_topic("jobs", self._consumer.project, system)
-        with wrap_plugin_errors(f"the notifications of {system}"), journal.open_budget() as eval_budget:
+        with wrap_plugin_errors(f"the notifications of {system}"), journal.limit_cpu():
             adapter = get_adapter(system)
-            found = call_with_timeout(system, partial(_collect_notifications, adapter, event), eval_budget.add_cost)
-        journal.cost += _NOTIFICATION_COST * len(found)
+            found = call_with_timeout(system, partial(_collect_notifications, adapter, event), journal.add_time)
         for notification in found:
             if isinstance(notification, ExternalJobEnded):
                 journal.append(
@@ -299,18 +305,15 @@ class EventConsumerActions:
         if problems := [*validate_secret_params(self._action["params"], definition.params, ("map", "params"))]:
             raise InvalidWorkflowError(format_problems(problems))
         planner = SubmissionPlanner(definition, len(self.runs))
-        try:
-            run = planner.create_run(
-                owner,
-                request,
-                now=journal.now,
-                shards=run_factory.shards,
-                rng=run_factory.rng,
-                project=self._consumer.project,
-            )
-            planner.plan(run, request.params)
-        finally:
-            journal.cost += planner.cost + _RUN_COST
+        run = planner.create_run(
+            owner,
+            request,
+            now=journal.now,
+            shards=run_factory.shards,
+            rng=run_factory.rng,
+            project=self._consumer.project,
+        )
+        planner.plan(run, request.params)
         if self._is_latest:  # Admission enforces the limit, because an earlier run may restart at the same time.
             run.origin, run.origin_max, run.waits_for = RunOrigin("trigger", self._consumer.name), 1, "origin"
         run.trigger_chain, run.target = self._extend_chain(entries), run_factory.default_target
@@ -361,10 +364,6 @@ class EventConsumerActions:
             f"map.params: {owner} has a personal account on the target {target}, so {author.name} may not choose the "
             f"parameters; ask {owner} or an administrator to apply the source"
         )
-
-    @cached_property
-    def _subscription_count(self) -> int:
-        return self._journal.rows.subscriptions.count(MAX_SUBSCRIPTIONS, project=self._consumer.project)
 
     @cached_property
     def _last_run(self) -> RunRow | None:

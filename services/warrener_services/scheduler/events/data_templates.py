@@ -26,14 +26,13 @@ from warrener.scheduling.dataset_partitions import validate_partition_path
 from warrener.scheduling.timetables.relative_windows import parse_window
 from warrener.workflows.spec.data_fields import CONDITION_TEMPLATE_FIELDS, SELF_WORKFLOW, get_condition_type
 from warrener.workflows.templates.compiler import Template, compile_expression, compile_template
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget, to_text
+from warrener.workflows.templates.filters import TemplateOutputBudget, to_text
 from warrener.workflows.templates.time_filters import to_zoned_time
 
 TemplateContext = Mapping[str, Json]
 _MAX_FIELD_LENGTHS = {"key": 200, "digest": 200}
 _MAX_TEXT_LENGTH, _MAX_CONDITIONS_LENGTH = 2_000, 256 * 1024
 _MAX_SUMMARY_LENGTH = 120
-_PATH_COST, _MAX_COST = 5_000, 200_000_000
 
 
 @contextmanager
@@ -53,11 +52,9 @@ def render_line(template: Template, context: TemplateContext, budget: TemplateOu
     return validate_partition_path(text) if field == "dataset" else text
 
 
-def render_conditions(
-    awaits: Json, context: TemplateContext, run: RunRow, eval_budget: TemplateCostBudget
-) -> list[Condition]:
+def render_conditions(awaits: Json, context: TemplateContext, run: RunRow) -> list[Condition]:
     """Render wait conditions for the event processor. Raise `TaskFailedError` if a template fails."""
-    found, budget = [], TemplateOutputBudget(eval_budget=eval_budget)
+    found, budget = [], TemplateOutputBudget()
     for n, condition in enumerate(awaits):
         with wrap_template_errors(f"awaits[{n}].{get_condition_type(condition)}"):
             rendered = _render_condition(condition, context, run, budget)
@@ -94,8 +91,7 @@ def _render_condition(
     if "dataset" in condition:
         template = compile_template(condition["dataset"])
         steps = _list_partition_contexts(condition, run)
-        budget.eval_budget.consume(_PATH_COST * len(steps))
-        paths = [*dict.fromkeys(_render_data_path(template, {**context, **step}, budget) for step in steps)]
+        paths = [*dict.fromkeys(render_line(template, {**context, **step}, budget, "dataset") for step in steps)]
         if condition.get("at_least", 0) > len(paths):
             raise ValueError(
                 f"the condition can never be met: at_least is {condition['at_least']}, "
@@ -117,12 +113,6 @@ def _render_condition(
             "tasks": {name: entry for name, entry in context["tasks"].items() if name in references.tasks},
         }
     return {**filled, "names": condition["event"]}
-
-
-def _render_data_path(template: Template, context: TemplateContext, budget: TemplateOutputBudget) -> str:
-    if budget.eval_budget.cost > _MAX_COST:
-        raise ValueError("the partition paths take too long to render; use a shorter template or a smaller window")
-    return render_line(template, context, budget, "dataset")
 
 
 def _get_logical_time(run: RunRow) -> datetime:

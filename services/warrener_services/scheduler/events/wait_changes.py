@@ -22,7 +22,6 @@ from warrener.events.topics import format_wait_name
 from warrener.scheduling.alerts import Alert, AlertKind
 
 _MAX_TASKS_PER_WAIT = 100
-_COPY_COST, _CHARACTER_COST = 100_000, 10
 
 
 class WaitChangeSet:
@@ -66,7 +65,6 @@ class WaitChangeSet:
         names = [format_wait_name(TaskRef(leader.run, n), DeferredWaitType.AWAITS) for n in leader.task_numbers]
         self._load(names)
         self.current |= {other: self.current[other].with_state_of(leader) for other in names if other in self.current}
-        self._journal.cost += len(names) * (_COPY_COST + _CHARACTER_COST * len(leader.conditions + leader.progress))
 
     def close(self, wait: TaskWaitRow) -> None:
         """Mark a task's wait as ended. The wait's row is kept as long as its run."""

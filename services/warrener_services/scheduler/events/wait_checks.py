@@ -33,7 +33,6 @@ from warrener_services.scheduler.events.wait_changes import WaitChangeSet
 
 _SUCCESS_REASONS = (TaskWakeReason.MET, TaskWakeReason.LEAD, TaskWakeReason.HIT)
 _MAX_MESSAGE_LENGTH, _MAX_VALUE_LENGTH = 900, 512 * 1024
-_WAIT_COST, _CHARACTER_COST = 50_000, 100
 _MAX_SEARCHES = 20_000
 _VALUE_TOO_LONG_MESSAGE = f"the awaited values exceed {_MAX_VALUE_LENGTH:,} characters; await fewer or smaller ones"
 _TOO_MANY_SEARCHES_MESSAGE = (
@@ -93,7 +92,6 @@ def check_waits(
             )
         else:
             waits.current[wait.name] = _update_pending_wait(journal, wait, conditions, results)
-        journal.cost += _WAIT_COST + _CHARACTER_COST * (len(wait.conditions) + len(waits.current[wait.name].progress))
         used_s = journal.cpu_clock() - started_s
         by_owner_s[wait.owner] += used_s
         by_run_s[wait.root] += used_s
@@ -113,7 +111,6 @@ def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, res
     value = dump_json(result.value)
     if len(value) > _MAX_VALUE_LENGTH:
         reason, message, value = TaskWakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE, "null"
-    journal.cost += _CHARACTER_COST * len(value)
     waits.close(wait._replace(message=message))
     journal.changes.events.wakeups.append(
         TaskWakeupRow(0, get_run_shard(wait.run), wait.run, wait.n, wait.ticket, reason, message, value, wait.followers)

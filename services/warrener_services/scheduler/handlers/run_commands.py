@@ -237,10 +237,9 @@ def _change_queued_run(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> No
     changed = replace(run, params=dump_json(params), priority=detail.get("priority", run.priority))
     try:
         definition = tick.runs.load_definition(run.digest, text)
-        budget = tick.cost.new_evaluation_budget()
-        tick.prepare_plan(definition.plan(json.loads(changed.params), run=get_run_context(changed), eval_budget=budget))
+        tick.prepare_plan(definition.plan(json.loads(changed.params), run=get_run_context(changed)))
         if run.concurrency is not None and "params" in detail:
-            key = definition.get_concurrency_key(params, get_run_context(run), tick.cost.new_evaluation_budget())
+            key = definition.get_concurrency_key(params, get_run_context(run))
             if f"{run.project}/{key}" != run.concurrency:
                 raise InvalidStateError("this would alter its `concurrency` key; cancel it, and submit a new run")
     except InvalidWorkflowError as error:

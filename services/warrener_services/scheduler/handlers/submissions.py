@@ -29,7 +29,6 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan
 from warrener.workflows.planning.run_admission import SubmissionPlanner, get_run_context
 from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.lifecycle.admission import (
     cancel_waiting_run,
     check_admission,
@@ -55,8 +54,6 @@ _TOO_COSTLY_MESSAGE = (
     "workflow: its templates take too long to parse for a submission over the broker; "
     "submit it through the gateway, or use fewer distinct templates"
 )
-_COST_PER_CHARACTER = 1_000
-"""The planning cost of parsing one character of a definition. One unit of cost is the time to scan one character."""
 
 
 def check_reply_to(delivery: BrokerDelivery) -> None:
@@ -115,7 +112,6 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
         definition = WorkflowDefinition.parse_json(text)
         problems = check_limits(tick, definition)
     except InvalidWorkflowError as error:
-        tick.cost.planning += _COST_PER_CHARACTER * len(text)
         # Only the first result lists all problems. Repeating them for every run would make the reply too large.
         return [
             SubmissionResult(key=run.key, problems=list(error.problems[: None if n == 0 else 1]))
@@ -129,7 +125,6 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
         # Allow twice the usual share, because the next tick has to parse the message again.
         if tick.config.cpu_clock() - parsed_s > 2 * TIER_SHARE_S:
             break
-    tick.cost.planning += _COST_PER_CHARACTER * len(text) + planner.cost
     if any(result.new and result.run for result in results):
         tick.runs.save_definition(definition)
     return results
@@ -138,7 +133,6 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
 def accept_generated_run(tick: Tick, run: RunRow, text: str) -> None:
     """Accept a run that this scheduler has created from a stored definition."""
     tick.runs.add(run)
-    tick.cost.planning += _COST_PER_CHARACTER * len(text)
     if _should_expand_now(tick, run):
         expand_accepted_run(tick, run, text)
 
@@ -199,13 +193,10 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
     if text is None or run.tasks or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
         tick.runs.expand_in_chunks(run)
         return
-    work = TemplateCostBudget()
     try:
         with CpuTimeLimit(tick.config.cpu_clock, MAX_INLINE_PARSE_S) as limit:
             plan = tick.prepare_plan(
-                tick.runs.load_definition(run.digest, text).plan(
-                    json.loads(run.params), run=get_run_context(run), eval_budget=work
-                )
+                tick.runs.load_definition(run.digest, text).plan(json.loads(run.params), run=get_run_context(run))
             )
     except InvalidWorkflowError as error:
         if limit.exceeded:
@@ -213,8 +204,6 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
         else:  # The run was accepted by a different software version, or under a different targets file.
             _fail_unplannable_run(tick, run, str(error))
         return
-    finally:
-        tick.cost.planning += work.cost
     _start_expansion(tick, run, plan)
 
 

@@ -116,7 +116,7 @@ class CallAppender:
                 *(validate_run_windows(tick.tx, run, windows) if windows else ()),
             ]:
                 raise InvalidWorkflowError(problems)  # noqa: TRY301 - it gets the same treatment
-            plan = definition.plan({}, run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget())
+            plan = definition.plan({}, run=get_run_context(run))
             return [*reversed(tick.prepare_plan(_add_arguments(plan, arguments)).tasks)]
         except InvalidWorkflowError as error:
             raise InvalidWorkflowError([_CALL_PREFIX.sub("", problem) for problem in error.problems]) from None

@@ -62,8 +62,7 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Js
     """
     unresolved_spec = parse_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
-    budget = tick.cost.new_evaluation_budget()
-    text = resolve_spec_once(unresolved_spec, results, attempt=attempt, granted=granted, eval_budget=budget)
+    text = resolve_spec_once(unresolved_spec, results, attempt=attempt, granted=granted)
     return _check_size(row, text)
 
 

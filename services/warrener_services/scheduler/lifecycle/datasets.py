@@ -45,7 +45,7 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
         path = f"{product['dataset'].partition('/')[0]}/{ANY_KEY}"
         if tick.cpu.allows(row):
             with tick.cpu.step(row), suppress(ValueError):
-                budget = TemplateOutputBudget(eval_budget=tick.cost.new_evaluation_budget())
+                budget = TemplateOutputBudget()
                 path = render_line(
                     compile_template(product["dataset"]), build_context(unresolved_spec, {}), budget, "dataset"
                 )
@@ -105,7 +105,7 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             "attempt": row.attempt,
         }
         run = tick.runs.read(row.run)
-        budget = TemplateOutputBudget(eval_budget=tick.cost.new_evaluation_budget())
+        budget = TemplateOutputBudget()
         producer = {
             "by": f"workflow {run.workflow}",
             "run": row.run,

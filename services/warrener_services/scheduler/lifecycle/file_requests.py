@@ -382,8 +382,8 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
         spec = json.loads(build_attempt_spec(tick, producer, max(1, producer.attempt)))
         policy = policy.model_copy(update={"auto_memory": None})
     elif producer.templated:
-        results, budget = tick.get_upstream_results(producer.run, spec), tick.cost.new_evaluation_budget()
-        spec = resolve_spec(spec, results, attempt=max(1, producer.attempt), eval_budget=budget)
+        results = tick.get_upstream_results(producer.run, spec)
+        spec = resolve_spec(spec, results, attempt=max(1, producer.attempt))
     helper = add_helper(tick, producer, RECREATE_SUFFIX, spec or producer.parse_spec(), policy, key=key)
     helper.kind, helper.slots, helper.due_at = TaskKind.JOB, producer.slots, tick.now
     helper.cache_miss = f"{reader.name.removesuffix(RECREATE_SUFFIX)} needs its output, which is no longer stored"

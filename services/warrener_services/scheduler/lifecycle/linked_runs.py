@@ -376,7 +376,7 @@ def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
 def _render(tick: Tick, row: TaskRow) -> dict[str, Json]:
     if not (spec := parse_unresolved_spec(row)):
         return row.parse_spec()
-    return render_cached_spec(spec, tick.get_upstream_results(row.run, spec), tick.cost.new_evaluation_budget())
+    return render_cached_spec(spec, tick.get_upstream_results(row.run, spec))
 
 
 def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | None = None) -> CacheKey:
@@ -392,7 +392,6 @@ def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | 
         input_digest=input_digest,
         input_parts={},
         upstream={} if row.policy.is_call else _list_upstream(tick, row, until),
-        eval_budget=tick.cost.new_evaluation_budget(),
     )
 
 

@@ -40,8 +40,6 @@ from warrener_services.scheduler.tick.tick import Tick
 _MAX_STORED_BYTES = 2 * MAX_ITEM_FILE_BYTES
 _MIN_PAGE_BYTES = 8_192
 """The minimum size charged for a page, because each page costs an attempt and a query when the list is built."""
-_COST_PER_LINE, _COST_PER_BYTE = 2_000, 20
-"""The evaluation cost of joining pages into a list. One unit of cost is the time to scan one character."""
 
 
 def is_reader(row: TaskRow) -> bool:
@@ -149,7 +147,6 @@ def join_pages(tick: Tick, reader: TaskRow) -> Sequence[Json]:
     if not request.is_complete:
         reason = reader.message or f"{reader.name} was stopped"
         raise TaskFailedError(FailureCause.ERROR, reason)
-    tick.cost.evaluation += _COST_PER_LINE * request.item_count + _COST_PER_BYTE * request.item_bytes
     return request.join_pages(
         [entry for page in tick.tx.maps.list_chunks(reader.ref) for entry in json.loads(page.items)]
     )

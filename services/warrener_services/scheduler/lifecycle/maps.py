@@ -73,10 +73,8 @@ EMPTY_SPEC = "{}"
 
 Storing the templates and their parameters for each of many skipped items would fill the database.
 """
-_COST_PER_BYTE = 50
-"""The evaluation cost of writing one byte of a spec. One unit of cost is the time to scan one character."""
-_BUILD_STEPS, _COST_PER_BUILD_STEP = 500, 5_000
-"""The number of steps of `build_items` between two checks of the tick's budgets, and the evaluation cost of each."""
+_BUILD_STEPS = 500
+"""The number of steps of `build_items` between two checks of the tick's CPU budget."""
 _LOOKUP_WINDOW = 200
 """When only this many items of a throttled, cached map are unfinished, as many more are looked up together."""
 _CANCEL_BATCH_SIZE = 2_000
@@ -113,17 +111,12 @@ def _build_and_open(
         if has_reader(fields):
             listed = join_pages(tick, tick.tx.tasks.load([reader])[reader])
         context, linked = build_context(unresolved_spec, results), load_linked_items(tick, row.run, fields)
-        budget = tick.cost.new_evaluation_budget()
-        active_map.builder = _to_chunks(
-            build_items(unresolved_spec, context, linked, listed=listed, eval_budget=budget)
-        )
+        active_map.builder = _to_chunks(build_items(unresolved_spec, context, linked, listed=listed))
     try:
         for step in itertools.count(1):
             next(active_map.builder)
-            if step % _BUILD_STEPS == 0:
-                tick.cost.evaluation += _BUILD_STEPS * _COST_PER_BUILD_STEP
-                if tick.cost.is_over_budget or not tick.cpu.allows(row):
-                    return False
+            if step % _BUILD_STEPS == 0 and not tick.cpu.allows(row):
+                return False
     except StopIteration as stop:
         size, chunks = stop.value
     except TemplateError as problem:
@@ -258,7 +251,7 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
 def advance_maps(tick: Tick) -> None:
     """Start more items of the pending maps, or finish them. Work that does not fit in this tick is postponed."""
     postponed: list[TaskRef] = []
-    while not (tick.is_full or tick.cost.is_over_budget) and (active_map := tick.state.maps.pop_pending()) is not None:
+    while not tick.is_full and (active_map := tick.state.maps.pop_pending()) is not None:
         run = tick.runs.get_for_update(active_map.row.run)
         if (
             run is None
@@ -341,7 +334,7 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     number = min(count_startable_items(row, active_map.policy, is_queue_short=is_short), capacity)
     started = 0
     while started < number and (items := _list_next_items(tick, active_map, 1)):
-        if tick.is_full or tick.cost.is_over_budget or (started and not tick.cpu.allows(run)):
+        if tick.is_full or (started and not tick.cpu.allows(run)):
             tick.maps.postponed.add(row.ref)
             break
         _start_item(tick, active_map, template, items[0])
@@ -379,7 +372,7 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
         edges += len(refs)
     rows, started = tick.tasks.load({ref for _, refs in startable for *_, ref in refs}), 0
     for item, refs in startable:
-        if tick.is_full or tick.cost.is_over_budget or (started and not tick.cpu.allows(run)):
+        if tick.is_full or (started and not tick.cpu.allows(run)):
             break
         upstream = [(link, is_first, tick.tasks.get_current(rows[ref])) for link, is_first, ref in refs]
         _start_linked_item(tick, active_map, template, item, upstream)
@@ -405,7 +398,7 @@ def _start_linked_item(
         for link, is_first, upstream in upstream_items
         if link.is_followed and is_first and template.may_read(link.task)
     }
-    _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_items=numbers))
+    _set_unresolved_spec(row, build_item_spec(template.unresolved_spec, item, upstream_items=numbers))
     row.unmet_needs = len(upstream_items)
     active_map.row.created += 1
     tick.tasks.insert(row)
@@ -475,9 +468,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
     active_map.row.created += 1
     tick.tasks.insert(row)
     try:
-        if not evaluate_when(
-            unresolved_spec, template.upstream_results, named, eval_budget=tick.cost.new_evaluation_budget()
-        ):
+        if not evaluate_when(unresolved_spec, template.upstream_results, named):
             tick.transition(
                 row,
                 TaskTransition.SKIP,
@@ -486,17 +477,15 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             )
             return
         if "item_data" in unresolved_spec:
-            _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
+            _set_unresolved_spec(row, build_item_spec(unresolved_spec, item))
             tick.maps.unstarted_items.append(row)
             return
         row.spec = serialize_spec(
             row,
-            resolve_spec(
-                unresolved_spec, template.upstream_results, named, eval_budget=tick.cost.new_evaluation_budget()
-            ),
+            resolve_spec(unresolved_spec, template.upstream_results, named),
         )
         if unresolved_spec.get("attempt"):  # The spec is rendered again for each attempt.
-            _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
+            _set_unresolved_spec(row, build_item_spec(unresolved_spec, item))
     except (TaskFailedError, TemplateError) as error:
         row.spec, row.templated = EMPTY_SPEC, False
         tick.fail(row, FailureCause.TEMPLATE, str(error))
@@ -507,10 +496,9 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
         tick.maps.unstarted_items.append(row)
 
 
-def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
-    """Give a new map item a spec with unrendered templates, and add its size to the tick's cost."""
+def _set_unresolved_spec(row: TaskRow, spec: dict[str, Json]) -> None:
+    """Give a new map item a spec with unrendered templates."""
     row.spec, row.templated = dump_json(spec), True
-    tick.cost.evaluation += _COST_PER_BYTE * len(row.spec)
 
 
 def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:

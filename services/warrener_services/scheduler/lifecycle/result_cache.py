@@ -36,7 +36,7 @@ def iter_with_lookups(tick: Tick, rows: Sequence[TaskRow]) -> Iterator[TaskRow]:
     for start in range(0, len(rows), _LOOKUPS_PER_QUERY):
         batch, keys = rows[start : start + _LOOKUPS_PER_QUERY], dict[TaskRow, tuple[dict[str, Json], CacheKey]]()
         for row in batch:
-            if row.wait_state.input_digest and not tick.cost.is_over_budget and tick.cpu.allows(row):
+            if row.wait_state.input_digest and tick.cpu.allows(row):
                 with tick.cpu.step(row), suppress(TaskFailedError):  # `check_cache` reports it.
                     if (spec := _parse_cached_spec(row)) and (found := compute_task_key(tick, row, spec))[1]:
                         keys[row] = found[0], found[1]

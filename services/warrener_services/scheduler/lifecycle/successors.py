@@ -145,13 +145,13 @@ def _release_if_unneeded(tick: Tick, row: TaskRow) -> None:
 
 def _is_known_to_run(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task's `when` is true. If it cannot be evaluated now, that is left to `start_task`."""
-    if tick.cost.is_over_budget or not tick.cpu.allows(row):
+    if not tick.cpu.allows(row):
         return False
     with tick.cpu.step(row):
         try:
             spec = parse_unresolved_spec(row)
             results = tick.get_upstream_results(row.run, spec)
-            return "gather" in spec or evaluate_when(spec, results, eval_budget=tick.cost.new_evaluation_budget())
+            return "gather" in spec or evaluate_when(spec, results)
         except TaskFailedError:
             return False
 
@@ -348,7 +348,7 @@ def start_task(tick: Tick, row: TaskRow) -> None:
     """Start a task whose dependencies are met: evaluate its conditions and templates, and make it ready."""
     if not row.templated:
         _evaluate_and_start(tick, row)
-    elif tick.cost.is_over_budget or not tick.cpu.allows(row):
+    elif not tick.cpu.allows(row):
         tick.set_timer(row, tick.now)
     else:
         with tick.cpu.step(row):
@@ -392,7 +392,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     is_rendered_later = "cache" in data and not row.policy.has_start_gate
     needs_results = not is_rendered_later or "awaits" in data or unresolved_spec.keys() & {"when", "for_each"}
     results = tick.get_upstream_results(row.run, unresolved_spec) if needs_results else {}
-    if not evaluate_when(unresolved_spec, results, eval_budget=tick.cost.new_evaluation_budget()):
+    if not evaluate_when(unresolved_spec, results):
         tick.transition(
             row,
             TaskTransition.SKIP,
@@ -417,7 +417,6 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
             unresolved_spec,
             results,
             attempt=tick.config.get_next_attempt(row),
-            eval_budget=tick.cost.new_evaluation_budget(),
         ),
     )
     if not unresolved_spec.get("attempt"):
@@ -436,7 +435,7 @@ def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, 
             row,
             TaskTransition.RESOLVE,
             cause=None,
-            output=json.dumps(evaluate_switch(unresolved_spec, results, eval_budget=tick.cost.new_evaluation_budget())),
+            output=json.dumps(evaluate_switch(unresolved_spec, results)),
         )
     else:
         open_map(tick, row, unresolved_spec, results)

@@ -189,9 +189,7 @@ def _load_graph(tick: Tick, run: RunRow) -> TemporaryFileGraph:
     if (graph := known.get(run.id)) is not None and graph.source == (run.digest, run.params):
         return graph
     definition = tick.runs.load_definition(run.digest, tick.runs.get_definition(run.digest) or "{}")
-    plan = definition.plan(
-        json.loads(run.params), run=get_run_context(run), eval_budget=tick.cost.new_evaluation_budget()
-    )
+    plan = definition.plan(json.loads(run.params), run=get_run_context(run))
     writers = {task.name: task.temporary_needs for task in plan.tasks if task.temporary_needs}
     readers: dict[str, dict[str, bool]] = {task.name: {} for task in plan.tasks if task.policy.has_temporary_outputs}
     for reader, needs in writers.items():

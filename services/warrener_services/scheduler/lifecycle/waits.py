@@ -33,8 +33,6 @@ from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_DEFER_TOKENS = 20
-_COST_PER_UPSTREAM_ITEM = 50_000
-"""The evaluation cost of loading one item of an upstream map. One unit of cost is the time to scan one character."""
 
 
 def is_blocked(row: TaskRow) -> bool:
@@ -76,9 +74,7 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
         return True
     run = tick.runs.read(row.run)
     awaits = unresolved_spec["data"]["awaits"]
-    conditions = render_conditions(
-        awaits, build_context(unresolved_spec, results), run, tick.cost.new_evaluation_budget()
-    )
+    conditions = render_conditions(awaits, build_context(unresolved_spec, results), run)
     last, digest = row.wait_state.last_await, compute_short_digest(dump_conditions(conditions))
     if last is None or last.digest != digest:
         last = LastAwaitRecord(digest, tick.now)
@@ -125,7 +121,7 @@ def compute_task_key(
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
     results, state = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state
-    body = render_cached_spec(unresolved_spec, results, tick.cost.new_evaluation_budget())
+    body = render_cached_spec(unresolved_spec, results)
     if state.input_digest is None and needs_input_digests(unresolved_spec, body):
         return body, None
     return body, compute_cache_key(
@@ -136,7 +132,6 @@ def compute_task_key(
         input_digest=state.input_digest or "",
         input_parts=state.input_parts or {},
         upstream=_load_upstream_tickets(tick, row, unresolved_spec),
-        eval_budget=tick.cost.new_evaluation_budget(),
     )
 
 
@@ -156,7 +151,6 @@ def _load_upstream_tickets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
         refs = [ref := TaskRef(row.run, numbers[name])]
         if (map_row := tick.maps.get_row(ref)) is not None:
             refs = [TaskRef(row.run, n) for n in range(map_row.first, map_row.first + map_row.created)]
-            tick.cost.evaluation += _COST_PER_UPSTREAM_ITEM * len(refs)
         rows = tick.tasks.load(refs).values()
         tickets[name] = [
             get_result_ticket(need) for need in rows if need.state is not TaskState.SKIPPED and not need.for_each

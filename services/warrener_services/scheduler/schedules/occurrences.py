@@ -26,10 +26,9 @@ from warrener.scheduling.timetables.schedule import OccurrenceSkipReason, Schedu
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import SubmissionPlanner, get_owner_rejection
 from warrener.workflows.spec.schedule import render_schedule_params
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.handlers.submissions import accept_generated_run
 from warrener_services.scheduler.lifecycle.admission import RunSlotsByOrigin
-from warrener_services.scheduler.tick.tick import MAX_PLANNING_COST, Tick
+from warrener_services.scheduler.tick.tick import Tick
 
 MAX_PER_SCHEDULE = 100
 """The maximum number of occurrences of one schedule per tick, so that it cannot starve the others."""
@@ -44,7 +43,7 @@ class ScheduleOccurrenceBatch:
     """The occurrences that one tick records for a set of schedules."""
 
     def __init__(self, tick: Tick, rows: Collection[ScheduleRow]) -> None:
-        self.tick, self._initial_planning_cost = tick, tick.cost.planning
+        self.tick = tick
         self.occurrences: dict[tuple[str, datetime, str], ScheduleOccurrenceRow] = {}
         self._unread = {
             row.deployed.digest: qualify_workflow(row.deployed.project, row.deployed.workflow)
@@ -63,10 +62,7 @@ class ScheduleOccurrenceBatch:
 
         Submissions do not count, so they cannot starve schedules.
         """
-        return (
-            len(self.occurrences) >= _MAX_OCCURRENCES
-            or self.tick.cost.planning - self._initial_planning_cost >= MAX_PLANNING_COST
-        )
+        return len(self.occurrences) >= _MAX_OCCURRENCES
 
     def must_wait(self, deployed: WorkflowDeploymentRow) -> bool:
         """Return whether a schedule's next run must wait for a later tick. The CPU budget always allows one run."""
@@ -127,21 +123,17 @@ class ScheduleOccurrenceBatch:
         tick = self.tick
         config = self.tick.config
         planner = SubmissionPlanner(definition, len(self.tick.runs.new))
-        work = TemplateCostBudget()
-        try:
-            params = render_schedule_params(schedule, occurrence.logical_time, work)
-            request = RunSubmission(key="occurrence", params=params, logical_time=occurrence.logical_time)
-            run = planner.create_run(
-                deployed.owner,
-                request,
-                now=tick.now,
-                shards=config.shards,
-                rng=config.rng,
-                project=deployed.project,
-                shard=get_schedule_shard(occurrence.schedule, config.shards),
-            )
-        finally:
-            tick.cost.planning += work.cost + planner.cost
+        params = render_schedule_params(schedule, occurrence.logical_time)
+        request = RunSubmission(key="occurrence", params=params, logical_time=occurrence.logical_time)
+        run = planner.create_run(
+            deployed.owner,
+            request,
+            now=tick.now,
+            shards=config.shards,
+            rng=config.rng,
+            project=deployed.project,
+            shard=get_schedule_shard(occurrence.schedule, config.shards),
+        )
         # Including the run's ID guarantees that no other run has this key.
         run.key = f"{run.workflow}@{format_timestamp(occurrence.logical_time)}/{run.id}"
         run.target = config.default_target

@@ -11,7 +11,6 @@ If anything raises, none of them has been written, and the in-memory state is di
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -42,7 +41,6 @@ from warrener.scheduling.ordering import get_aged_level, get_initial_level
 from warrener.workflows.planning.plan import RunPlan
 from warrener.workflows.planning.task_results import load_task_results
 from warrener.workflows.planning.unresolved_spec import TaskResults
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
@@ -61,8 +59,6 @@ from warrener_services.scheduler.tick.throttles import TickThrottles
 
 MAX_CHANGED_TASKS = 5_000
 """A tick that has created or changed this many tasks postpones further work, because all other runs wait for it."""
-MAX_PLANNING_COST = 500_000_000
-"""A tick also postpones further work when its planning cost reaches this value, which is about half a second."""
 BUILD_REVIEW_DELAY = timedelta(seconds=1)
 """How long a generated env task is ready before the jobs that wait for it are checked."""
 ATTEMPT_FIELDS = dict.fromkeys(
@@ -83,32 +79,6 @@ ATTEMPT_FIELDS = dict.fromkeys(
 )
 _LAST_ATTEMPT_STATES = FINAL_TASK_STATES | {TaskState.DEFERRED}
 """The states that end an attempt without `record_attempt`, which is called whenever another attempt will follow."""
-
-
-@dataclass(slots=True)
-class TickCostEstimate:
-    """A tick's work in `TemplateCostBudget` units. Unlike `TickCpuBudget`, it does not depend on a clock."""
-
-    planning: int = 0
-    """The cost of planning runs."""
-    evaluation: int = 0
-    """The cost of evaluating templates and map items."""
-    _budget: TemplateCostBudget = field(default_factory=TemplateCostBudget)
-
-    @property
-    def is_over_budget(self) -> bool:
-        """Whether tasks with unrendered templates must wait for the next tick.
-
-        Their cost is limited separately from planning, so some of them start in every tick, however many runs are
-        submitted.
-        """
-        return self.evaluation + self._budget.cost >= MAX_PLANNING_COST
-
-    def new_evaluation_budget(self) -> TemplateCostBudget:
-        """Return a new budget for evaluating one task's templates. Its cost is added to `evaluation`."""
-        self.evaluation += self._budget.cost
-        self._budget = TemplateCostBudget()
-        return self._budget
 
 
 class Tick:
@@ -135,7 +105,6 @@ class Tick:
         self.throttles = TickThrottles(state, tx, self.runs, self.tasks)
         self.config_files = TickConfigFiles(state, tx)
         self.cpu = TickCpuBudget(state.cpu_usage, config.cpu_clock, now, self.changes)
-        self.cost = TickCostEstimate()
         self.quarantines: dict[str, HostQuarantine | None] = {}
         """The changed failure records of hosts. None deletes a record."""
         self.current_row: Hashable | None = None
@@ -366,7 +335,6 @@ class Tick:
             unresolved_spec,
             self.tasks.finished_by_ref,
             self.maps.changed | self.maps.new,
-            eval_budget=self.cost.new_evaluation_budget(),
         )
 
     def get_last_task_number(self, run: RunId) -> int:
@@ -380,10 +348,7 @@ class Tick:
     @property
     def is_full(self) -> bool:
         """Whether further runs and commands must wait for the next tick."""
-        return (
-            len(self.tasks.new) + len(self.tasks.changed) >= MAX_CHANGED_TASKS
-            or self.cost.planning >= MAX_PLANNING_COST
-        )
+        return len(self.tasks.new) + len(self.tasks.changed) >= MAX_CHANGED_TASKS
 
     # ── Commands, alerts, inbox items and dead letters ───────────────────────────────────────────────────────
 

@@ -10,7 +10,6 @@ from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.planning.unresolved_spec import evaluate_switch, evaluate_when
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 CALL = {"call": {"function": "x.y"}}
 SWITCH = {"switch": {"on": "params.n", "cases": {"1": "one", "2": "two"}, "default": "many"}}
@@ -88,39 +87,30 @@ def test_condition_true_at_submission_is_resolved_immediately() -> None:
     assert not plan({"a": first}, items=[7]).tasks[0].is_unresolved
     unresolved = plan({"a": first}, items=[]).tasks[0]  # The template that the condition guards is not rendered.
     assert unresolved.is_unresolved
-    assert not evaluate_when(unresolved.spec, {}, eval_budget=TemplateCostBudget())
+    assert not evaluate_when(unresolved.spec, {})
 
 
 def test_condition_that_cannot_be_evaluated_fails_task_instead_of_skipping() -> None:
     task = {**CALL, "needs": ["a"], "when": "tasks.a.output.n > 0"}
     unresolved = plan({"a": CALL, "b": task}).tasks[1].spec
-    assert evaluate_when(
-        unresolved, {"a": {"state": "succeeded", "output": {"n": 1}}}, eval_budget=TemplateCostBudget()
-    )
+    assert evaluate_when(unresolved, {"a": {"state": "succeeded", "output": {"n": 1}}})
     for end in ({"state": "succeeded", "output": {}}, {"state": "skipped"}):
         with pytest.raises(TaskFailedError, match="task 'b', when: "):
-            evaluate_when(unresolved, {"a": end}, eval_budget=TemplateCostBudget())
+            evaluate_when(unresolved, {"a": end})
 
 
 @pytest.mark.parametrize(("n", "case"), [(1, "one"), (2, "two"), (3, "many"), ("2", "two"), (2.0, "many")])
 def test_switch_selects_case_by_value(n: Any, case: str) -> None:
     switch = {"switch": {**SWITCH["switch"], "on": "params.items[0]"}}
-    assert evaluate_switch(plan({"s": switch}, items=[n]).tasks[0].spec, {}, eval_budget=TemplateCostBudget()) == case
+    assert evaluate_switch(plan({"s": switch}, items=[n]).tasks[0].spec, {}) == case
 
 
 def test_switch_without_value_selects_first_true_case() -> None:
     cases = {"params.n > 10": "large", "params.n > 5": "middle"}
     for n, case in [(11, "large"), (6, "middle")]:
-        assert (
-            evaluate_switch(
-                plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].spec, {}, eval_budget=TemplateCostBudget()
-            )
-            == case
-        )
+        assert evaluate_switch(plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].spec, {}) == case
     with pytest.raises(TaskFailedError, match="task 's': no case matches, and the switch has no default"):
-        evaluate_switch(
-            plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].spec, {}, eval_budget=TemplateCostBudget()
-        )
+        evaluate_switch(plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].spec, {})
 
 
 def test_order_of_switch_conditions_affects_digest() -> None:

@@ -26,7 +26,6 @@ from warrener.workflows.spec import task_parser as fields
 from warrener.workflows.spec import workflow as workflow_spec
 from warrener.workflows.spec.task_kinds import EnvironmentTaskSpec, FunctionCallSpec, JobSpec, StageTaskSpec
 from warrener.workflows.spec.workflow import MAX_TASKS
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 RUN = RunAttributes("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
 BUILT = {"path": "/e", "python": "/e/bin/python", "site_packages": "/e/lib", "digest": "d", "reused": True}
@@ -95,7 +94,6 @@ def with_outputs(spec, outputs):
     return resolve_spec(
         spec,
         {name: {"state": "succeeded", "output": value} for name, value in outputs.items()},
-        eval_budget=TemplateCostBudget(),
     )
 
 
@@ -741,7 +739,7 @@ def test_spec_that_uses_attempt_is_resolved_for_each_attempt():
     job = {"argv": ["a", "{{ params.x }}", "{{ attempt + 1 }}"]}
     (task,) = plan({"t": job}, {"x": "{{ attempt }}"}, params={"x": ""}).tasks
     assert (task.is_unresolved, task.needs) == (True, ())
-    bodies = [resolve_spec(task.spec, {}, attempt=attempt, eval_budget=TemplateCostBudget()) for attempt in (1, 2)]
+    bodies = [resolve_spec(task.spec, {}, attempt=attempt) for attempt in (1, 2)]
     assert [body["argv"] for body in bodies] == [["a", "{{ attempt }}", "2"], ["a", "{{ attempt }}", "3"]]
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from warrener.workflows.planning.map_items import iter_items, resolve_values
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget
 
 DIGITS = list(range(10))
 
@@ -16,7 +16,6 @@ def items(**fields: Any) -> list[Any]:
     fields, context, budget = (
         {"as": "item", "max_items": 1_000_000, **fields},
         {"params": {"long": [1] * 1_000}},
-        TemplateCostBudget(),
     )
     return [*iter_items(fields, resolve_values(fields, context, TemplateOutputBudget(budget)), context, budget)]
 

@@ -19,7 +19,6 @@ from warrener.workflows.planning import stored_plan
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.spec import workflow as workflow_spec
-from warrener.workflows.templates.filters import TemplateCostBudget
 from warrener_services.gateway.callers import BUILT_IN_ADMIN
 from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy, parse_submission
 
@@ -104,13 +103,12 @@ def test_dependencies_that_depend_on_parameters_survive_restart() -> None:
     assert loaded.plan({"file": "x"}, run=RunAttributes("r", "me")).tasks[1].needs == (0,)
 
 
-def test_earlier_runs_affect_neither_plan_nor_cost() -> None:
+def test_earlier_runs_do_not_affect_plan() -> None:
     reused = load_workflow(MANY_FEATURES)
     for n, priority in enumerate((3, None, 7)):
-        run, budgets = RunAttributes(f"r{n}", "me", priority=priority), (TemplateCostBudget(), TemplateCostBudget())
-        fresh = load_workflow(MANY_FEATURES).plan({"n": n}, run=run, eval_budget=budgets[0])
-        assert reused.plan({"n": n}, run=run, eval_budget=budgets[1]) == fresh
-        assert budgets[0].cost == budgets[1].cost
+        run = RunAttributes(f"r{n}", "me", priority=priority)
+        fresh = load_workflow(MANY_FEATURES).plan({"n": n}, run=run)
+        assert reused.plan({"n": n}, run=run) == fresh
 
 
 @pytest.mark.parametrize("to_source", [dict, json.dumps])

@@ -18,7 +18,6 @@ from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 from warrener.workflows.planning.unresolved_spec import build_item_spec, resolve_spec
 from warrener.workflows.spec.json_schema import build_json_schema
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 
 def plan(task: dict[str, Any], **params: Any) -> TaskPlan:
@@ -31,7 +30,7 @@ def plan(task: dict[str, Any], **params: Any) -> TaskPlan:
 
 
 def resolve(spec: dict[str, Any], output: Any = None) -> dict[str, Any]:
-    return resolve_spec(spec, {"up": {"state": "succeeded", "output": output}}, eval_budget=TemplateCostBudget())
+    return resolve_spec(spec, {"up": {"state": "succeeded", "output": output}})
 
 
 def test_templates_refer_to_the_files_and_resources_of_the_job() -> None:

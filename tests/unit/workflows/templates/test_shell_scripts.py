@@ -14,7 +14,7 @@ from tests.support.sampling import case_count
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import build_script_command
 from warrener.sdk.task_fields import OPTION_STRING_PATTERN
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateError, TemplateOutputBudget
+from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget
 from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
 from warrener.workflows.templates.shell_scripts import compile_script
 
@@ -24,7 +24,7 @@ VALUES = st.lists(st.sampled_from(FRAGMENTS) | st.characters(min_codepoint=1, co
 
 
 def render(script: str, **context: Json) -> str:
-    return compile_script(script).render(context, TemplateOutputBudget(TemplateCostBudget()))
+    return compile_script(script).render(context, TemplateOutputBudget())
 
 
 def run(script: str, directory: Path) -> subprocess.CompletedProcess[bytes]:

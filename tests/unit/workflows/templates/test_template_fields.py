@@ -17,7 +17,6 @@ from warrener.workflows.spec.software import SOFTWARE_FIELDS
 from warrener.workflows.spec.task import TaskFieldsSpec
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener.workflows.spec.workflow import WorkflowFieldsSpec
-from warrener.workflows.templates.filters import TemplateCostBudget
 
 RUN = RunAttributes(id="run", owner="me")
 TEMPLATE = "{{ params.undeclared }}"
@@ -159,7 +158,7 @@ def test_template_is_compiled_or_rejected_in_every_field() -> None:
         try:
             parsed = WorkflowDefinition.parse(definition)
             parsed.plan({}, run=RUN)
-            parsed.get_concurrency_key({}, RUN, TemplateCostBudget())
+            parsed.get_concurrency_key({}, RUN)
             unnoticed.append(place)
         except InvalidWorkflowError:
             continue

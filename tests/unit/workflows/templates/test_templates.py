@@ -18,7 +18,6 @@ from warrener.workflows.templates.compiler import (
 )
 from warrener.workflows.templates.filters import (
     MAX_RENDERED_CHARS,
-    TemplateCostBudget,
     TemplateError,
     TemplateOutputBudget,
 )
@@ -31,7 +30,7 @@ CONTEXT = {
 
 
 def value(text):
-    return compile_template(text).render(CONTEXT, TemplateOutputBudget(TemplateCostBudget()))
+    return compile_template(text).render(CONTEXT, TemplateOutputBudget())
 
 
 def problem(text):
@@ -212,7 +211,7 @@ def test_expensive_template_is_rejected_quickly(text):
 
 
 def test_total_rendered_size_is_limited():
-    budget, template = TemplateOutputBudget(TemplateCostBudget()), compile_template("{{ params.big }}")
+    budget, template = TemplateOutputBudget(), compile_template("{{ params.big }}")
     for _ in range(MAX_RENDERED_CHARS // 60_001):
         template.render(CONTEXT, budget)
     with pytest.raises(TemplateError, match=str(MAX_RENDERED_CHARS)):
@@ -304,6 +303,6 @@ def test_any_expression_yields_json_or_template_error(expression, params):
     with suppress(TemplateError):
         template = compile_template("{{ " + expression + " }}")
         json.dumps(
-            template.render({"params": params, "run": {}, "tasks": {}}, TemplateOutputBudget(TemplateCostBudget())),
+            template.render({"params": params, "run": {}, "tasks": {}}, TemplateOutputBudget()),
             allow_nan=False,
         )

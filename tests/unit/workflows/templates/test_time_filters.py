@@ -10,7 +10,7 @@ import pytest
 from warrener.core.timezones import get_start_of_day, get_timezone
 from warrener.workflows.spec.schedule import parse_schedule, render_schedule_params
 from warrener.workflows.templates.compiler import compile_expression
-from warrener.workflows.templates.filters import TemplateCostBudget, TemplateOutputBudget
+from warrener.workflows.templates.filters import TemplateOutputBudget
 
 
 @pytest.mark.sampled
@@ -23,7 +23,7 @@ def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
     assert schedule is not None
     for day in (date(2026, 1, 1) + timedelta(n) for n in range(365)):
         yesterday = day - timedelta(1)
-        found = render_schedule_params(schedule, get_start_of_day(day, get_timezone(zone)), TemplateCostBudget())
+        found = render_schedule_params(schedule, get_start_of_day(day, get_timezone(zone)))
         assert set(found.values()) == {yesterday.isoformat()}
 
 
@@ -39,4 +39,4 @@ def test_previous_day_is_correct_all_year_in_each_zone(zone: str) -> None:
     ],
 )
 def test_filter_changes_zone_only_if_one_is_given(expression: str, expected: Any) -> None:
-    assert compile_expression(expression).render({}, TemplateOutputBudget(TemplateCostBudget())) == expected
+    assert compile_expression(expression).render({}, TemplateOutputBudget()) == expected

@@ -17,7 +17,6 @@ T = TypeVar("T")
 MAX_INTEREST_KEYS = 50
 """A condition with more keys than this subscribes to their whole topic."""
 _MAX_LISTED_NAMES = 5
-_QUERY_COST = 500_000
 
 
 class WaitConditionResult(NamedTuple):
@@ -79,7 +78,6 @@ class WaitCheckContext:
 
     def get_or_compute(self, key: Hashable, compute: Callable[[], T]) -> T:
         if key not in self.cache:
-            self.journal.cost += _QUERY_COST
             self.cache[key] = compute()
         found: T = self.cache[key]
         return found

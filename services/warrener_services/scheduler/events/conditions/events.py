@@ -37,7 +37,6 @@ from warrener_services.scheduler.events.data_templates import wrap_template_erro
 
 _PAGE_SIZE = 200
 _MAX_EXCERPT_LENGTH = 100
-_EVENT_COST, _CHARACTER_COST = 20_000, 50
 
 
 def check_events(
@@ -118,17 +117,16 @@ def _read_next_entries(
 
 
 def _matches(check_context: WaitCheckContext, condition: EventCondition, entry: EventJournalEntryRow) -> bool:
-    check_context.journal.cost += _EVENT_COST + _CHARACTER_COST * (len(entry.body) + len(condition.match or ""))
     if condition.match is None:
         return True
     with (
         wrap_template_errors(f"awaits, match, for the event {entry.offset}"),
-        check_context.journal.open_budget() as eval_budget,
+        check_context.journal.limit_cpu(),
     ):
         return evaluate_condition(
             condition.match,
             {**condition.variables, "event": json.loads(entry.body)},
-            TemplateOutputBudget(eval_budget=eval_budget),
+            TemplateOutputBudget(),
         )
 
 
@@ -141,7 +139,6 @@ def _format_excerpt(entry: EventJournalEntryRow) -> str:
 
 EXPECTED_TOPIC_PREFIX = "promised:"
 """The prefix for a data set's topic, under which the tasks that will produce the data set are registered."""
-_PARTITION_COST = 30_000
 
 
 def check_partitions(
@@ -160,7 +157,6 @@ def _evaluate_partitions(
     if not condition.paths:
         return WaitConditionResult(TaskWakeReason.MET, "an empty list of times", [])
     journal, partitions = check_context.journal, {path: split_data_path(project, path) for path in condition.paths}
-    journal.cost += _PARTITION_COST * len(partitions)
     newest, name = journal.rows.get_latest_versions(partitions.values()), partitions[condition.paths[0]][0]
     blockers = {
         path: blocker

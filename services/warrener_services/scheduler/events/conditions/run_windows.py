@@ -61,7 +61,6 @@ _ADVICE: dict[str, str] = {
 }
 """A rejected restart produces no event, so the window is checked again after this interval."""
 _MAX_ROWS = 5 * MAX_WINDOW_MEMBERS
-_MEMBER_COST, _SEARCH_COST = 50_000, 10_000
 _Member = tuple[str, RunId | None]
 """The `RunWindowMemberState` or `RunState` of a member, and its run if it has one."""
 
@@ -136,7 +135,6 @@ def _evaluate_window(
         load_schedule(row.deployed.rule).timetable.recurrences if row is not None and row.deployed.rule else ()
     )
     searches = len(recurrences) * len(member_states)
-    journal.cost += _MEMBER_COST * len(member_states) + _SEARCH_COST * searches
     # The events of a run without a logical time use the empty key.
     keys = {
         *members.times,
