@@ -27,15 +27,13 @@ def _iter_blocks(schema: Schema) -> Iterator[str]:
     definitions = schema["$defs"]
 
     def describe_reference(name: str) -> str:
-        if name == "SubWorkflow":
-            return "[workflow](#top-level) or file name"
         if "enum" in definitions[name]:
             return describe_type(definitions[name], describe_reference)
         return f"[{_get_title(name)}](#{_get_title(name).lower().replace(' ', '-')})"
 
     yield from ("## Top level", render_fields(schema, describe_reference))
     for name in sorted(definitions, key=lambda name: (name != "TaskFieldsSpec", _get_title(name))):
-        if name == "SubWorkflow" or "enum" in definitions[name]:
+        if "enum" in definitions[name]:
             continue
         *short_forms, mapping = definitions[name].get("anyOf", [definitions[name]])
         yield from (f"## {_get_title(name)}", escape(mapping["description"]))

@@ -80,7 +80,7 @@ class LoadGenerator:
     def generate_complex(self) -> Iterator[LoadRequest]:
         """Yield the runs of `generate_misbehaving`, and runs that use advanced workflow features.
 
-        The features are branches, generated tasks, maps, child runs, aborts and checkpoints.
+        The features are branches, maps with computed items, `fail_fast`, `finally` and checkpoints.
         """
         for request in self.generate_misbehaving():
             (workflow_kind,) = self._rng.choices(("", "branches", "grows", "halts", "parts"), (66, 6, 10, 6, 12))

@@ -143,25 +143,27 @@ def parts(history: str) -> WorkflowDict:
 
 @cache
 def grows(history: str) -> WorkflowDict:
-    """Return a workflow with a call that generates a map of child runs, and a job that waits for all of them."""
-    more = {"each": {"for_each": [1, 2], "workflow": "inner"}}
+    """Return a workflow with a map whose items come from the output of a call, and a job that waits for all of them."""
     tasks = {
-        "adds": {"generates_tasks": True, "call": {"function": "load.add", "args": {"tasks": more}}},
-        "last": {"needs": [{"task": "adds", "with_generated": True}], **_make_last_job(history)},
+        "t1": _make_plain_call(1),
+        "each": {
+            "for_each": "{{ [tasks.t1.output, 2] }}",
+            "call": {"function": "load.plain", "args": {"n": "{{ item }}"}},
+        },
+        "last": {"needs": ["each"], **_make_last_job(history)},
     }
-    return _make_workflow("grows", tasks) | {"workflows": {"inner": {"tasks": {"t1": _make_plain_call(1)}}}}
+    return _make_workflow("grows", tasks)
 
 
 @cache
 def halts(history: str) -> WorkflowDict:
-    """Return a workflow with a job that aborts the run, a child run that only the abort ends, and a `finally` call."""
+    """Return a workflow with a job whose failure halts the run, a call that the halt ends, and a `finally` call."""
     tasks = {
-        "first": {"abort_on": {"exit": 3}, **_make_last_job(history)},
-        "within": {"workflow": "inner"},
+        "first": _make_last_job(history),
+        "t2": {"approve": True, **_make_plain_call(2)},
         "t1": _make_plain_call(1),
     }
-    inner = {"tasks": {"t1": {"approve": True, **_make_plain_call(1)}}}
-    return _make_workflow("halts", tasks) | {"workflows": {"inner": inner}, "finally": ["t1"]}
+    return _make_workflow("halts", tasks) | {"on_failure": "fail_fast", "finally": ["t1"]}
 
 
 @cache

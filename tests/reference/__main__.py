@@ -77,7 +77,7 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, nargs="+", help="replay these seeds, and print their workflows and actions")
     parser.add_argument("--processes", type=int, default=os.cpu_count(), help="default: one per core")
     parser.add_argument("--brief", action="store_true", help="do not print the actions of the first failed scenario")
-    parser.add_argument("--ignore", nargs="+", default=[], metavar="CHECK", help="for example, nesting/limit")
+    parser.add_argument("--ignore", nargs="+", default=[], metavar="CHECK", help="for example, dispatch/limit")
     return parser.parse_args()
 
 

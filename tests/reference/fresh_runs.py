@@ -1,7 +1,7 @@
 """Compare a run that was disturbed by faults and commands with an undisturbed run of the same workflow.
 
-This covers the features that the reference interpreter lacks: `repeat`, `generates_tasks`, `awaits`, `approve` and
-`join: any`. A call's result, and whether it fails, depend only on its name, its arguments and the version of its task.
+This covers the features that the reference interpreter lacks: `awaits`, `approve` and `join: any`.
+A call's result, and whether it fails, depend only on its name, its arguments and the version of its task.
 The operator increments the version of a task and reruns from that task, as after repairing an input. The undisturbed
 run has the final versions from the start.
 """
@@ -29,7 +29,6 @@ from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 
 _MAX_STEPS = 400
-_LOOP = {"i": "{{ iteration }}", "previous_output": "{{ previous_output | default(0) }}"}
 _APPROVE = {"timeout": "4s", "default": "approve"}
 
 
@@ -38,14 +37,7 @@ def generate_workflow(rng: Random) -> dict[str, Any]:
     tasks: dict[str, Any] = {}
     for n in range(rng.randrange(2, 6)):
         tasks[f"t{n}"] = _generate_task(rng, tasks)
-    inner = {
-        "params": {"p": {"type": "string"}},
-        "tasks": {
-            "w": call(args={"p": "{{ params.p }}", "generates_tasks": True}, generates_tasks=True),
-            "v": call(needs=["w"]),
-        },
-    }
-    workflow: dict[str, Any] = {"tasks": tasks, "workflows": {"inner": inner}}
+    workflow: dict[str, Any] = {"tasks": tasks}
     if rng.random() < 0.25:
         tasks["last"] = call(args={"state": "{{ tasks.t1.state }}"})
         workflow["finally"] = ["last"]
@@ -55,50 +47,20 @@ def generate_workflow(rng: Random) -> dict[str, Any]:
 def _generate_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
     needed = rng.sample([*earlier], min(len(earlier), rng.choice([0, 1, 1, 2, 2])))
     needs = [{"task": name, "on": rng.choices(["succeeded", "done", "failed"], [6, 3, 1])[0]} for name in needed]
-    for need in needs:
-        if earlier[need["task"]].get("generates_tasks") and rng.random() < 0.7:
-            need["with_generated"] = True
     join = rng.choice(["all_succeeded", "none_failed", "any", "all_done"]) if len(needs) > 1 else "all_succeeded"
-    read = [name for name in needed if join != "any" and "call" in earlier[name]]
+    read = [name for name in needed if join != "any"]
     args: dict[str, Any] = {name: f"{{{{ tasks.{name}.output | default(0) }}}}" for name in read}
-    task, kind = call(args=args), rng.random()
-    if kind < 0.3:
-        args["generates_tasks"] = task["generates_tasks"] = True
-    elif kind < 0.45:
-        args |= _LOOP
-        task["repeat"] = {"max": 3, "delay": "2s"}
-    elif kind < 0.55:
-        args["item"], task["for_each"] = "{{ item }}", [1, 2]
-    elif kind < 0.7:
-        text = "".join(f"{{{{ tasks.{name}.output | default(0) | tojson }}}}" for name in read)
-        task = {"workflow": "inner", "params": {"p": f"p{text}"}} | rng.choice([{}, {"repeat": {"max": 2}}])
-    if "call" in task and rng.random() < 0.4:
+    task = call(args=args)
+    if rng.random() < 0.3:
+        args["item"] = "{{ item }}"
+        task["for_each"] = [1, 2]
+    if rng.random() < 0.4:
         args["may_fail"], task["allow_failure"] = True, rng.random() < 0.7
     if read and rng.random() < 0.25:
         task["when"] = f"tasks.{read[0]}.output.flag | default(true)"
     options = {"approve": _APPROVE, "delay": "3s", "awaits": [{"event": "go", "lookback": "1d"}]}
     task |= {name: value for name, value in options.items() if rng.random() < 0.15}
     return task | {"needs": needs, "join": join}
-
-
-def _generate_added(rng: Random, generator: str, value: int) -> dict[str, Any]:
-    tasks: dict[str, Any] = {}
-    for name in sorted(rng.sample("abc", rng.randrange(3))):
-        args = {"value": rng.choice([0, value])}
-        forms = [call(args=args), call(args=args, for_each=[1, 2]), call(args=args | _LOOP, repeat={"max": 2})]
-        if "-" not in generator:
-            forms.append(call(args=args | {"generates_tasks": True}, generates_tasks=True))
-        task = rng.choice(forms)
-        if not generator.startswith(("w", "t0")) and rng.random() < 0.3:
-            task |= {"needs": ["t0"], "join": rng.choice(["any", "all_done", "none_failed"])}
-        tasks[f"{generator}-{name}"] = task
-    return tasks
-
-
-def _without_run_ids(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {name: _without_run_ids(element) for name, element in value.items() if name != "run"}
-    return value
 
 
 class Execution:
@@ -161,7 +123,7 @@ class Execution:
         """Return the outputs of the tasks that have succeeded, by name."""
         rows = self.cluster.transact(lambda tx: tx.tasks.list_by_run(self.run))
         done = [row for row in rows if row.state is TaskState.SUCCEEDED and row.parent is None]
-        return {row.name: _without_run_ids(json.loads(row.output or "null")) for row in done}
+        return {row.name: json.loads(row.output or "null") for row in done}
 
     def _send_event(self, tx: Transaction) -> None:
         with open_journal(tx, self.cluster.now) as journal:
@@ -181,8 +143,6 @@ class Execution:
             self.log.append(f"{name} fails")
             return self.worker.report(proof, AttemptOutcome.FAILED, cause=FailureCause.ERROR)
         output: dict[str, Any] = {"value": rng.randrange(10**6), "flag": rng.random() < 0.5}
-        if args.get("generates_tasks"):
-            output["tasks"] = _generate_added(rng, name, output["value"])
         self.log.append(f"{name} succeeds")
         return self.worker.report(proof, output=output)
 

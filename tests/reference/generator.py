@@ -12,14 +12,11 @@ from random import Random
 from typing import Any
 
 from tests.reference.interpreter import get_needs
-from tests.reference.programs import MOVED
 
-LIMITS = {"limit0": 1, "limit1": 2, "limit2": 1}
-"""Each nesting depth has its own limit, so that no task waits for a limit that its own parent holds."""
-TIMEOUT_S = 8
+LIMITS = {"limit0": 1, "limit1": 2}
 _FEATURES = (
-    "map", "chain", "tolerate", "subworkflow", "cache", "shared_cache", "checkpoint", "finally", "limit",
-    "max_parallel", "branch", "on_failure", "timeout", "retry",
+    "map", "chain", "tolerate", "cache", "shared_cache", "checkpoint", "finally", "limit",
+    "max_parallel", "branch", "on_failure", "retry",
 )  # fmt: skip
 
 
@@ -30,54 +27,12 @@ def draw_features(rng: Random, count: int) -> set[str]:
 
 def draw_workflow(rng: Random, features: set[str]) -> dict[str, Any]:
     """Generate a workflow named `alpha`, with the integer parameter `x`."""
-    generator = _Generator(rng, features, {})
-    workflow = {"workflow": "alpha", **generator.draw_workflow(0, [])}
-    return workflow | ({"workflows": generator.workflows} if generator.workflows else {})
+    return {"workflow": "alpha", **_Generator(rng, features).draw_workflow()}
 
 
 def copy_as_other_workflow(workflow: dict[str, Any]) -> dict[str, Any]:
     """Return a workflow named `beta` with the same task names and cache keys, whose programs give different results."""
     return json.loads(json.dumps(workflow).replace("alpha", "beta"))
-
-
-def move_into_subworkflows(workflow: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
-    """Return an equivalent workflow in which tasks are moved into sub-workflows.
-
-    Args:
-        workflow: The original workflow.
-        names: The tasks that each get a sub-workflow. With `MOVED` among them, the whole workflow gets one too.
-    """
-    text = json.dumps(workflow)
-    for name in names:
-        text = text.replace(f'"over": "tasks.{name}.output', f'"over": "tasks.{name}.output.outputs.{MOVED}')
-    workflow = json.loads(text)
-    workflows = workflow.pop("workflows", {})
-    for one in (workflow, *workflows.values()):
-        for name, task in one["tasks"].items():
-            if name in names and _get_args(task) is not None:
-                workflows[f"moved-{name}"] = _move_task(task, f"moved-{name}")
-    if MOVED in names:
-        fields = ("tasks", "finally", "on_failure", "max_parallel")
-        inner = {field: workflow.pop(field) for field in fields if field in workflow}
-        workflows["moved-all"] = {"params": workflow["params"], "defaults": workflow["defaults"], **inner}
-        workflow["tasks"] = {MOVED: {"workflow": "moved-all", "params": {"x": "{{ params.x }}"}}}
-    return workflow | ({"workflows": workflows} if workflows else {})
-
-
-def _move_task(task: dict[str, Any], workflow_name: str) -> dict[str, Any]:
-    """Turn a task into one that runs a sub-workflow, and return that sub-workflow."""
-    args = _get_args(task)
-    passed = {name: value for name, value in args.items() if "{{" in str(value)}
-    args |= {name: f"{{{{ params.args.{name} }}}}" for name in passed}
-    inner = {field: task.pop(field) for field in ("call", "argv", "env", "checkpoint", "cache") if field in task}
-    if "key" in inner.get("cache", ()):
-        passed["key"], inner["cache"]["key"] = inner["cache"]["key"], "{{ params.args.key }}"
-    task |= {"workflow": workflow_name, "params": {"args": passed}}
-    return {"params": {"args": {"type": "object"}}, "defaults": {"retries": 0}, "tasks": {MOVED: inner}}
-
-
-def _get_args(task: dict[str, Any]) -> Any:
-    return task["call"]["args"] if "call" in task else task.get("env")
 
 
 @dataclass
@@ -93,7 +48,6 @@ class _Exports:
 class _Generator:
     rng: Random
     features: set[str]
-    workflows: dict[str, Any]
     count: int = 0
 
     def _maybe(self, feature: str, probability: float) -> bool:
@@ -103,13 +57,12 @@ class _Generator:
         self.count += 1
         return f"t{self.count}"
 
-    def draw_workflow(self, depth: int, files: list[str]) -> dict[str, Any]:
-        """Generate a workflow whose tasks may use the given files of the enclosing workflows."""
+    def draw_workflow(self) -> dict[str, Any]:
         tasks: dict[str, Any] = {}
         exports: dict[str, _Exports] = {}
-        for _ in range(self.rng.randint(1, 2) if depth else self.rng.randint(2, 4)):
-            self._add_task(depth, tasks, exports, _Exports([*files]))
-        workflow = {"params": {"x": 0, "v": 0} if depth else {"x": 0}, "defaults": {"retries": 0}, "tasks": tasks}
+        for _ in range(self.rng.randint(2, 6)):
+            self._add_task(tasks, exports)
+        workflow = {"params": {"x": 0}, "defaults": {"retries": 0}, "tasks": tasks}
         if self._maybe("finally", 0.7):
             workflow["finally"] = []
             for _ in range(self.rng.choice([1, 1, 2])):
@@ -123,23 +76,21 @@ class _Generator:
             workflow["on_failure"] = self.rng.choice(["fail_fast", "fail_fast", "stop"])
         return workflow
 
-    def _add_task(self, depth: int, tasks: dict[str, Any], exports: dict[str, _Exports], usable: _Exports) -> None:
+    def _add_task(self, tasks: dict[str, Any], exports: dict[str, _Exports]) -> None:
         name = self._new_name()
         if self._maybe("branch", 0.1):
             tasks[name] = {"switch": {"on": "params.x", "cases": {"0": "a"}, "default": "b"}}
             exports[name] = _Exports([])
             return
         task: dict[str, Any] = {}
+        usable = _Exports([])
         inputs = self._draw_needs(task, tasks, exports, usable)
         is_map = self._draw_map(task, exports)
         if is_map:
             inputs["item"] = "{{ item }}"
-        self._draw_options(task, depth)
+        self._draw_options(task)
         tasks[name], exports[name] = task, _Exports([], is_map)
-        if depth < 2 and self._maybe("subworkflow", 0.4 / (1 + depth)):
-            self._draw_subworkflow(name, task, depth, inputs, usable, exports[name])
-            return
-        inputs |= {"x": "{{ params.x }}"} | ({"v": "{{ params.v }}"} if depth else {})
+        inputs["x"] = "{{ params.x }}"
         args = {"program": "compute", "label": f"alpha.{name}", **inputs}
         if self._maybe("shared_cache", 0.6):  # Several tasks of a scenario do the same work.
             task["cache"], args = {"ttl": "1d"}, {"program": "compute", "label": "shared", "x": args["x"]}
@@ -202,26 +153,15 @@ class _Generator:
             task["when"] = "item != 2"
         return True
 
-    def _draw_options(self, task: dict[str, Any], depth: int) -> None:
+    def _draw_options(self, task: dict[str, Any]) -> None:
         if self._maybe("limit", 0.6):
-            task["limits"] = [f"limit{depth}"]
+            task["limits"] = [self.rng.choice([*LIMITS])]
         if self._maybe("retry", 0.5):
             task["retries"] = {"count": 1, "delay": "1s"}
         if self._maybe("tolerate", 0.2):
             task["allow_failure"] = True
         if "when" not in task and self._maybe("branch", 0.15):
             task["when"] = "params.x != 1"
-
-    def _draw_subworkflow(  # noqa: PLR0917
-        self, name: str, task: dict[str, Any], depth: int, inputs: dict[str, str], usable: _Exports, exports: _Exports
-    ) -> None:
-        files = [f"../{file}" for file in usable.files if "[]" not in file]
-        inner = self.draw_workflow(depth + 1, files)
-        inner["params"]["v"] = {"type": "object"}
-        self.workflows[f"sub-{name}"] = inner
-        task |= {"workflow": f"sub-{name}", "params": {"x": "{{ params.x }}", "v": inputs}}
-        if self._maybe("timeout", 0.7):
-            task["timeout"] = f"{TIMEOUT_S}s"
 
     def _draw_cache(self, args: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
         """Return the `cache` field of a task, and the arguments that match it."""

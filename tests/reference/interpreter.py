@@ -3,7 +3,7 @@
 It is written from the user documentation and imports nothing from Warrener. It runs one task at a time, in the order of
 the file, and has no cache, checkpoints, retries or limits, because none of these may change a result.
 
-It supports the part of the language that `generator` uses: `call`, `argv`, `workflow`, `switch`, `needs` (with `on`,
+It supports the part of the language that `generator` uses: `call`, `argv`, `switch`, `needs` (with `on`,
 `case` and `each`), `join` (except `any`, whose result depends on timing), `when`, `for_each` (with `tolerate`),
 `allow_failure`, `handles_failure` and `finally`. A task must come after its dependencies, and must name all
 of them in `needs`.
@@ -37,78 +37,73 @@ class Interpreter:
     """One fresh run.
 
     Attributes:
-        workflows: The sub-workflows, by name.
-        read_source: Returns the version of the external data source that the task with the given path sees.
-        failing: The paths of the tasks that fail in this run.
+        read_source: Returns the version of the external data source that the task with the given name sees.
+        failing: The names of the tasks that fail in this run.
         state: The files that the run has made.
     """
 
-    workflows: dict[str, Any]
     read_source: Callable[[str], int]
     failing: Collection[str] = ()
     state: ExternalState = field(default_factory=ExternalState)
 
-    def run_workflow(self, workflow: dict[str, Any], params: dict[str, Any], path: str = "") -> Result:
+    def run_workflow(self, workflow: dict[str, Any], params: dict[str, Any]) -> Result:
         """Run a workflow. The result's output contains the outputs of the tasks that succeeded."""
         tasks, final = workflow["tasks"], workflow.get("finally", [])
         work = [name for name in tasks if name not in final]
         results: dict[str, Result] = {}
         context = {"params": {**workflow.get("params", {}), **params}}
         for name in work:
-            results[name] = self._run_task(tasks[name], f"{path}/{name}", context, results)
+            results[name] = self._run_task(tasks[name], name, context, results)
         context["run"] = {"state": _get_run_state(tasks, results)}
         for name in final:
-            results[name] = self._run_task(tasks[name], f"{path}/{name}", context, results)
+            results[name] = self._run_task(tasks[name], name, context, results)
         outputs = {name: result.output for name, result in results.items() if result.state == SUCCEEDED}
-        return Result(_get_run_state(tasks, results), {"outputs": outputs})
+        return Result(_get_run_state(tasks, results), outputs)
 
-    def _run_task(self, task: dict[str, Any], path: str, context: dict[str, Any], results: dict[str, Result]) -> Result:
+    def _run_task(self, task: dict[str, Any], name: str, context: dict[str, Any], results: dict[str, Result]) -> Result:
         needs = get_needs(task)
         if (state := _join(task.get("join", "all_succeeded"), needs, results)) is not None:
             return Result(state)
         context = {**context, "tasks": {name: vars(result) for name, result in results.items()}}
         followed = next((need["task"] for need in needs if need.get("each")), None)
         if followed is not None:
-            return self._follow_map(task, path, context, followed, results[followed])
+            return self._follow_map(task, name, context, followed, results[followed])
         if "when" in task and "item" not in task["when"] and not evaluate(task["when"], context):
             return Result(SKIPPED)
         if "for_each" in task:
             over = task["for_each"]["over"]
             items = enumerate(over if isinstance(over, list) else evaluate(over, context))
-            done = [(item, self._run_item(task, f"{path}[{n}]", {**context, "item": item})) for n, item in items]
+            done = [(item, self._run_item(task, f"{name}[{n}]", {**context, "item": item})) for n, item in items]
             return _finish_map(task, done)
-        return self._execute(task, path, context)
+        return self._execute(task, name, context)
 
     def _follow_map(
-        self, task: dict[str, Any], path: str, context: dict[str, Any], name: str, followed: Result
+        self, task: dict[str, Any], name: str, context: dict[str, Any], upstream: str, followed: Result
     ) -> Result:
         """Run a task once for each item of another map that has succeeded. `when` is decided for each item."""
         done = []
         for n, (item, before) in enumerate(followed.items or ()):
-            own = {**context, "item": item, "tasks": {**context["tasks"], name: vars(before)}}
-            result = self._run_item(task, f"{path}[{n}]", own) if before.state == SUCCEEDED else Result(SKIPPED)
+            own = {**context, "item": item, "tasks": {**context["tasks"], upstream: vars(before)}}
+            result = self._run_item(task, f"{name}[{n}]", own) if before.state == SUCCEEDED else Result(SKIPPED)
             done.append((item, result))
         result = _finish_map(task, done)
         if followed.state != SUCCEEDED and result.state == SUCCEEDED:
             result.state = UPSTREAM_FAILED
         return result
 
-    def _run_item(self, task: dict[str, Any], path: str, context: dict[str, Any]) -> Result:
+    def _run_item(self, task: dict[str, Any], name: str, context: dict[str, Any]) -> Result:
         if "when" in task and not evaluate(task["when"], context):
             return Result(SKIPPED)
-        return self._execute(task, path, context)
+        return self._execute(task, name, context)
 
-    def _execute(self, task: dict[str, Any], path: str, context: dict[str, Any]) -> Result:
-        if path in self.failing:
+    def _execute(self, task: dict[str, Any], name: str, context: dict[str, Any]) -> Result:
+        if name in self.failing:
             return Result(FAILED)
         if "switch" in task:
             switch = task["switch"]
             return Result(SUCCEEDED, switch["cases"].get(str(evaluate(switch["on"], context)), switch["default"]))
-        if "workflow" in task:
-            inner = self.run_workflow(self.workflows[task["workflow"]], render(task.get("params", {}), context), path)
-            return inner if inner.state == SUCCEEDED else Result(FAILED)
         args = get_program_args(render(task.get("call") or {"env": task["env"]}, context))
-        return Result(SUCCEEDED, run_program(args, path, self.state, self.read_source))
+        return Result(SUCCEEDED, run_program(args, name, self.state, self.read_source))
 
 
 def get_needs(task: dict[str, Any]) -> list[dict[str, Any]]:

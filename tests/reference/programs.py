@@ -3,28 +3,24 @@
 The interpreter and the simulated workers run the same programs. A result spells out everything that it was computed
 from, such as `t2(x=1 t0=t0(source=3))`, so a stale input shows in the result.
 
-A task is identified by its path: `/t1` in the outermost workflow, `/t1[2]` for an item, and `/t1[2]/u0` for a task in
-the sub-workflow of that item. Files are named by the path of the task that made them.
+A task is identified by its name: `t1`, or `t1[2]` for an item. Files are named after the task that made them.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-import posixpath
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-MOVED = "moved"
-"""The task name that `generator.move_into_subworkflows` adds. Paths and results omit it."""
 _MAX_RESULT_LENGTH = 200
 _INSTRUCTIONS = ("program", "label", "reads", "source", "writes")
 
 
 @dataclass
 class ExternalState:
-    """The files that the tasks of one outermost run have created outside Warrener."""
+    """The files that the tasks of one run have created outside Warrener."""
 
     files: dict[str, Any] = field(default_factory=dict)
 
@@ -36,48 +32,33 @@ def get_program_args(body: dict[str, Any]) -> dict[str, Any]:
     return {name: json.loads(value) for name, value in body["env"].items() if not name.startswith("WARRENER_")}
 
 
-def run_program(args: dict[str, Any], path: str, state: ExternalState, read_source: Callable[[str], int]) -> Any:
+def run_program(args: dict[str, Any], task: str, state: ExternalState, read_source: Callable[[str], int]) -> Any:
     """Run the program of one task.
 
     Args:
-        args: The rendered arguments. `program` is `compute` or `list`. `reads` names
-            files relative to the task's workflow. The arguments that are not instructions are inputs.
-        path: The path of the task.
-        state: The files of the outermost run.
-        read_source: Returns the current version of the external data source for the task with the given path.
+        args: The rendered arguments. `program` is `compute` or `list`. `reads` names files, and `t0[]` among them
+            is the item of `t0` with this task's index. The arguments that are not instructions are inputs.
+        task: The name of the task.
+        state: The files of the run.
+        read_source: Returns the current version of the external data source for the task with the given name.
 
     Returns:
         The output of the task.
     """
     program = args["program"]
-    inputs = {name: normalize(value) for name, value in args.items() if name not in _INSTRUCTIONS}
-    inputs |= {f"<{name}": state.files.get(_resolve(name, path)) for name in args.get("reads", ())}
+    inputs = {name: value for name, value in args.items() if name not in _INSTRUCTIONS}
+    inputs |= {
+        f"<{name}": state.files.get(name.replace("[]", task[task.find("[") :])) for name in args.get("reads", ())
+    }
     if args.get("source"):
-        inputs["source"] = read_source(path)
+        inputs["source"] = read_source(task)
     result = _format_result(args["label"], inputs)
     if args.get("writes"):
-        state.files[path] = result
+        state.files[task] = result
     if program == "list":
         checksum = int(_digest(result), 16)
         return [checksum % 5 + n for n in range(checksum % 7 % 4)]
     return result
-
-
-def normalize(value: Any) -> Any:
-    """Remove from an output the run IDs of sub-workflows, and the levels that `MOVED` tasks add."""
-    if isinstance(value, list):
-        return [normalize(element) for element in value]
-    if not isinstance(value, dict):
-        return value
-    if "outputs" in value:
-        return normalize(value["outputs"])
-    return normalize(value[MOVED]) if MOVED in value else {name: normalize(element) for name, element in value.items()}
-
-
-def _resolve(name: str, path: str) -> str:
-    """Return the path for a relative name. `t0[]` is the item of `t0` with the index of the task at `path`."""
-    directory, task = posixpath.split(path)
-    return posixpath.normpath(posixpath.join(directory, name.replace("[]", task[task.find("[") :])))
 
 
 def _format_result(label: str, inputs: dict[str, Any]) -> str:

@@ -1,8 +1,7 @@
 """The properties that must hold in every scenario.
 
 `results`: A run that succeeded has the outputs and files that the interpreter computes.
-`nesting`: Limits, `max_parallel`, pauses and cancellations apply to a task however deeply it is nested. All checks use
-    the workflow as it was before `move_into_subworkflows`, so moving tasks must change nothing, including the results.
+`dispatch`: Limits, `max_parallel`, pauses and cancellations apply to every task.
 `termination`: Every run ends. `finally` tasks run to completion, and `finally` runs once.
 `admission`: `concurrency`, `overlap` and the parallelism of a backfill hold however a run starts or restarts, and
     every request that the gateway has accepted is carried out.
@@ -11,22 +10,21 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any
 
 from tests.reference.generator import LIMITS
 from tests.reference.interpreter import SUCCEEDED, Interpreter
-from tests.reference.programs import MOVED, ExternalState, normalize
+from tests.reference.programs import ExternalState
 from warrener.db.base import Transaction
-from warrener.db.rows.tasks import TaskRow
 
 ACTIVE = ("running", "cancelling")
 FINAL = ("succeeded", "failed", "cancelled")
 
 
 class ViolationError(Exception):
-    """A property does not hold. `rule` is the name of the property and of the check, such as `nesting/limit`."""
+    """A property does not hold. `rule` is the name of the property and of the check, such as `dispatch/limit`."""
 
     def __init__(self, rule: str, message: str) -> None:
         super().__init__(f"{rule}: {message}")
@@ -35,15 +33,15 @@ class ViolationError(Exception):
 
 @dataclass(eq=False)
 class RunModel:
-    """What the scenario knows about an outermost run.
+    """What the scenario knows about a run.
 
     Attributes:
         name: A short name for the log.
-        workflow: The current definition, before any tasks were moved into sub-workflows.
+        workflow: The definition.
         params: The current parameters.
         origin: `schedule`, `backfill`, or `manual` for submissions and triggers.
-        source_versions: The version of the external source that each task read last, by path.
-        failed_paths: The tasks that the scenario has made fail at some time.
+        source_versions: The version of the external source that each task read last, by name.
+        failed_tasks: The tasks that the scenario has made fail at some time.
         is_overridden: The operator has explicitly mixed old and new results, as with `rerun --only`.
         is_forced: The operator has asked to stop `finally` tasks too, as with a second cancel.
         is_paused: The operator's pause is in effect.
@@ -59,7 +57,7 @@ class RunModel:
     state: str = "accepted"
     external: ExternalState = field(default_factory=ExternalState)
     source_versions: dict[str, int] = field(default_factory=dict)
-    failed_paths: set[str] = field(default_factory=set)
+    failed_tasks: set[str] = field(default_factory=set)
     is_overridden: bool = False
     is_forced: bool = False
     is_paused: bool = False
@@ -69,55 +67,33 @@ class RunModel:
     was_cancelled_by_operator: bool = False
     end_count: int = 0
 
-    def walk(self, path: str) -> Iterator[tuple[str, dict[str, Any], str]]:
-        """Yield the path, the enclosing workflow and the task name for each level of a path, from the outside in."""
-        workflow, prefix = self.workflow, ""
-        for part in path.split("/")[1:]:
-            name, prefix = part.partition("[")[0], f"{prefix}/{part}"
-            yield prefix, workflow, name
-            workflow = self.workflow.get("workflows", {}).get(workflow["tasks"][name].get("workflow"))
-
-    def get_workflow(self, path: str) -> dict[str, Any] | None:
-        """Return the workflow that the task at a path runs, if any. The empty path gives the outermost workflow."""
-        if not path:
-            return self.workflow
-        *_, (_, workflow, name) = self.walk(path)
-        return self.workflow.get("workflows", {}).get(workflow["tasks"][name].get("workflow"))
-
-    def is_teardown(self, path: str) -> bool:
-        """Return whether a task is a `finally` task, or is nested in one."""
-        return any(name in workflow.get("finally", ()) for _, workflow, name in self.walk(path))
-
-
-def join_path(path: str, task_name: str) -> str:
-    return path if task_name == MOVED else f"{path}/{task_name}"
+    def is_teardown(self, task: str) -> bool:
+        """Return whether a task is a `finally` task."""
+        return task in self.workflow.get("finally", ())
 
 
 def check_results(run: RunModel, outputs: dict[str, Any], tx: Transaction) -> None:
     """Compare a run that has succeeded or failed with a fresh run.
 
     The inputs of the fresh run are the versions of the source that the tasks read last, and the failures that are
-    still recorded in the run. A failure counts only if the scenario caused it, or if a sub-workflow failed. Of a failed
-    run, only the tasks that succeeded are compared: they must not have worked with incomplete inputs.
+    still recorded in the run. A failure counts only if the scenario caused it. Of a failed run,
+    only the tasks that succeeded are compared: they must not have worked with incomplete inputs.
     """
-    rows = dict(_list_tasks(tx, run.id, ""))
+    # A later item replaces an earlier one of its name.
+    rows = {row.name: row for row in sorted(tx.tasks.list_by_run(run.id), key=lambda row: row.n)}
     if run.state != SUCCEEDED and any(row.state == "cancelled" for row in rows.values()):
         return  # Which tasks a cancellation interrupts depends on timing.
-    failing = {
-        path
-        for path, row in rows.items()
-        if row.state == "failed" and (path in run.failed_paths or _is_subworkflow(row))
-    }
-    fresh = Interpreter(run.workflow.get("workflows", {}), lambda path: run.source_versions.get(path, -1), failing)
+    failing = {name for name, row in rows.items() if row.state == "failed" and name in run.failed_tasks}
+    fresh = Interpreter(lambda name: run.source_versions.get(name, -1), failing)
     result = fresh.run_workflow(run.workflow, run.params)
-    actual, expected, files = normalize(outputs), normalize(result.output), fresh.state.files
+    files = fresh.state.files
     if run.state != SUCCEEDED:
-        _compare(f"{run.name} failed, and the output of", actual, {name: expected.get(name) for name in actual})
+        _compare(f"{run.name} failed, and the output of", outputs, {name: result.output.get(name) for name in outputs})
         return
     if result.state != SUCCEEDED:
         raise ViolationError("results/state", f"{run.name} succeeded, but a fresh run fails if {failing} fail")
-    _compare(f"{run.name}: the output of", actual, expected)
-    _compare(f"{run.name}: the file", {path: run.external.files.get(path) for path in files}, files)
+    _compare(f"{run.name}: the output of", outputs, result.output)
+    _compare(f"{run.name}: the file", {task: run.external.files.get(task) for task in files}, files)
 
 
 def _compare(subject: str, actual: dict[str, Any], expected: dict[str, Any]) -> None:
@@ -127,96 +103,78 @@ def _compare(subject: str, actual: dict[str, Any], expected: dict[str, Any]) -> 
             raise ViolationError("results/value", message)
 
 
-def _is_subworkflow(row: TaskRow) -> bool:
-    return row.kind == "workflow" and (row.parent is not None or '"for_each"' not in row.spec)
-
-
-def _list_tasks(tx: Transaction, run: str, path: str) -> Iterator[tuple[str, TaskRow]]:
-    """Yield the current tasks of a run and its sub-workflows. A later item replaces an earlier one of its name."""
-    for name, row in {row.name: row for row in sorted(tx.tasks.list_by_run(run), key=lambda row: row.n)}.items():
-        yield join_path(path, name), row
-        if row.kind == "workflow" and row.state == "succeeded" and (child := tx.runs.get_child(row.ref)) is not None:
-            yield from _list_tasks(tx, child.id, join_path(path, name))
-
-
-def check_dispatch(run: RunModel, path: str) -> None:
+def check_dispatch(run: RunModel, task: str) -> None:
     """Check that a task may start now."""
     if run.is_paused:
-        raise ViolationError("nesting/pause", f"{run.name}{path} was dispatched while {run.name} is paused")
-    if run.is_cancelled and not run.is_teardown(path):
-        raise ViolationError("nesting/cancel", f"{run.name}{path} was dispatched after {run.name} was cancelled")
+        raise ViolationError("dispatch/pause", f"{run.name}/{task} was dispatched while {run.name} is paused")
+    if run.is_cancelled and not run.is_teardown(task):
+        raise ViolationError("dispatch/cancel", f"{run.name}/{task} was dispatched after {run.name} was cancelled")
 
 
 def check_parallelism(running: Collection[tuple[RunModel, str]]) -> None:
-    """Check the limits and each `max_parallel` against the running attempts.
-
-    For `max_parallel`, a sub-workflow counts as one task. A limit on a sub-workflow is taken by each task in it.
-    """
+    """Check the limits and each `max_parallel` against the running attempts."""
     users: dict[tuple[str, str, int], set[str]] = defaultdict(set)
-    for run, path in running:
-        for prefix, workflow, name in run.walk(path):
-            task, user = workflow["tasks"][name], run.name + prefix
-            for limit in task.get("limits", ()):
-                users["limit", limit, LIMITS[limit]].add(run.name + path)
-            if "max_parallel" in workflow:
-                users["max_parallel", user.rpartition("/")[0], workflow["max_parallel"]].add(user)
-            if "max_parallel" in task.get("for_each", ()):
-                users["max_parallel", user.rpartition("[")[0], task["for_each"]["max_parallel"]].add(user)
+    for run, task in running:
+        name = task.partition("[")[0]
+        fields = run.workflow["tasks"][name]
+        user = f"{run.name}/{task}"
+        for limit in fields.get("limits", ()):
+            users["limit", limit, LIMITS[limit]].add(user)
+        if "max_parallel" in run.workflow:
+            users["max_parallel", run.name, run.workflow["max_parallel"]].add(user)
+        if "max_parallel" in fields.get("for_each", ()):
+            users["max_parallel", f"{run.name}/{name}", fields["for_each"]["max_parallel"]].add(user)
     for (kind, name, maximum), using in users.items():
         if len(using) > maximum:
-            raise ViolationError(f"nesting/{kind}", f"{name} allows {maximum} at a time, but {sorted(using)} run")
-    for (run, path), count in Counter(running).items():
+            raise ViolationError(f"dispatch/{kind}", f"{name} allows {maximum} at a time, but {sorted(using)} run")
+    for (run, task), count in Counter(running).items():
         if count > 1:
-            raise ViolationError("nesting/duplicate", f"{run.name}{path} has {count} attempts at the same time")
+            raise ViolationError("dispatch/duplicate", f"{run.name}/{task} has {count} attempts at the same time")
 
 
-def check_stop(run: RunModel, path: str) -> None:
+def check_stop(run: RunModel, task: str) -> None:
     """Check that the scheduler may stop an attempt."""
-    if run.is_teardown(path) and not run.is_forced:
-        raise ViolationError("termination/teardown-stopped", f"{run.name}{path} was stopped by a first cancel")
+    if run.is_teardown(task) and not run.is_forced:
+        raise ViolationError("termination/teardown-stopped", f"{run.name}/{task} was stopped by a first cancel")
 
 
 @dataclass
 class FinallyMonitor:
-    """Checks the `finally` tasks of one run, which may be the run of a sub-workflow.
+    """Checks the `finally` tasks of one run.
 
     Attributes:
-        run: The outermost run.
-        path: The path of the task that the run works for. It is empty for the outermost run.
         reruns: The number of reruns since the run started. Each one may run the `finally` tasks once more.
     """
 
     run: RunModel
-    path: str
     reruns: int = 0
     _successes: Counter[str] = field(default_factory=Counter)
     _since_last_work: set[str] = field(default_factory=set)
 
-    def _list_paths(self) -> list[str]:
-        return [f"{self.path}/{name}" for name in (self.run.get_workflow(self.path) or {}).get("finally", ())]
-
-    def handle_dispatch(self, path: str, running: Collection[str]) -> None:
-        """Check the dispatch of a task in or below the run. `running` has the paths of all claimed attempts."""
-        final = self._list_paths()
-        if path not in final:
+    def handle_dispatch(self, task: str, running: Collection[str]) -> None:
+        """Check the dispatch of a task of the run. `running` has the tasks of all claimed attempts."""
+        final = self.run.workflow.get("finally", ())
+        if task not in final:
             self._since_last_work.clear()
-        elif self._successes[path] > self.reruns:
-            raise ViolationError("termination/finally-twice", f"{self.run.name}{path} runs a second time")
-        elif still_running := [other for other in running if other.startswith(f"{self.path}/") and other not in final]:
-            raise ViolationError("termination/finally-early", f"{self.run.name}{path} starts while {still_running} run")
+        elif self._successes[task] > self.reruns:
+            raise ViolationError("termination/finally-twice", f"{self.run.name}/{task} runs a second time")
+        elif still_running := [other for other in running if other not in final]:
+            raise ViolationError(
+                "termination/finally-early", f"{self.run.name}/{task} starts while {still_running} run"
+            )
 
-    def handle_success(self, path: str) -> None:
-        self._successes[path] += 1
-        self._since_last_work.add(path)
+    def handle_success(self, task: str) -> None:
+        self._successes[task] += 1
+        self._since_last_work.add(task)
 
     def handle_end(self) -> None:
         self.reruns = 0
         self._successes.clear()
-        for path in self._list_paths():
-            if path in self.run.failed_paths or self.run.is_forced:
+        for task in self.run.workflow.get("finally", ()):
+            if task in self.run.failed_tasks or self.run.is_forced:
                 return  # The next `finally` task depends on this one.
-            if path not in self._since_last_work:
-                raise ViolationError("termination/finally-missing", f"the run ended without {self.run.name}{path}")
+            if task not in self._since_last_work:
+                raise ViolationError("termination/finally-missing", f"the run ended without {self.run.name}/{task}")
 
 
 def check_admission(runs: Collection[RunModel], backfill_parallel: int) -> None:

@@ -14,11 +14,11 @@ from typing import Any
 from tests.reference import generator, properties
 from tests.reference.cluster import BusyLoopError, Cluster
 from tests.reference.interpreter import get_needs
-from tests.reference.programs import MOVED, get_program_args, run_program
-from tests.reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError, join_path
+from tests.reference.programs import get_program_args, run_program
+from tests.reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError
 from tests.support.scheduler_harness import START, FakeWorker
 from warrener.core.errors import FailureCause
-from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.ids import AttemptRef
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import MessageBody
@@ -31,7 +31,7 @@ from warrener_services.job_submission.job_builder import build_job
 
 _SCHEDULE_EVERY_S = 10
 _MAX_IDLE_S = 120
-"""A run hangs if no attempt runs for this long. It is longer than any lease, retry delay or timeout of a scenario."""
+"""A run hangs if no attempt runs for this long. It is longer than any lease or retry delay of a scenario."""
 _MAX_RESTART_S = 5
 """How long an accepted retry may take to start when no other run is active."""
 _MAX_STEPS = 300
@@ -43,7 +43,7 @@ class Attempt:
 
     dispatch: Dispatch
     run: RunModel
-    path: str
+    task: str
     is_claimed: bool = False
     grant: ClaimGrant | None = None
     is_stopped: bool = False
@@ -67,8 +67,6 @@ class Scenario:
         self.has_many_runs = rng.random() < 0.3
         features = generator.draw_features(rng, rng.randint(1, 3) if self.has_many_runs else rng.randint(4, 9))
         self.workflow = generator.draw_workflow(rng, features) | self._draw_admission()
-        names = [MOVED, *(f"t{n}" for n in range(1, 20))]
-        self.moved = frozenset(name for name in names if rng.random() < 0.3) if rng.random() < 0.5 else frozenset()
         self.failure_rate = rng.choice([0, 0.1, 0.2, 0.4])
         self.backfill_parallel = 0
         self.source_version = 0
@@ -77,10 +75,6 @@ class Scenario:
         self.workers: dict[TaskKind, FakeWorker] = {}
         self.checkpoints: dict[str, Any] = {}
         self._submitting: tuple[dict[str, Any], dict[str, Any]] | None = None
-        self._locations: dict[str, tuple[RunModel, str]] = {}
-        """The outermost run and the path of each run, including those of sub-workflows."""
-        self._states: dict[str, str] = {}
-        self._parents: dict[str, str] = {}
         self._monitors: dict[str, FinallyMonitor] = {}
         self._unchecked: list[RunModel] = []
 
@@ -111,7 +105,7 @@ class Scenario:
                     break
                 await self._work(self.rng.choice([0.3, 0.6, 1]))
                 if (
-                    any(attempt.run.is_teardown(attempt.path) for attempt in self.attempts.values())
+                    any(attempt.run.is_teardown(attempt.task) for attempt in self.attempts.values())
                     and self.rng.random() < 0.4
                 ):
                     break  # Teardown is short, and would rarely be disturbed otherwise.
@@ -129,8 +123,6 @@ class Scenario:
 
     async def _set_up(self) -> None:
         self.log.append(f"workflow: {json.dumps(self.workflow)}")
-        if self.moved:
-            self.log.append(f"submitted as: {json.dumps(self._nest(self.workflow))}")
         for kind in (TaskKind.CALL, TaskKind.JOB):
             self._start_worker(kind)
         self.cluster.settle(*self._heartbeats())
@@ -139,13 +131,10 @@ class Scenario:
                 await self._request("PUT", f"/limits/{name}", {"maximum": maximum})
         self.cluster.advance_time(1)  # The scheduler reads the limits once per second.
         if "schedule" in self.workflow:
-            await self._request("POST", "/deployments", {"workflow": self._nest(self.workflow)})
+            await self._request("POST", "/deployments", {"workflow": self.workflow})
             self._wait(_SCHEDULE_EVERY_S)
         else:
             await self._submit()
-
-    def _nest(self, workflow: dict[str, Any]) -> dict[str, Any]:
-        return generator.move_into_subworkflows(workflow, self.moved)
 
     async def _finish_runs(self) -> None:
         """Resume the paused runs, and finish attempts until every run has ended."""
@@ -172,9 +161,9 @@ class Scenario:
 
     def _list_waiting(self) -> list[str]:
         return [
-            f"{root.name}{path}/{row.name} is {row.state} ({row.message})"
-            for run, (root, path) in self._locations.items()
-            for row in self.cluster.transact(lambda tx, run=run: tx.tasks.list_by_run(run))
+            f"{run.name}/{row.name} is {row.state} ({row.message})"
+            for run in self.runs.values()
+            for row in self.cluster.transact(lambda tx, run=run: tx.tasks.list_by_run(run.id))
             if row.finished_at is None
         ]
 
@@ -195,7 +184,6 @@ class Scenario:
                 [(4, self._cancel), (3, self._resume)] if run.is_paused else [(2, self._cancel), (2, self._pause)]
             )
             actions += [] if run.is_paused else [(1.5, self._pause_and_cancel)]
-            actions += [(0.5, self._cancel_subworkflow)]
         if run.state in ("failed", "cancelled"):
             actions += [(5, self._retry), (2, self._retry_all)]
         if run.has_started:
@@ -223,7 +211,7 @@ class Scenario:
         params = {"x": self.rng.choice([0, 0, 0, 1])}
         self._submitting = workflow, params
         self._note(f"submit {workflow['workflow']}")
-        response = await self._request("POST", "/runs", {"workflow": self._nest(workflow), "params": params})
+        response = await self._request("POST", "/runs", {"workflow": workflow, "params": params})
         if response:
             self._locate(response["runs"][0]["id"])
         self._submitting = None
@@ -264,16 +252,6 @@ class Scenario:
         await self._pause(run)
         await self._cancel(run)
 
-    async def _cancel_subworkflow(self, run: RunModel) -> None:
-        inner = [one for one, (root, _) in self._locations.items() if root is run and one != run.id]
-        inner = [
-            item
-            for item in inner
-            if self._states.get(item) == "running" and not run.is_teardown(self._locations[item][1])
-        ]
-        if inner and not run.is_paused:
-            await self._request("POST", f"/runs/{self.rng.choice(inner)}/cancel")
-
     async def _retry(self, run: RunModel) -> None:
         """Rerun the unsuccessful tasks of a finished run. `_rerun` covers active runs."""
         if run.state not in ("failed", "cancelled"):
@@ -288,7 +266,7 @@ class Scenario:
 
     async def _rerun(self, run: RunModel) -> None:
         """Change the external source, and rerun a part of a run."""
-        rng, tasks = self.rng, self._nest(run.workflow)["tasks"]
+        rng, tasks = self.rng, run.workflow["tasks"]
         self.source_version += 1
         body: dict[str, Any] = {"cancel": run.state in ACTIVE and rng.random() < 0.7}
         if rng.random() < 0.9:
@@ -303,28 +281,21 @@ class Scenario:
     async def _send_rerun(self, run: RunModel, body: dict[str, Any]) -> Any:
         """Send a rerun request, and return the response, or `None` if it was refused."""
         was_active, end_count = run.state in ACTIVE, run.end_count
-        monitors = [monitor for monitor in self._monitors.values() if monitor.run is run and was_active]
-        for monitor in monitors:
+        monitor = self._monitors[run.id]
+        if was_active:
             monitor.reruns += 1
         response = await self._request("POST", f"/runs/{run.id}/rerun", body)
         if was_active and body.get("cancel") and run.end_count > end_count and (not response or run.state not in FINAL):
             self._report(ViolationError("admission/rerun-ends-run", f"{run.name} ended during `rerun --cancel`"))
         if not response:
-            for monitor in monitors:
+            if was_active:
                 monitor.reruns = max(0, monitor.reruns - 1)
             return None
         # A pending request, such as one that is queued for admission, may still be refused or cancelled.
         run.is_overridden |= bool(body.get("skip_downstream") or response["pending"])
         for name in body.get("tasks", ()):
-            self._forget_source(run, name)
+            run.source_versions.pop(name, None)  # The task must read the source again.
         return response
-
-    def _forget_source(self, run: RunModel, name: str) -> None:
-        """Expect a task that is rerun by name to read the source again, including in its sub-workflows."""
-        prefix = join_path("", name)
-        for path in [*run.source_versions]:
-            if path == prefix or path.startswith(f"{prefix}/"):
-                del run.source_versions[path]
 
     # Faults
 
@@ -334,7 +305,7 @@ class Scenario:
         self.cluster.settle(*self._heartbeats())
 
     async def _let_time_pass(self, _: RunModel) -> None:
-        self._wait(self.rng.choice([1.5, generator.TIMEOUT_S + 1]))
+        self._wait(self.rng.choice([1.5, 9]))
 
     async def _lose_worker(self, _: RunModel) -> None:
         """Replace a worker. Its attempts disappear without a report, and some of them have saved a checkpoint."""
@@ -390,31 +361,30 @@ class Scenario:
         """Confirm stops and finish teardown tasks, which is what `rerun --cancel` waits for."""
         claimed = [attempt for attempt in self.attempts.values() if attempt.grant]
         reports = [
-            self._finish(attempt) for attempt in claimed if attempt.is_stopped or attempt.run.is_teardown(attempt.path)
+            self._finish(attempt) for attempt in claimed if attempt.is_stopped or attempt.run.is_teardown(attempt.task)
         ]
         self.cluster.advance_time(seconds)
         self.cluster.settle(*reports, *self._claims(), *self._heartbeats())
 
     def _finish(self, attempt: Attempt) -> MessageBody:
         """Finish an attempt, and return its report."""
-        dispatch, run, path = attempt.dispatch, attempt.run, attempt.path
+        dispatch, run, task = attempt.dispatch, attempt.run, attempt.task
         worker, proof = self.workers[dispatch.task_kind], attempt.grant or dispatch
         del self.attempts[dispatch.ref]
         if attempt.is_stopped:
-            self._note(f"  {run.name}{path} stops")
+            self._note(f"  {run.name}/{task} stops")
             self._maybe_save_checkpoint(attempt)
             return worker.report(proof, AttemptOutcome.CANCELLED, cause=FailureCause.CANCELLED)
-        if self.rng.random() < self.failure_rate / (4 if run.is_teardown(path) else 1):
-            self._note(f"  {run.name}{path} fails")
+        if self.rng.random() < self.failure_rate / (4 if run.is_teardown(task) else 1):
+            self._note(f"  {run.name}/{task} fails")
             self._maybe_save_checkpoint(attempt)
-            run.failed_paths.add(path)
+            run.failed_tasks.add(task)
             return worker.report(
                 proof, AttemptOutcome.FAILED, cause=FailureCause.EXIT, exit_code=1, message="injected failure"
             )
         output = self._execute(attempt)
-        self._note(f"  {run.name}{path} returns {output}")
-        for monitor in self._list_monitors(dispatch.run):
-            monitor.handle_success(path)
+        self._note(f"  {run.name}/{task} returns {output}")
+        self._monitors[run.id].handle_success(task)
         return worker.report(proof, output=output)
 
     def _execute(self, attempt: Attempt) -> Any:
@@ -424,11 +394,11 @@ class Scenario:
         if saved is not None:
             args = saved
 
-        def read_source(path: str) -> int:
-            run.source_versions[path] = self.source_version
+        def read_source(task: str) -> int:
+            run.source_versions[task] = self.source_version
             return self.source_version
 
-        return run_program(args, attempt.path, run.external, read_source)
+        return run_program(args, attempt.task, run.external, read_source)
 
     def _maybe_save_checkpoint(self, attempt: Attempt, probability: float = 0.7) -> Any:
         """Save a job's arguments in the checkpoint directory that a real worker would use, unless it has some."""
@@ -453,37 +423,29 @@ class Scenario:
         for event in events:
             if event.n is None:
                 self._handle_run_event(event)
-            elif event.message and not event.message.startswith(("run ", "injected")):
-                run, path = self._locate(event.run)
-                self._note(f"    {run.name}{path}/{event.task} is {event.state}: {event.message}")
+            elif event.message and not event.message.startswith("injected"):
+                run = self._locate(event.run)
+                self._note(f"    {run.name}/{event.task} is {event.state}: {event.message}")
         for dispatch in dispatches:
-            run, path = self._locate(dispatch.run)
-            path = join_path(path, dispatch.task_name)
+            run = self._locate(dispatch.run)
+            task = dispatch.task_name
             if dispatch.ref not in self.attempts:
-                self._note(f"    dispatched: {run.name}{path}")
-                self.attempts[dispatch.ref] = Attempt(dispatch, run, path)
+                self._note(f"    dispatched: {run.name}/{task}")
+                self.attempts[dispatch.ref] = Attempt(dispatch, run, task)
                 # Any cancellation ends the pause of the run that it reaches, so that the run's teardown can proceed.
-                if not (run.is_paused and run.is_teardown(path) and self._is_cancelling(dispatch.run)):
-                    self._check(properties.check_dispatch, run, path)
-                claimed = [attempt.path for attempt in self.attempts.values() if attempt.run is run and attempt.grant]
-                for monitor in self._list_monitors(dispatch.run):
-                    self._check(monitor.handle_dispatch, path, claimed)
+                if not (run.is_paused and run.is_teardown(task) and cluster.get_run(run.id).state == "cancelling"):
+                    self._check(properties.check_dispatch, run, task)
+                claimed = [attempt.task for attempt in self.attempts.values() if attempt.run is run and attempt.grant]
+                self._check(self._monitors[run.id].handle_dispatch, task, claimed)
         if dispatches:
             # The scheduler may have abandoned an attempt that was never claimed. Its claim will be refused.
             live = {row.attempt_ref for row in cluster.engine.state.attempts.in_flight.values()}
             running = [
-                (attempt.run, attempt.path) for ref, attempt in self.attempts.items() if attempt.grant or ref in live
+                (attempt.run, attempt.task) for ref, attempt in self.attempts.items() if attempt.grant or ref in live
             ]
             self._check(properties.check_parallelism, running)
         if events:
             self._check(properties.check_admission, self.runs.values(), self.backfill_parallel)
-
-    def _is_cancelling(self, run_id: str) -> bool:
-        """Return whether a run or one of its ancestors is being cancelled."""
-        parent = self._parents.get(run_id)
-        return self.cluster.get_run(run_id).state == "cancelling" or (
-            parent is not None and self._is_cancelling(parent)
-        )
 
     def _is_lost(self, queue: str) -> bool:
         """Return whether a queue belongs to a worker that was lost."""
@@ -497,22 +459,20 @@ class Scenario:
         for stop in worker.stops:
             if (attempt := self.attempts.get(stop.ref)) is not None and not attempt.is_stopped:
                 attempt.is_stopped = True
-                self._check(properties.check_stop, attempt.run, attempt.path)
+                self._check(properties.check_stop, attempt.run, attempt.task)
         for ref, reason in worker.refusals:
             if (attempt := self.attempts.pop(ref, None)) is not None:
-                self._note(f"    claim refused: {attempt.run.name}{attempt.path}: {reason}")
+                self._note(f"    claim refused: {attempt.run.name}/{attempt.task}: {reason}")
         worker.grants, worker.stops, worker.refusals = [], [], []
 
     def _handle_run_event(self, event: StateChangeEvent) -> None:
-        run, path = self._locate(event.run)
-        before, self._states[event.run] = self._states.get(event.run), event.state
+        run = self._locate(event.run)
+        before = run.state
         if before == event.state and event.state not in FINAL:
             return
-        self._note(f"    {run.name}{path}{'' if event.run == run.id else ' (sub-workflow)'} is {event.state}")
+        self._note(f"    {run.name} is {event.state}")
         if before in ACTIVE and event.state in FINAL:
-            self._check(self._monitors[event.run].handle_end)
-        if event.run != run.id:
-            return
+            self._check(self._monitors[run.id].handle_end)
         run.state, run.awaits_restart = event.state, False
         run.has_started |= event.state in ACTIVE
         if event.state in FINAL:
@@ -522,30 +482,17 @@ class Scenario:
         if event.state in ("succeeded", "failed"):
             self._unchecked.append(run)
 
-    def _locate(self, run_id: str) -> tuple[RunModel, str]:
-        """Return the outermost run that contains a run, and the run's path within it."""
-        if run_id not in self._locations:
+    def _locate(self, run_id: str) -> RunModel:
+        """Return the model of a run, and create it if the run is new."""
+        if run_id not in self.runs:
             row = self.cluster.get_run(run_id)
-            if row.parent is not None:
-                run, path = self._locate(row.parent)
-                task = self.cluster.get_task(*TaskRef(row.parent, row.parent_n))
-                self._locations[run_id], self._parents[run_id] = (run, join_path(path, task.name)), row.parent
-            else:
-                origin = "manual" if self._submitting or row.origin is None else row.origin.type
-                origin = "backfill" if row.is_backfill else origin
-                workflow, params = self._submitting or (self.workflow, {})
-                run = self.runs[run_id] = RunModel(run_id, f"run{len(self.runs) + 1}", workflow, params, origin)
-                self._locations[run_id] = run, ""
-                self._note(f"    {run.name} is {run_id} ({origin})")
-            self._monitors[run_id] = FinallyMonitor(*self._locations[run_id])
-        return self._locations[run_id]
-
-    def _list_monitors(self, run_id: str) -> list[FinallyMonitor]:
-        """Return the monitors of a run and of its ancestors."""
-        return [
-            self._monitors[run_id],
-            *(self._list_monitors(self._parents[run_id]) if run_id in self._parents else ()),
-        ]
+            origin = "manual" if self._submitting or row.origin is None else row.origin.type
+            origin = "backfill" if row.is_backfill else origin
+            workflow, params = self._submitting or (self.workflow, {})
+            run = self.runs[run_id] = RunModel(run_id, f"run{len(self.runs) + 1}", workflow, params, origin)
+            self._note(f"    {run.name} is {run_id} ({origin})")
+            self._monitors[run_id] = FinallyMonitor(run)
+        return self.runs[run_id]
 
     async def _check_results(self) -> None:
         while self._unchecked:

@@ -120,9 +120,6 @@ class ExecutionLog:
             self.outputs[dispatch.ref] = [token]  # The task may succeed only with the output of its callback.
             return {"deferred": True}
         output: dict[str, Any] = {"attempt": str(dispatch.ref), "v": self.numbers}
-        if "generates_tasks" in dispatch.body.get("args", ()):
-            names = ("a", "ab", "b", "")[self.numbers % 4]
-            output["tasks"] = {f"{dispatch.task_name}-{name}": {"call": {"function": "app.f"}} for name in names}
         self.outputs.setdefault(dispatch.ref, []).append(output)
         if _get_cache_key(dispatch):
             self.results.append(output)

@@ -69,7 +69,6 @@ class InvariantChecker:
         self._rows: object = None
         self._runs: dict[str, RunSnapshot] = {}
         self._needs: dict[str, list[tuple[int, int, str | None]]] = {}
-        self._extended_after_start: dict[str, set[int]] = defaultdict(set)
         self.accepted: dict[tuple[str, str], str] = {}
         """The run ID that the client received for each owner and key."""
         self.reopened: set[str] = set()
@@ -110,7 +109,6 @@ class InvariantChecker:
         self._rows = rows, self._corruption.runs
         runs = {row[0]: RunSnapshot(*row) for row in rows[0]}
         tasks = {(row[0], row[1]): _to_snapshot(row) for row in rows[1]}
-        self._detect_reopened_runs(runs, tasks)
         self._check_no_rows_lost(runs, tasks)
         corrupted = self._corruption.runs
         for key, task in tasks.items():
@@ -123,12 +121,6 @@ class InvariantChecker:
             [task for task in tasks.values() if task.state in IN_FLIGHT_STATES and "@" in task.scheduling_key]
         )
         self._runs, self._tasks = runs, tasks
-
-    def _detect_reopened_runs(self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot]) -> None:
-        """Mark as reopened the child runs of retried tasks."""
-        for run in runs.values():
-            if run.parent is not None and tasks[run.parent, run.parent_n].attempt > 1:
-                self.reopened.add(run.id)
 
     def _check_limits(self, limited: list[TaskSnapshot]) -> None:
         """Check that the in-flight tasks do not exceed any limit."""
@@ -173,7 +165,7 @@ class InvariantChecker:
         if task.state is TaskState.SUCCEEDED and (task.message or "").startswith("cache hit"):
             if json.loads(task.output) not in self._executions.results:
                 self._violate(f"the cache gave {name} the output {task.output}, which no leader gave")
-        elif task.state is TaskState.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.is_internal:
+        elif task.state is TaskState.SUCCEEDED and task.attempt and not task.is_internal:
             ref = AttemptRef(RunId(task.run), task.n, task.attempt)
             output = json.loads(task.output or "null")
             if output not in (MANUAL_OUTPUT, *self._executions.outputs.get(ref, ())):
@@ -221,17 +213,10 @@ class InvariantChecker:
                 self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
 
     def _read_needs(self, run: str, own: dict[int, TaskSnapshot]) -> None:
-        """Load the dependencies of a run. A dependency on a generated task does not affect a task that has started."""
+        """Load the dependencies of a run."""
         cases = "coalesce(':' || (SELECT group_concat(value) FROM json_each(cases)), '')"  # The reference's notation.
         query = f"SELECT upstream, n, condition || {cases} FROM needs WHERE run = ?"
         needs = self._database.connection.execute(query, (run,)).fetchall()
-        if run in self._needs:
-            self._extended_after_start[run] |= {
-                n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None
-            }
-            self._extended_after_start[run] -= {
-                n for n, task in own.items() if task.state is TaskState.WAITING and task.unmet_needs
-            }
         if own:
             self._needs[run] = needs
 
@@ -274,7 +259,7 @@ class InvariantChecker:
                 continue
             # The task's map has a different list of items by now.
             left_out = task.parent in lists and task.n not in lists[task.parent]
-            is_free = left_out or task.n in self._extended_after_start[run] or self._semantics.is_marked_succeeded(task)
+            is_free = left_out or self._semantics.is_marked_succeeded(task)
             # The upstream map may have run again since.
             is_free |= run in self.reopened and task.state is TaskState.UPSTREAM_FAILED and bool(maps.get(task.n))
             if task.state is not TaskState.CANCELLED and not is_free:
@@ -367,11 +352,6 @@ class InvariantChecker:
     def list_pending_approvals(self) -> list[tuple[str, str]]:
         """Return the run and the name of each task that waits for approval."""
         return [(task.run, task.name) for task in self._tasks.values() if task.wait_type == "approval"]
-
-    def add_related_runs(self, runs: set[str]) -> set[str]:
-        """Return these runs, their parent runs, and all child runs of either."""
-        tops = {self._runs[run].parent or run for run in runs}
-        return {run.id for run in self._runs.values() if (run.parent or run.id) in tops}
 
     def list_runs_awaiting(self, runs: set[str]) -> set[str]:
         """Return the runs that wait, directly or transitively, for an unfinished run among `runs`."""

@@ -17,6 +17,7 @@ from warrener.messages.reports import ReportBatch
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener.worker import results
 from warrener.worker.protocol.leases import AttemptLeaseTracker
+from warrener.workflows.spec import task_parser
 from warrener_services.gateway.events import deferred_task_callbacks
 from warrener_services.scheduler import config, engine
 from warrener_services.scheduler.events import processor
@@ -149,24 +150,19 @@ def _catch_exceptions_only() -> Sequence[Patch]:
     return [(results, "build_failure_from_error", failed_by)]
 
 
-def _add_nothing() -> Sequence[Patch]:
-    """Mark a task as succeeded without adding the tasks that it generated."""
-    return [(reports, "insert_generated_tasks", lambda *_: "")]
-
-
 def _skip_approvals() -> Sequence[Patch]:
     """Start tasks without waiting for their approval."""
     return [(successors, "check_delay_and_approval", lambda *_: True)]
 
 
 def _throttle_nothing() -> Sequence[Patch]:
-    """Ignore the concurrency limits of runs and groups."""
+    """Ignore the concurrency limits of runs and maps."""
     return [(RunThrottle, "get_capacity", lambda self, groups: float("inf"))]
 
 
 def _fail_at_checkpoints() -> Sequence[Patch]:
     """Treat a job's request to resume from a checkpoint as a failure."""
-    return [(reports, "continue_if_requested", lambda *_: False)]
+    return [(task_parser, "_get_continue_exit_code", lambda _: None)]
 
 
 def _disable_timeout_growth() -> Sequence[Patch]:
@@ -237,7 +233,6 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "accept-forged-reports": _accept_forged_reports,
     "trust-every-row": _trust_every_row,
     "catch-exceptions-only": _catch_exceptions_only,
-    "add-nothing": _add_nothing,
     "skip-approvals": _skip_approvals,
     "throttle-nothing": _throttle_nothing,
     "fail-at-checkpoints": _fail_at_checkpoints,

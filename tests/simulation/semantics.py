@@ -13,8 +13,7 @@ from typing import Any
 
 from tests.simulation.executors import CONTINUE_EXIT
 from tests.simulation.snapshots import RunSnapshot, TaskSnapshot
-from warrener.core.run_states import FINAL_RUN_STATES
-from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState
+from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.messages.dispatches import Dispatch
 
 _AUDIT_QUERY = "SELECT rowid, run, action, detail FROM audit_entries WHERE problem IS NULL AND rowid > ? ORDER BY rowid"
@@ -56,7 +55,7 @@ class WorkflowSemanticsChecker:
             if run.id not in self._corrupted:
                 self._check_bounds(run, own[run.id])
                 for task in own[run.id].values():
-                    self._check_task(before.get((run.id, task.n)), task, own[run.id])
+                    self._check_task(before.get((run.id, task.n)), task)
 
     # ── Operator commands ────────────────────────────────────────────────────────────────────────────────────
 
@@ -76,29 +75,20 @@ class WorkflowSemanticsChecker:
     # ── Workflow definitions ─────────────────────────────────────────────────────────────────────────────────
 
     def _check_bounds(self, run: RunSnapshot, own: dict[str, TaskSnapshot]) -> None:
-        """Check that no more tasks are active than the run, each group and each map allow."""
+        """Check that no more tasks are active than the run and each map allow."""
         top, active = self._get_definition(run.id), Counter[tuple[str, int | None]]()
         for task in own.values():
-            has_child = any(child.state not in FINAL_RUN_STATES for child in self._list_child_runs(task))
-            if (task.state in IN_FLIGHT_STATES or has_child) and not task.is_internal:
+            if task.state in IN_FLIGHT_STATES and not task.is_internal:
                 task_spec = self._get_task_spec(task)
                 active["the run", top.get("max_parallel")] += 1
-                if "group" in task_spec:
-                    active["its group", top["groups"][task_spec["group"]]["max"]] += 1
                 if "for_each" in task_spec and run.id not in self._reopened:
                     active[f"its map {task.parent}", task_spec["for_each"]["max_parallel"]] += 1
         for (subject, maximum), number in active.items():
             if maximum is not None and number > maximum:
                 self._violate(f"{number} tasks of {run.id} are at work, and {subject} allows {maximum}")
 
-    def _check_task(self, previous: TaskSnapshot | None, task: TaskSnapshot, own: dict[str, TaskSnapshot]) -> None:
+    def _check_task(self, previous: TaskSnapshot | None, task: TaskSnapshot) -> None:
         name, task_spec = f"{task.run}/{task.name}", self._get_task_spec(task)
-        if task.kind == "workflow":
-            self._check_children(name, task)
-        if "generates_tasks" in task_spec and task.state is TaskState.SUCCEEDED:
-            self._check_added(name, previous, task, own)
-        if "abort_on" in task_spec and task.run not in self._reopened:
-            self._check_abort(name, task, task_spec["abort_on"])
         needs_approval = "approve" in task_spec and (
             task_spec["approve"] is True or "default" not in task_spec["approve"]
         )
@@ -112,53 +102,6 @@ class WorkflowSemanticsChecker:
             saved = [code for _, code in self._list_attempts(task, task.attempt + 1)].count(CONTINUE_EXIT)
             if task.tries > task.attempt - saved or (task.state, task.exit_code) == (TaskState.FAILED, CONTINUE_EXIT):
                 self._violate(f"the task {name} asked to be continued, and that counts as a failure")
-
-    def _check_children(self, name: str, task: TaskSnapshot) -> None:
-        """Check that a task has at most one active child run, and that the task ends together with it."""
-        children = self._list_child_runs(task)
-        active = [child.id for child in children if child.state not in FINAL_RUN_STATES]
-        if len(children) > task.attempt or len(active) > (task.state is TaskState.DEFERRED):
-            self._violate(f"the task {name} is {task.state} after {len(children)} runs, and {active} work for it")
-        is_done = task.state is TaskState.SUCCEEDED and task.attempt and not self.is_marked_succeeded(task)
-        if is_done and json.loads(task.output)["run"] not in [
-            child.id for child in children if child.state == "succeeded"
-        ]:
-            self._violate(f"the task {name} succeeded, and its run did not")
-
-    def _check_added(
-        self, name: str, previous: TaskSnapshot | None, task: TaskSnapshot, own: dict[str, TaskSnapshot]
-    ) -> None:
-        """Check that a run has exactly the tasks that a task generated."""
-        if (previous and previous.state is TaskState.CANCELLING) or self._runs[task.run].state in (
-            "cancelling",
-            "cancelled",
-        ):
-            # The cancellation came too late to stop the task, but the run no longer accepts new tasks.
-            self._named["cancel"].add((task.run, task.name))
-        expected = json.loads(task.output).get("tasks")
-        if expected is None or (task.run, task.name) in self._named["cancel"]:
-            return
-        there = {
-            one
-            for one, task_spec in self._get_definition(task.run)["tasks"].items()
-            if task_spec.get("generated_by") == task.name
-        }
-        if expected.keys() != there & own.keys():
-            self._violate(f"the task {name} added {sorted(expected)}, and its run has {sorted(there & own.keys())}")
-
-    def _check_abort(self, name: str, task: TaskSnapshot, abort_on: dict[str, Any]) -> None:
-        """Check that an `abort_on` exit code ends the run in the configured state, without any retry."""
-        if task.exit_code != abort_on["exit"] or task.state is TaskState.CANCELLED:
-            return
-        if task.state not in FINAL_TASK_STATES and task.exit_code:
-            self._violate(f"the task {name} is tried again after the exit code that aborts its run")
-        ends = {
-            task_spec["abort_on"]["as"]
-            for task_spec in self._get_definition(task.run)["tasks"].values()
-            if "abort_on" in task_spec
-        }
-        if (state := self._runs[task.run].state) in {"succeeded", "failed"} - ends:
-            self._violate(f"the task {name} aborted its run as {abort_on['as']}, and that has {state}")
 
     # ── Dispatches ───────────────────────────────────────────────────────────────────────────────────────────
 
@@ -174,7 +117,7 @@ class WorkflowSemanticsChecker:
             each = task_spec["for_each"]
             over, batch = each["over"] if "over" in each else [*range(int(each["json_lines"]))], each.get("batch")
             expected["item"] = over[index * batch :][:batch] if batch else over[index]
-        if "grow" in task_spec.get("retries", ()) and "repeat" not in task_spec and task.run not in self._reopened:
+        if "grow" in task_spec.get("retries", ()) and task.run not in self._reopened:
             late = [cause for cause, _ in self._list_attempts(task, dispatch.attempt)].count("timeout")
             first_s, max_s = (
                 int(text.removesuffix("s")) for text in (task_spec["timeout"], task_spec["retries"]["grow"]["max"])
@@ -200,9 +143,6 @@ class WorkflowSemanticsChecker:
     def _get_task_spec(self, task: TaskSnapshot) -> dict[str, Any]:
         task_spec: dict[str, Any] = self._get_definition(task.run)["tasks"].get(self._get_map_or_task(task).name, {})
         return {} if task.is_internal else task_spec
-
-    def _list_child_runs(self, task: TaskSnapshot) -> list[RunSnapshot]:
-        return [run for run in self._runs.values() if run.parent == task.run and run.parent_n == task.n]
 
     def _list_attempts(self, task: TaskSnapshot, before: int) -> list[tuple[str | None, int | None]]:
         return self._connection.execute(_ATTEMPTS, (task.run, task.n, before)).fetchall()

@@ -237,7 +237,7 @@ class Simulator:
             *self.checks.list_cache_followers(),
             *self.checks.list_starved_runs(self._workers.values()),
         }
-        stuck = self.checks.add_related_runs(waiting | self.corruption.runs)
+        stuck = waiting | self.corruption.runs
         stuck |= self.checks.list_queued_behind(stuck) | self.checks.list_runs_awaiting(stuck)
         return [run for run in self.checks.list_unfinished() if run.split()[0] not in stuck]
 

@@ -26,8 +26,6 @@ class RunSnapshot(NamedTuple):
     paused_at: int | None
     digest: str
     params: str
-    parent: str | None
-    parent_n: int | None
     concurrency: str | None
     max_runs: int | None
     rerun_pending: bool | None

@@ -83,7 +83,6 @@ _REGRESSION_SEEDS = {
     "a damaged task is cancelled": 51163,
     "runs queue behind damaged ones": 50974,
     "a program crashes while another one is blocked": 51918,
-    "a task is added to an aborted run": 51232,
     "the tick of a thawed scheduler fails before it is fenced": 51638,
     "a window waits for a damaged run": 51739,
     "a map follows one that is not reached again": 51856,

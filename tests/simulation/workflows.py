@@ -6,7 +6,7 @@ from contextlib import suppress
 from random import Random
 from typing import Any
 
-from tests.simulation.executors import CONTINUE_EXIT, FAILING_EXIT
+from tests.simulation.executors import CONTINUE_EXIT
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
 
@@ -62,14 +62,8 @@ def _generate_branched(rng: Random, names: list[str]) -> dict[str, Any]:
     for name in names:
         tasks[name] = _generate_branch_task(rng, tasks)
     top: dict[str, Any] = {"params": {"p": 0}, "on_failure": rng.choice(("continue", "continue", "stop", "fail_fast"))}
-    if any("workflow" in task for task in tasks.values()):
-        top["workflows"] = {"inner": _generate_plain(rng, names[:2])}
     if rng.random() < 0.2:
         top["max_parallel"] = rng.choice((1, 2, 3))
-    if rng.random() < 0.2:
-        top["groups"] = {"g": {"max": rng.choice((1, 2))}}
-        for task in tasks.values():
-            task.update({"group": "g"} if "switch" not in task and rng.random() < 0.7 else {})
     for name in ("follow-up", "other-follow-up"):
         if rng.random() < 0.25:
             tasks[name] = {**_generate_task(rng, []), "needs": [rng.choice(names)], "join": "all_done"}
@@ -99,35 +93,24 @@ def _generate_branch_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any
 
 
 def _generate_work(rng: Random) -> dict[str, Any]:
-    """Generate the work that a task does, and whether it is mapped or repeated."""
+    """Generate the work that a task does, and whether it is mapped."""
     task = _generate_task(rng, [])
-    if rng.random() < 0.15:
-        task = {"workflow": "inner", "retries": {"count": rng.choice((0, 1)), "delay": "1s"}}
-    if "argv" in task and rng.random() < 0.3:
-        task["abort_on"] = {"exit": rng.choice((0, FAILING_EXIT)), "as": rng.choice(("failed", "succeeded"))}
     if rng.random() < 0.12:
         task["approve"] = rng.choice(_APPROVALS)
-    if "call" in task and rng.random() < 0.3:
-        task["generates_tasks"] = task["call"]["args"]["generates_tasks"] = True
-    elif rng.random() < 0.25:
+    if rng.random() < 0.3:
         task["for_each"] = {
-            "over": [*range(rng.choice((0, 1, 3, 2 if "workflow" in task else 7)))],
+            "over": [*range(rng.choice((0, 1, 3, 7)))],
             "tolerate": rng.choice((0, 1, "50%")), "max_parallel": rng.choice((1, 2, 9)),
             "on_failure": rng.choice(("wait", "fail_fast")), **rng.choice(({}, {}, {"batch": 2}, {"batch": 3})),
         }  # fmt: skip
         if "call" in task:
             task["call"]["args"]["item"] = "{{ item }}"
-    elif rng.random() < 0.15:
-        until = rng.choice(({}, {"until": "output.v > iteration"}, {"until": "iteration == 2"}))
-        task["repeat"] = {"max": rng.choice((1, 2, 3)), "delay": rng.choice(("0s", "2s")), **until}
     return task
 
 
 def _generate_edge(rng: Random, name: str, task: dict[str, Any]) -> dict[str, Any]:
     if "switch" in task and rng.random() < 0.8:
         return {"task": name, "case": rng.choice(("one", "two"))}
-    if "generates_tasks" in task and rng.random() < 0.6:
-        return {"task": name, "with_generated": True}
     if rng.random() < 0.2:
         return {"task": name, "each": True}  # This is valid only for a map. Otherwise the workflow is generated again.
     return {"task": name, "on": rng.choice(("succeeded", "succeeded", "failed", "done", "skipped"))}

@@ -102,11 +102,11 @@ async def crash_during_large_rerun(scenario: CrashScenario) -> None:
     assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 10, ("skipped", 0): 4_990}
 
 
-async def crash_during_abort(scenario: CrashScenario) -> None:
-    async with scenario.crashing(1 + SEED % 2):  # Crash on the halt, or on the cancellation of the child run.
+async def crash_during_halt(scenario: CrashScenario) -> None:
+    async with scenario.crashing():
         run = await scenario.submit("halts", code=3)
     tasks = await scenario.wait_for_state(run, "failed")
-    assert tasks == {"first": ("failed", 1), "within": ("cancelled", 1), "t1": ("succeeded", 1)}
+    assert tasks == {"first": ("failed", 1), "t2": ("cancelled", 0), "t1": ("succeeded", 1)}
 
 
 async def crash_during_approval(scenario: CrashScenario) -> None:
@@ -130,7 +130,7 @@ SCENARIOS = [
     ("scheduler.command-started", crash_during_large_rerun),
     ("scheduler.half-reopened", crash_during_large_rerun),
     ("scheduler.command-forwarded", crash_during_large_rerun),
-    ("scheduler.command-forwarded", crash_during_abort),
+    ("scheduler.command-forwarded", crash_during_halt),
     ("gateway.command-stored", crash_during_approval),
     ("worker.started", crash_during_continued_job),
     ("worker.executed", crash_during_continued_job),

@@ -9,7 +9,6 @@ import signal
 import socket
 import time
 from pathlib import Path
-from typing import Any
 
 from scripts.orchestrator.history.log import append_entry
 from warrener import task
@@ -32,12 +31,6 @@ async def plain(n: int, seconds: float = 0.0) -> int:
     if seconds:
         await asyncio.sleep(seconds)
     return 2 * n
-
-
-@task(worker="load")
-async def add(tasks: dict[str, Any]) -> dict[str, Any]:
-    """Return the output with which a task adds `tasks` to its run."""
-    return {"tasks": tasks}
 
 
 class Panic(BaseException):
