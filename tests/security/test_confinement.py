@@ -54,7 +54,6 @@ def test_worker_rejects_what_is_not_on_the_allow_list(kind, body):
         *({"environment": {"container": "debian", "init": value}} for value in (["id"], "{{ run.id }}")),
         {"job": "{{ run.id }}"},
         {"argv": ["x"], "{{ 'setup' }}": {"init": ["id"]}},
-        {"argv": ["x"], "retries": {"count": 1, "change": {"setup": {"init": ["id"]}}}},
     ],
 )
 def test_workflow_cannot_set_the_shell_lines_that_run_on_the_host(task):

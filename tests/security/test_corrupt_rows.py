@@ -233,13 +233,3 @@ def test_value_that_is_used_when_a_task_ends_does_not_block_other_runs(
     harness.deliver(CancelRunsMessage(owner="me", runs=[bad]))
     harness.advance(minutes=1)
     assert harness.get_run(bad).state in FINAL_RUN_STATES
-
-
-def test_generating_tasks_in_run_with_corrupt_row_fails_with_reason(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
-    run = harness.submit({"a": job(generates_tasks=True), "b": job(needs=["a"])})
-    grant = harness.grant(worker, harness.last_dispatch("a"))
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET spec = '[1]' WHERE n = 1"))
-    harness.deliver(worker.report(grant, output={"tasks": {"x": job()}}))
-    assert "the database row of b is corrupt" in harness.get_task(run).message

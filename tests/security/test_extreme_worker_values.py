@@ -30,7 +30,7 @@ TASKS = [
     {"a": call(), "b": call(retries=2)},
     {"a": job(requires="rack > 3"), "b": job(for_each=[1, 2], spread={"by": "rack", "max": 1})},
     {"a": job(for_each=[1, 2], together={"by": "rack"})},
-    {"a": call(generates_tasks=True), "b": call(cache=True), "c": call(repeat={"max": 2})},
+    {"a": call(), "b": call(cache=True)},
     {"a": call(), "b": call(for_each="{{ tasks.a.output }}"), "c": call(args={"x": "{{ tasks.a.output }}"})},
 ]
 LABELS = ["true", "\0", "5", *("9" * 250 + unit for unit in ("", "d", "TiB"))]

@@ -76,19 +76,7 @@ def expect(permission: str, statuses: str, *requests: str | tuple[str, Any]) -> 
     return [Case(request, body, permission, by_caller) for request, body in pairs]
 
 
-RUN_VIEWS = (
-    "graph",
-    "timeline",
-    "tasks",
-    "results",
-    "grid",
-    "log",
-    "source",
-    "files",
-    "resources",
-    "children",
-    "details",
-)
+RUN_VIEWS = ("graph", "timeline", "tasks", "results", "grid", "log", "source", "files", "resources", "details")
 PAUSED_BY_ADMINS = (
     "workers/$worker", "hosts/$new_host", "sites/local", "targets/cluster", "circuits/target:cluster", "limits/shared",
     "workflows/idle", "classes/batch", "task-kinds/stage", "owners/idle", "projects/idle",

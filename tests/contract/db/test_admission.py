@@ -76,7 +76,7 @@ async def test_run_whose_tasks_only_await_conditions_is_not_working(store: Store
         make_task_row(RUN, 1, state=TaskState.WAITING, unmet_needs=1),
     ]
     await write(store, ChangeSet(tasks=TaskChanges(new=idle)))
-    assert not await store.read(lambda tx: tx.runs.is_any_working([RUN]))
+    assert not await store.read(lambda tx: tx.runs.is_working(RUN))
     await write(
         store,
         ChangeSet(
@@ -85,4 +85,4 @@ async def test_run_whose_tasks_only_await_conditions_is_not_working(store: Store
             )
         ),
     )
-    assert await store.read(lambda tx: tx.runs.is_any_working([RUN]))
+    assert await store.read(lambda tx: tx.runs.is_working(RUN))

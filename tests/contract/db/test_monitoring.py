@@ -19,7 +19,7 @@ from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.queries import monitoring, runs
-from warrener.db.rows.monitoring import RunFailure, RunProgressCounts, summarize_error
+from warrener.db.rows.monitoring import RunFailure, summarize_error
 from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
 from warrener.db.rows.tasks import EndedAttemptRow
 from warrener.db.tables import maps, run_annotations
@@ -113,10 +113,9 @@ async def test_run_that_finishes_between_two_pages_is_listed_once(store: Store, 
     assert sorted(found) == sorted(row.id for row in rows)
 
 
-async def test_first_failure_is_found_inside_maps_and_child_runs(store: Store) -> None:
+async def test_first_failure_is_found_inside_maps(store: Store) -> None:
     run = make_run_row("a", state="failed")
-    child = make_run_row("b", state="failed", parent=run.id, parent_n=6)
-    await insert_runs(store, run, child)
+    await insert_runs(store, run)
     await insert_map(store, run.id, 3, first=5)
     await insert_tasks(
         store,
@@ -126,12 +125,21 @@ async def test_first_failure_is_found_inside_maps_and_child_runs(store: Store) -
         make_task_row(run.id, 3, name="m", state=FAILED, finished_at=at(9)),
         make_task_row(run.id, 4, name="m[replaced]", state=FAILED, excused=True, parent=3, finished_at=at(2)),
         make_task_row(run.id, 5, name="m[late]", state=FAILED, excused=True, parent=3, finished_at=at(8)),
-        make_task_row(run.id, 6, name="m[x]", kind="workflow", state=FAILED, excused=True, parent=3, finished_at=at(4)),
+        make_task_row(
+            run.id,
+            6,
+            name="m[x]",
+            state=FAILED,
+            excused=True,
+            parent=3,
+            finished_at=at(4),
+            cause="error",
+            message="no\nmore",
+        ),
         make_task_row(run.id, 7, name="later", state=FAILED, finished_at=at(5)),
-        make_task_row(child.id, 0, name="inner", state=FAILED, finished_at=at(4), cause="error", message="no\nmore"),
     )
     found = await store.read(lambda tx: tx.monitoring.find_failure(run.id))
-    assert found == RunFailure(child.id, "inner", "m[x]/inner", "error", "no\nmore")
+    assert found == RunFailure("m[x]", "error", "no\nmore")
     assert found.error == "no"
     printed = "the command ended with exit code 2\nfirst\n\x1b]0;title\x07no such \x1b[31mfile\n"
     assert replace(found, cause="exit", message=printed).error == "no such file (exit code 2)"
@@ -220,18 +228,6 @@ async def test_no_query_reads_a_whole_table(store: Store) -> None:
                 assert not is_scan or any(name in step for name in ("runs_open", "runs_failed", "tasks_in_flight")), sql
 
     await store._run(check, "transact")
-
-
-async def test_progress_replaces_a_task_by_the_tasks_of_its_child_run(store: Store) -> None:
-    parent = make_run_row("parent")
-    child = make_run_row("child", parent=parent.id, parent_n=0)
-    await insert_runs(store, parent, child)
-    states = {parent.id: [FAILED, SUCCEEDED], child.id: [SUCCEEDED, SUCCEEDED, FAILED]}
-    rows = [make_task_row(run, n, state=state, attempt=1) for run in states for n, state in enumerate(states[run])]
-    rows[0].kind = "workflow"
-    await insert_tasks(store, *rows)
-    found = await store.read(lambda tx: tx.monitoring.count_progress([parent, child]))
-    assert found == {parent.id: RunProgressCounts(3, 4, failed=1), child.id: RunProgressCounts(2, 3, failed=1)}
 
 
 async def test_failed_attempts_keep_both_ends_of_long_messages(store: Store) -> None:

@@ -159,7 +159,7 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
         "failure": lambda tx: tx.monitoring.find_failure(run.id),
         "failed": lambda tx: tx.tasks.list_failed(run.id, 5),
         "sample": lambda tx: tx.tasks.list_active_sample(run, 5),
-        "delegating": lambda tx: tx.tasks.list_delegating([run.id, other], 5),
+        "external": lambda tx: tx.tasks.has_external_work(run.id),
         "started": lambda tx: tx.tasks.list_possibly_started([run.id, other], NOW, 5),
         "table": lambda tx: tx.tasks.list_sorted(run.id, TaskFilter(limit=5), "state", 1, NOW),
         "attempts": lambda tx: tx.monitoring.list_failed_attempts(NOW, 5),

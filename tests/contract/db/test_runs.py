@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.databases import NOW, make_run_row, make_task_row
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import RunIdempotencyKey, TaskRef, get_creation_key, new_run_id
+from warrener.core.ids import RunIdempotencyKey, get_creation_key, new_run_id
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
@@ -49,18 +49,6 @@ async def test_completions_and_outputs_are_returned_for_many_runs(store: Store) 
     found = {row.id: row[1:] for row in await store.read(lambda tx: tx.runs.list_completions(ids))}
     assert [*map(found.get, ids)] == [("succeeded", 3), ("succeeded", 0), ("failed", None), (None, None), (None, None)]
     assert [row.output for row in await store.read(lambda tx: tx.tasks.list_outputs(ids))] == ["123"]
-
-
-async def test_child_runs_of_run_are_found(store: Store) -> None:
-    outer = make_run_row("outer")
-    first, second, other = (make_run_row(f"k{n}", parent=outer.id, parent_n=n) for n in (0, 0, 1))
-    second.key, other.finished_at = "k2", NOW
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[outer, first, second, other]))))
-    assert await store.read(lambda tx: tx.runs.get_child(TaskRef(outer.id, 0))) == max(
-        first, second, key=lambda item: get_creation_key(item.id)
-    )
-    assert set(await store.read(lambda tx: tx.runs.list_active_children(outer.id))) == {first.id, second.id}
-    assert not await store.read(lambda tx: tx.runs.list_active_children(first.id))
 
 
 async def test_second_run_with_same_key_is_rejected(store: Store) -> None:
@@ -158,19 +146,13 @@ async def test_sites_are_returned_only_for_unfinished_runs(store: Store) -> None
     assert await store.read(lambda tx: tx.runs.get_sites([1])) == {here.id: ("default", SiteLocation("north", "k7f2"))}
 
 
-async def test_paused_runs_and_latest_child_run_are_found(store: Store) -> None:
+async def test_paused_runs_and_latest_run_are_found(store: Store) -> None:
     paused, other_shard = make_run_row("a", paused_at=NOW), make_run_row("b", paused_at=NOW, shard=2)
-    children = [
-        make_run_row(str(n), id=new_run_id(NOW + timedelta(hours=n), 1, _rng), parent=paused.id, parent_n=n // 2)
-        for n in range(4)
-    ]
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[paused, other_shard, *children]))))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[paused, other_shard]))))
     assert await store.read(lambda tx: tx.runs.list_paused([0, 1])) == [paused.id]
-    assert await store.read(lambda tx: tx.runs.get_latest_top_level()) == max(
+    assert await store.read(lambda tx: tx.runs.get_latest()) == max(
         paused, other_shard, key=lambda run: get_creation_key(run.id)
     )
-    assert await store.read(lambda tx: tx.runs.get_child(TaskRef(paused.id, 0))) == children[1]
-    assert await store.read(lambda tx: tx.runs.get_child(TaskRef(other_shard.id, 0))) is None
 
 
 async def test_runs_are_listed_newest_first_and_found_by_id_prefix(store: Store) -> None:

@@ -282,24 +282,20 @@ def test_run_is_not_continued_if_its_published_results_are_gone(client: Client, 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("client")
-def test_error_shows_first_failed_item_of_sub_workflow_with_its_log(project: Project) -> None:
+def test_error_shows_first_failed_item_with_its_log(project: Project) -> None:
     workflow = project.load_text("""
-workflows:
-  inner:
-    tasks:
-      allowed: {allow_failure: true, shell: exit 9}
-      each:
-        needs: [{task: allowed, on: done}]
-        for_each: [ok, bad]
-        shell: seq 50; printf '\\033[2Jthe reason'; test {{ item }} = ok
 tasks:
-  outer: {workflow: inner}
-  later: {needs: [outer], shell: "true"}
+  allowed: {allow_failure: true, shell: exit 9}
+  each:
+    needs: [{task: allowed, on: done}]
+    for_each: [ok, bad]
+    shell: seq 50; printf '\\033[2Jthe reason'; test {{ item }} = ok
+  later: {needs: [each], shell: "true"}
 """)
     with run_to_end(workflow) as finished:
         headline, cause, *tail, script, command, debug = str(finished.summary.build_error()).splitlines()
     assert headline.endswith("1 ran, 0 cached, 2 failed, 1 not started.")
-    assert cause == "Task outer/each[bad] failed: the command ended with exit code 1"
+    assert cause == "Task each[bad] failed: the command ended with exit code 1"
     assert tail == [f"  | {line}" for line in (*range(32, 51), "the reason")]
     assert re.fullmatch(r"Full log: warrener logs \w+ 'each\[bad\]'", command)
     assert script == r"Command: seq 50; printf '\033[2Jthe reason'; test 'bad' = ok"
@@ -486,9 +482,7 @@ tasks:
   plain: {cache: false, outputs: n/plain, shell: &write "echo {{ resources.cpus }} > {{ outputs }}"}
   map: {for_each: [a, b], resources: {cpus: "{{ params.threads }}"}, outputs: "n/{{ item }}", shell: *write}
   small: {resources: {cpus: 2, memory: 1GiB}, outputs: n/small, shell: *write}
-  child: {workflow: inner}
-workflows:
-  inner: {tasks: {check: {shell: "test {{ resources.cpus }} = 3"}}}
+  check: {shell: "test {{ resources.cpus }} = 3"}
 """
 
 

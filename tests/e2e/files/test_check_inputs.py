@@ -15,14 +15,10 @@ from tests.support.terminal import Terminal
 pytestmark = [pytest.mark.slow, pytest.mark.strace]
 
 YAML = """\
-workflow: outer
+workflow: w
+publish: [out]
 tasks:
-  inner: {workflow: inner}
-workflows:
-  inner:
-    publish: [out]
-    tasks:
-      read: {inputs: [], outputs: out, shell: 'name=TOP/value; cat <> $name.csv > out'}
+  read: {inputs: [], outputs: out, shell: 'name=TOP/value; cat <> $name.csv > out'}
 """
 PYTHON = """\
 from pathlib import Path

@@ -105,7 +105,7 @@ def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Proje
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_linked", [False, True])
-def test_changes_in_globs_staged_files_sensors_and_sub_workflows_count(project: Project, is_linked: bool) -> None:
+def test_changes_in_globs_staged_files_and_sensors_count(project: Project, is_linked: bool) -> None:
     tasks = {
         "each": project.job(
             "{{ s }}", "cp in/{{ s }}.txt {{ outputs }}", for_each="in/{s}.txt", outputs="out/{{ s }}.txt"
@@ -115,21 +115,20 @@ def test_changes_in_globs_staged_files_sensors_and_sub_workflows_count(project: 
         "sense": project.job(
             "sense", "cat {{ inputs }} > sensed", awaits=[{"file": "drop/*"}], inputs="{{ awaited[0].files }}"
         ),
-        "outer": {"workflow": "inner"},
-        "after": project.job("after", needs=["outer"]),
+        "plain": project.job("plain", "cat plain.txt"),
+        "after": project.job("after", needs=["plain"]),
         "other": project.job("other"),
     }
-    inner = {"tasks": {"nested": project.job("nested", "cat nested.txt")}}
-    names = ["in/a.txt", "in/gone.txt", "staged.txt", "drop/x", "nested.txt"]
+    names = ["in/a.txt", "in/gone.txt", "staged.txt", "drop/x", "plain.txt"]
     for name in names:
         project.write(name, "old ")
-    run = project.fail(workflow := project.define(tasks, "cat out/* used sensed", workflows={"inner": inner}))
+    run = project.fail(workflow := project.define(tasks, "cat out/* used sensed"))
     assert project.client.check_inputs(run) == ""
     (project.root / "project/in/gone.txt").unlink()
     for name in ["in/b.txt", *names[2:]]:
         project.write(name, "new ")
     run = project.client.rerun(run, workflow=workflow if is_linked else None).id
-    assert project.finish(run) == ["after", "b", "nested", "sense", "use"]
+    assert project.finish(run) == ["after", "b", "plain", "sense", "use"]
     assert project.client.get_logs(run, "last") == "old new new new "
 
 
@@ -149,20 +148,18 @@ def test_linked_runs_reuse_every_kind_of_task_until_a_dependency_runs_again(proj
         "load": project.job("load", "echo {{ params.day }}"),
         "route": {"needs": ["load"], "switch": {"on": "'x'", "cases": {"x": "x"}}},
         "query": project.job("query", needs=[{"task": "route", "case": "x"}]),
-        "outer": {"needs": ["query"], "workflow": "inner"},
-        "export": {"needs": ["outer"], "stage": [{"from": "file:empty", "to": "file:exported"}]},
+        "export": {"needs": ["query"], "stage": [{"from": "file:empty", "to": "file:exported"}]},
         "after": project.job("after", needs=["export"]),
         "alone": project.job("alone", "echo kept"),
     }
-    inner = {"tasks": {"nested": project.job("nested")}}
-    run = project.fail(project.define(tasks, params={"day": 1, "unused": 1}, workflows={"inner": inner}))
+    run = project.fail(project.define(tasks, params={"day": 1, "unused": 1}))
     for unused in (2, 3):
         run = project.client.rerun(run, params={"unused": unused}).id
         assert project.finish(run) == []
         assert project.client.get_task(run, "alone").cache_hit
         assert project.client.get_logs(run, "alone") == "kept\n"
     run = project.client.rerun(run, params={"day": 2}).id
-    assert project.finish(run) == ["after", "load", "nested", "query"]
+    assert project.finish(run) == ["after", "load", "query"]
     assert project.client.get_task(run, "query").cache_miss == "load ran again"
     project.client.rerun(run, ["alone"])
     assert project.finish(run) == ["alone"]

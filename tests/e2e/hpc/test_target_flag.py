@@ -107,10 +107,9 @@ def test_local_and_cluster_tasks_share_files_and_the_cache(project: Project, slu
         },
         "c": {"shell": f"(cat b; {WHERE}) >c", "inputs": "b", "outputs": "c", "resources": {"cpus": 2}},
         "copy": {"stage": [{"from": "b", "to": f"sftp://HPC{project.remote_home}/b"}], "needs": ["b"]},
-        "child": {"workflow": "inner"},
+        "uncached": {"shell": f"{WHERE} >>{project.directory}/places"},
     }
-    inner = {"tasks": {"t": {"shell": f"{WHERE} >>{project.directory}/children"}}}
-    project.write("w.yaml", publish=["c"], tasks=tasks, workflows={"inner": inner})
+    project.write("w.yaml", publish=["c"], tasks=tasks)
     flags = ("--target", f"{CLUSTER}/~/my%20jobs/a b", "--batch-options", "--comment=of-the-run")
     project.run("warrener", "run", "w.yaml", *flags, WARRENER_CPUS="1")
     there, here = f"slurm {project.remote_home}", f" {project.directory}"
@@ -124,7 +123,7 @@ def test_local_and_cluster_tasks_share_files_and_the_cache(project: Project, slu
     shutil.rmtree(project.directory / "results")
     project.run("warrener", "run", "w.yaml", WARRENER_CPUS="1")
     assert project.read_lines("results/c") == [there, here, there]
-    assert project.read_lines("children") == [there, here]
+    assert project.read_lines("places") == [there, here]
 
 
 @pytest.mark.parametrize("target", ["slurm", CLUSTER])

@@ -127,34 +127,30 @@ def test_killed_client_leaves_no_process_and_its_run_waits_for_variables(
     wait_until_sync(lambda: not is_running(server))
 
 
-NESTED = """\
-workflow: nested
-workflows:
-  inner:
-    tasks:
-      note: {shell: 'echo "${SEED-none} ${OTHER-none}" >> "$PROJECT/seen"'}
+NOTES = """\
+workflow: notes
 tasks:
-  outer: {workflow: inner}
+  note: {shell: 'echo "${SEED-none} ${OTHER-none}" >> "$PROJECT/seen"'}
 """
 
 
 @pytest.mark.slow
 def test_run_and_rerun_get_the_variables_of_their_own_command(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (project / "nested.yaml").write_text(NESTED)
+    (project / "notes.yaml").write_text(NOTES)
     monkeypatch.setenv("OTHER", "server")
     with connect(project):
         monkeypatch.delenv("OTHER")
         monkeypatch.setenv("SEED", "first")
         monkeypatch.setenv("UNUSED", "correct-horse")
         with Client() as client:
-            (run := client.submit("nested.yaml")).result(timeout=90)
+            (run := client.submit("notes.yaml")).result(timeout=90)
         monkeypatch.setenv("SEED", "second")
         with Client() as client:
-            client.rerun(run.id, ["outer"])
+            client.rerun(run.id, ["note"])
             client.get_run(run.id).result(timeout=90)
             monkeypatch.setenv("SEED", "linked")
-            (project / "nested.yaml").write_text(NESTED.replace("OTHER-none", "OTHER-unset"))
-            client.get_run(client.rerun(run.id, workflow="nested.yaml").id).result(timeout=90)
+            (project / "notes.yaml").write_text(NOTES.replace("OTHER-none", "OTHER-unset"))
+            client.get_run(client.rerun(run.id, workflow="notes.yaml").id).result(timeout=90)
     assert (project / "seen").read_text() == "first none\nsecond none\nlinked unset\n"
     stored = [path for path in (project / ".warrener").rglob("*") if path.is_file()]
     assert [path for path in stored if b"correct-horse" in path.read_bytes()] == []

@@ -165,12 +165,10 @@ WITH_CODE = """\
 workflow: flow
 params: {to: {type: string}}
 values: {prod: {to: there}}
-workflows: {inner: {tasks: {a: {argv: [sh, go, inner]}}}}
 tasks:
   plain: {argv: [sh, go, "{{ params.to }}"]}
   own: {argv: [sh, go, own], outputs: [own]}
   each: {for_each: [item], argv: [sh, go, "{{ item }}"]}
-  within: {workflow: inner}
 """
 
 
@@ -185,6 +183,6 @@ def test_rerun_keeps_upload_and_values_unless_replaced(terminal: Terminal, clien
         linked = client.rerun(run.id, workflow=client.prepare(tmp_path / "flow.yaml", code=code))
         assert client.get_run(linked.id).wait(60).state == "succeeded"
         assert log.read_text().count("new-there") == new_runs
-    both = [f"{age}-{token}" for age in ("new", "old") for token in ("inner", "item", "own", "there")]
+    both = [f"{age}-{token}" for age in ("new", "old") for token in ("item", "own", "there")]
     lines = log.read_text().split()
     assert (sorted({*lines}), lines.count("old-there"), lines.count("new-there")) == (both, 1, 1)

@@ -95,25 +95,21 @@ async def test_run_is_one_trace_across_a_failover(
     assert "hunter2" not in collector.log.read_text()
 
 
-async def test_child_run_links_to_its_parent_and_map_items_share_a_name(
+async def test_map_items_share_a_name(
     harness: SchedulerHarness, call_worker: FakeWorker, collector: TraceCollector, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("OTEL_SERVICE_NAME", "lab")
     async with trace(harness):
-        submit_run(
-            harness, {"sub": {"workflow": "inner"}}, workflows={"inner": {"tasks": {"m": call(for_each=[1, 2])}}}
-        )
+        submit_run(harness, {"m": call(for_each=[1, 2])})
         for _ in range(3):
             harness.advance(seconds=1)
         for name in [dispatch.task_name for dispatch in harness.dispatches]:
             finish_call(harness, call_worker, name)
         harness.advance(seconds=1)
 
-    *items, child, parent = await wait_for_spans(collector, 4)
-    assert [(item.name, item.parent_id) for item in items] == [("m", child.span_id)] * 2
+    *items, run = await wait_for_spans(collector, 3)
+    assert [(item.name, item.parent_id) for item in items] == [("m", run.span_id)] * 2
     assert len({item.attributes["cicd.pipeline.task.name"] for item in items}) == 2
-    assert child.trace_id != parent.trace_id
-    assert child.linked_span_ids == [parent.span_id]
     assert "service.name: Str(lab)" in collector.log.read_text()
 
 

@@ -23,10 +23,6 @@ tasks:
   gather: {inputs: b/*, outputs: c, shell: cat b/* > c}
   later: {needs: [gather], delay: 0.1s, shell: "true"}
   retried: {needs: [later], retries: {count: 1, delay: 0.1s}, shell: test $WARRENER_ATTEMPT = 2}
-  child: {needs: [retried], workflow: inner}
-  loop: {needs: [child], repeat: {max: 2}, shell: "true"}
-workflows:
-  inner: {tasks: {a: {shell: "true"}}}
 """
 
 

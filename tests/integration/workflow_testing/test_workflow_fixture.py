@@ -254,23 +254,18 @@ def test_failed_assertion_in_a_stub_fails_the_test_even_if_the_run_succeeds(run_
         )
 
 
-def test_sub_workflows_approvals_external_jobs_and_secrets(run_workflow):
-    inner = {"params": {"n": 1}, "tasks": {"work": {"shell": "exit 1"}}}
+def test_approvals_external_jobs_and_secrets(run_workflow):
     definition = define(
-        real={"workflow": "inner"},
-        replaced={"workflow": "inner", "params": {"n": 2}},
         today={"function": "clock:today"},
         ask={"approve": {"fields": {"ok": False}}},
         simulate={"external": {"name": "cluster", "args": {"ok": "{{ tasks.ask.output.ok }}"}}},
         watch={"awaits": {"event": "go"}, "argv": ["echo", "{{ awaited[0].level }}"]},
         login={"shell": 'test "$KEY" = hunter22', "env": {"KEY": "secret://key"}, "resources": {"cpus": 512}},
     )
-    stubs = {"inner/work": {"x": 1}, "replaced": None, "ask": {"ok": True}, "simulate": 7, "watch": None}
+    stubs = {"ask": {"ok": True}, "simulate": 7, "watch": None}
     stubs["today"] = date(2026, 12, 1)
-    run = run_workflow({**definition, "workflows": {"inner": inner}}, stubs=stubs, secrets={"key": "hunter22"})
-    assert run.tasks["real"].child.tasks["work"].output == {"x": 1}
+    run = run_workflow(definition, stubs=stubs, secrets={"key": "hunter22"})
     assert run.tasks["today"].output == date(2026, 12, 1)
-    assert run.tasks["replaced"].calls == [{"n": 2}]
     assert (run.tasks["simulate"].calls, run.tasks["simulate"].output) == ([{"ok": True}], 7)
 
 

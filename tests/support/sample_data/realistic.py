@@ -117,7 +117,7 @@ class _Builder:
         await client.cancel(cancelled, reason="Started against the wrong replica.")
         await self._submit("cached", "variant-calling", "ada", family | {"min_quality": 30}, tags=["wgs"])
         tiles = {"orbit": 108, "tiles": ["32UMU", "32UNU", "32UPU", "32TMT", "32TNT"]}
-        self.runs["sub-workflows"] = (await client.trigger("satellite-ingest", tiles)).id
+        self.runs["chained-maps"] = (await client.trigger("satellite-ingest", tiles)).id
         cohort = {"cohort": "finnish-pilot", "samples": ["HG00171", "HG00173", "HG00174"]}
         await self._submit("failed-job", "variant-calling", "ada", cohort, tags=["wgs", "pilot"])
         self.runs["failed"] = (await client.trigger("daily-sales", {"day": self._get_day(1), "currency": "CHF"})).id

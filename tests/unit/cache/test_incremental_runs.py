@@ -137,18 +137,18 @@ def test_default_is_off_where_a_result_could_be_wrong(
     assert harness.dry_run({"a": step("out") | fields, **others})["a"].reason == f"not cacheable: {reason}"
 
 
-def test_defaults_apply_to_sub_workflows_and_skip_tasks_that_cannot_be_cached(harness: CacheHarness) -> None:
-    tasks = {"c": call(), "s": {"workflow": "inner"}, "r": call(args={"n": "{{ attempt }}"})}
+def test_defaults_skip_tasks_that_cannot_be_cached(harness: CacheHarness) -> None:
+    tasks = {"c": call(), "s": dict(ONE_JOB["a"]), "r": call(args={"n": "{{ attempt }}"})}
 
     def predict(**top: Any) -> dict[str, bool]:
-        found = harness.dry_run(tasks, {"workflows": {"inner": {"tasks": ONE_JOB}}, **top})
+        found = harness.dry_run(tasks, top)
         return {name: task.reason == NEW for name, task in found.items()}
 
-    assert predict() == {"c": False, "s/a": True, "r": False}
-    assert predict(defaults={"cache": True}) == {"c": True, "s/a": True, "r": False}
-    assert predict(defaults={"cache": False}) == {"c": False, "s/a": False, "r": False}
+    assert predict() == {"c": False, "s": True, "r": False}
+    assert predict(defaults={"cache": True}) == {"c": True, "s": True, "r": False}
+    assert predict(defaults={"cache": False}) == {"c": False, "s": False, "r": False}
     tasks["s"]["needs"] = ["c"]
-    assert not predict()["s/a"]
+    assert not predict()["s"]
     with pytest.raises(InvalidWorkflowError, match="move it to that task"):
         WorkflowDefinition.parse({"workflow": "w", "tasks": ONE_JOB, "defaults": {"cache": {"key": "k"}}})
 
@@ -290,22 +290,21 @@ def test_helpers_are_invisible(harness: CacheHarness) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["force", "rerun"])
-def test_forced_tasks_replace_their_results_in_maps_and_sub_workflows(harness: CacheHarness, how: str) -> None:
+def test_forced_tasks_replace_their_results_in_maps(harness: CacheHarness, how: str) -> None:
     tasks = {
         "a": step("a", cache={"key": "fixed"}),
         "m": step("m{{ item }}", inputs=["a"], for_each=["x"], needs=["a"]),
-        "s": {"workflow": "inner"},
+        "i": step("i"),
     }
-    top = {"workflows": {"inner": {"tasks": {"i": step("i")}}}}
-    harness.run(tasks, top)
-    harness.run(tasks, top)
+    harness.run(tasks)
+    harness.run(tasks)
     if how == "force":
-        ran = harness.run(tasks, top, force=True)
+        ran = harness.run(tasks, force=True)
     else:
-        harness.send_command(harness.last_run, "rerun", tasks=["a", "s"])
+        harness.send_command(harness.last_run, "rerun", tasks=["a", "i"])
         ran = harness.finish()
     assert ran == dict.fromkeys(("a", "m[x]", "i"), FORCED)
-    assert harness.dry_run(tasks, top)["a"].reason == f"computed by {harness.last_run}/a"
+    assert harness.dry_run(tasks)["a"].reason == f"computed by {harness.last_run}/a"
 
 
 def test_resuming_a_cancelled_run_uses_the_cache(harness: CacheHarness) -> None:
@@ -463,12 +462,6 @@ def test_need_that_only_might_write_an_input_still_counts_as_a_side_effect() -> 
     tasks = {"load": load, "export": step("out", inputs=["query.txt"], needs=["load"])}
     export = WorkflowDefinition.parse({"workflow": "w", "tasks": tasks}).task_templates[1]
     assert export.uncached_reason == "it needs load, which is not cached"
-
-
-def test_sub_workflow_that_awaits_something_is_not_cached_by_default() -> None:
-    tasks = {"outer": {"workflow": "inner", "awaits": [{"event": "loaded"}]}}
-    definition = {"workflow": "w", "tasks": tasks, "workflows": {"inner": {"tasks": {"a": step("out")}}}}
-    assert WorkflowDefinition.parse(definition).task_templates[0].uncached_reason == "it has awaits"
 
 
 @pytest.mark.slow

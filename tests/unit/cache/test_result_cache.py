@@ -73,12 +73,11 @@ def blocked_leader(events_harness: EventsHarness, obstacle: str) -> RunId:
         return events_harness.start_run({"a": {**cached, "retries": {"count": 1, "delay": "1m"}}})
     if obstacle == "pause":
         return events_harness.start_run({"a": cached})
-    top = {"groups": {"g": {"max": 1}}} if obstacle == "group" else {"max_parallel": 1}
-    return events_harness.start_run({"a": {**cached, "group": "g"}, "holder": call(group="g")}, top=top)
+    return events_harness.start_run({"a": cached, "holder": call()}, top={"max_parallel": 1})
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("obstacle", ["max_parallel", "group", "limit", "worker", "retry", "pause"])
+@pytest.mark.parametrize("obstacle", ["max_parallel", "limit", "worker", "retry", "pause"])
 def test_follower_takes_over_from_blocked_leader(events_harness: EventsHarness, obstacle: str) -> None:
     leader, follower = blocked_leader(events_harness, obstacle), submit_cached(events_harness)
     assert events_harness.get_task(follower).state == "deferred"
@@ -92,16 +91,6 @@ def test_follower_takes_over_from_blocked_leader(events_harness: EventsHarness, 
     if obstacle == "retry":
         events_harness.advance_and_settle(minutes=2)
     assert (events_harness.get_task(leader).output, counts(events_harness)) == ("7", (0, 1, 1))
-
-
-def test_sub_workflow_takes_over_from_leader_that_waits_for_it(events_harness: EventsHarness) -> None:
-    inner = {"tasks": {"fetch": call(), "index": call(needs=["fetch"], cache=True)}}
-    tasks = {"index": call(cache=True), "part": {"workflow": "inner"}}
-    run = events_harness.start_run(tasks, top={"max_parallel": 1, "workflows": {"inner": inner}})
-    for _ in range(3):
-        events_harness.finish_attempts()
-        events_harness.advance_and_settle(seconds=6)
-    assert (events_harness.get_run(run).state, counts(events_harness)) == ("succeeded", (0, 1, 1))
 
 
 def test_follower_holding_limit_that_leader_needs_takes_over(events_harness: EventsHarness) -> None:
@@ -227,36 +216,20 @@ def square_all(events_harness: EventsHarness, tasks: Any, top: Any = None) -> li
 
 @pytest.mark.sampled
 @pytest.mark.expensive
-@pytest.mark.parametrize("shape", ["map", "wide map", "chain", "sub-workflows", "chain of sub-workflows", "nested"])
+@pytest.mark.parametrize("shape", ["map", "wide map", "chain"])
 def test_explicit_key_is_specific_to_item_value(events_harness: EventsHarness, shape: str) -> None:
     cached = call(cache={"key": "monday"}, args={"n": "{{ item }}"})
-    inner = {"params": {"n": 0}, "tasks": {"a": {**cached, **call(args={"n": "{{ params.n }}"})}}}
-    middle = {"params": {"n": 0}, "tasks": {"a": {"workflow": "inner", "params": {"n": "{{ params.n }}"}}}}
-    task = {
-        "map": cached,
-        "wide map": {**cached, "cache": {"key": "monday", "scope": "project"}},
-        "sub-workflows": {"workflow": "inner", "params": {"n": "{{ item }}"}},
-        "nested": {"workflow": "middle", "params": {"n": "{{ item }}"}},
-    }.get(shape.removeprefix("chain of "), cached)
+    task = {**cached, "cache": {"key": "monday", "scope": "project"}} if shape == "wide map" else cached
     for items, computed in (([1, 2], [1, 2]), ([3, 2, 1], [3])):
         tasks = {"a": {**task, "for_each": items}}
-        if shape.startswith("chain"):
+        if shape == "chain":
             tasks = {"first": call(for_each=items), "a": {**task, "needs": [{"task": "first", "each": True}]}}
-        assert square_all(events_harness, tasks, {"workflows": {"inner": inner, "middle": middle}}) == computed
+        assert square_all(events_harness, tasks) == computed
 
 
 def test_items_share_workflow_scoped_key_that_references_item(events_harness: EventsHarness) -> None:
     cache = {"key": "{{ item > 1 }}", "scope": "workflow"}
     assert len(square_all(events_harness, {"a": call(cache=cache, for_each=[1, 2, 3], args={"n": "{{ item }}"})})) == 2
-
-
-@pytest.mark.parametrize(("scope", "computed"), [("task", 2), ("workflow", 1)])
-def test_two_calls_of_sub_workflow_share_only_workflow_scoped_key(
-    events_harness: EventsHarness, scope: str, computed: int
-) -> None:
-    inner = {"tasks": {"a": call(cache={"key": "k", "scope": scope}, args={"n": 1})}}
-    tasks = {"one": {"workflow": "inner"}, "two": {"workflow": "inner"}}
-    assert len(square_all(events_harness, tasks, {"workflows": {"inner": inner}})) == computed
 
 
 def test_rerun_computes_again_and_stores_the_result_under_its_new_key(events_harness: EventsHarness) -> None:

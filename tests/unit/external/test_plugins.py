@@ -74,7 +74,6 @@ def test_definition_loads_without_adapter(entry_points: Path) -> None:
         ({"external": {"name": "x", "args": {"n": "{{ params.no }}"}}}, ".external.args.n: "),
         ({"external": "spool"}, ".external: "),
         ({**SPOOL, "defer": {"timeout": 1}}, ".defer: an external task always defers"),
-        ({**SPOOL, "generates_tasks": True}, ".generates_tasks: cannot be combined with external"),
         ({**SPOOL, **call()}, ": a task must have exactly one of"),
     ],
 )

@@ -10,18 +10,18 @@ from warrener_services.gateway.cleanup import select_kept_runs
 
 def build(name: str, day: int, state: str = "succeeded", **fields: object) -> RunSummary:
     at = datetime(2026, 1, day, tzinfo=UTC)
-    run = RunSummary(name, "w", state, None, None, None, at, None if state == "running" else at, None, False)
+    run = RunSummary(name, "w", state, None, None, at, None if state == "running" else at, None, False)
     return run._replace(**fields)
 
 
-def test_each_workflow_keeps_its_latest_and_latest_successful_run_with_their_children() -> None:
+def test_each_workflow_keeps_its_latest_and_latest_successful_run() -> None:
     runs = [build("old", 1), build("good", 2), build("bad", 3, "failed"), build("worse", 4, "failed")]
-    runs += [build("other", 1, workflow="v"), build("child", 2, parent="good"), build("leaf", 2, parent="child")]
-    assert select_kept_runs([*runs, build("late", 9, parent="old")]) == {"good", "worse", "other", "child", "leaf"}
+    runs += [build("other", 1, workflow="v")]
+    assert select_kept_runs(runs) == {"good", "worse", "other"}
 
 
-def test_unfinished_run_keeps_its_parent_and_the_run_that_it_continues() -> None:
+def test_unfinished_run_keeps_the_run_that_it_continues() -> None:
     runs = [build("first", 1), build("second", 2, continues="first"), build("third", 3, "running", continues="second")]
-    runs += [build("parent", 4), build("child", 4, "running", parent="parent"), build("new", 6, continues="first")]
+    runs += [build("new", 6, continues="first")]
     runs += [build("rerun", 5, has_pending_command=True)]
-    assert select_kept_runs(runs) == {"second", "third", "parent", "child", "rerun", "new"}
+    assert select_kept_runs(runs) == {"second", "third", "rerun", "new"}

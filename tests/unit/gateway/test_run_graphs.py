@@ -185,28 +185,18 @@ async def test_critical_path_follows_items_through_chained_maps(
     assert [part.task for part in timeline.critical_path.groups] == ["a[0]", "b[0]", "z"]
 
 
-async def test_generated_tasks_and_sub_workflows_appear_in_the_graph(
-    harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
-) -> None:
-    tasks = {"plan": call(generates_tasks=True), "inner": {"workflow": "in"}}
-    run = submit_run(harness, tasks, workflows={"in": {"tasks": {"b": call()}}})
-    _wait(harness, worker, 1)
-    assert len((await _read(harness, gateway, run))[0].groups) == 2
-    finish_call(harness, worker, "plan", output={"tasks": {"extra": call()}})
-    _wait(harness, worker, 2)
-    graph, timeline = await _read(harness, gateway, run)
-    assert [(group.kind, group.size) for group in graph.groups] == [("call", 1), ("workflow", 1), ("call", 1)]
-    assert [(edge.upstream, edge.downstream) for edge in graph.edges] == [("plan", graph.groups[2].name)]
-    assert [bar[0] for bar in _list_bars(timeline, "inner")] == ["running"]
-
-
 async def test_declared_groups_are_counted_and_listed(harness: SchedulerHarness, gateway: GatewayContext) -> None:
-    tasks = {"a": call(group="bound"), "m": call(group="loose", for_each=[1, 2]), "y": call(group="loose"), "z": call()}
-    run = submit_run(harness, tasks, groups={"bound": {"max": 1}})
+    tasks = {
+        "a": call(group="single"),
+        "m": call(group="loose", for_each=[1, 2]),
+        "y": call(group="loose"),
+        "z": call(),
+    }
+    run = submit_run(harness, tasks)
     harness.advance(seconds=1)
     graph, _ = await _read(harness, gateway, run)
     assert {group.name: group.size for group in graph.groups} == {"a": 1, "loose": 3, "z": 1}
-    for group, names in {"bound": ["a"], "loose": ["y", "m[0]", "m[1]"], "m": ["m[0]", "m[1]"]}.items():
+    for group, names in {"single": ["a"], "loose": ["y", "m[0]", "m[1]"], "m": ["m[0]", "m[1]"]}.items():
         assert [task.name for task in (await list_tasks(run, ListTasksRequest(group=group), gateway)).tasks] == names
 
 

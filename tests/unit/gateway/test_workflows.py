@@ -32,18 +32,14 @@ def start_from_form(harness: EventsHarness, name: str, **texts: str) -> Any:
 
 def test_list_has_deployed_workflows_and_those_that_were_only_run(harness: EventsHarness) -> None:
     harness.deploy_workflow("nightly", schedule="30 2 * * *")
-    run = harness.start_run({"a": {"workflow": "inner"}}, "adhoc", {"workflows": {"inner": {"tasks": {"b": call()}}}})
-    first = harness.client.list_workflows(limit=2)
+    run = harness.start_run({"a": call()}, "adhoc")
+    first = harness.client.list_workflows(limit=1)
     rest = harness.client.list_workflows(after=first.next)
-    adhoc, inner, nightly = first.workflows + rest.workflows
+    adhoc, nightly = first.workflows + rest.workflows
     assert ([item.id for item in adhoc.recent_runs], adhoc.unfinished, adhoc.deployment) == ([run], 1, None)
     assert adhoc.recent_runs[0].task_count == 1
-    assert [view.is_sub_workflow for view in (adhoc, inner, nightly)] == [False, True, False]
     assert (nightly.deployment.description, nightly.recent_runs, rest.next) == ("At 02:30 every day", [], None)
     assert harness.client.list_workflows(search="NIGHT").workflows == [nightly]
-    assert not harness.client.get_workflow(inner.name).can_start
-    with pytest.raises(InvalidRequestError, match="409"):
-        harness.client.start_run(inner.name)
 
 
 def test_run_is_started_from_the_texts_of_an_earlier_run(harness: EventsHarness) -> None:

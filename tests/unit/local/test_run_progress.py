@@ -116,19 +116,17 @@ def test_list_of_runs_counts_tasks_as_the_summary_does() -> None:
     tasks = {
         "each": call(for_each=[1, 2, 3]),
         "none": call(for_each=[]),
-        "outer": {"workflow": "inner", "for_each": [1, 2]},
-        "bad": call(needs=["each", "outer"], retries=0),
+        "bad": call(needs=["each"], retries=0),
         "after": call(needs=["bad"]),
     }
-    run = harness.start_run(tasks, top={"workflows": {"inner": {"tasks": {"a": call(), "b": call()}}}})
+    run = harness.start_run(tasks)
     while (names := [dispatch.task_name for dispatch in harness.list_in_flight()]) and names != ["bad"]:
         harness.finish_attempts()
     harness.finish_attempts(cause="exit", message="no")
     counts = summarize_run(harness.client, run).counts
     progress = {view.id: view.progress for view in harness.client.list_runs(progress=True).runs}
-    assert (progress[run].succeeded, progress[run].total) == (counts["ran"], sum(counts.values())) == (7, 9)
+    assert (progress[run].succeeded, progress[run].total) == (counts["ran"], sum(counts.values())) == (3, 5)
     assert harness.client.get_status(run, progress=True).progress == progress[run]
-    assert sorted(view.total for view in progress.values()) == [2, 2, 9]
 
 
 def test_ctrl_c_during_a_write_does_not_repeat_the_line(monkeypatch: pytest.MonkeyPatch) -> None:

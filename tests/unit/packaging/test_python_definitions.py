@@ -214,7 +214,7 @@ def test_options_have_the_names_of_the_yaml_fields() -> None:
 
     task_fields = list_fields("TaskFieldsSpec", "ResourcesSpec", "ForEachSpec")
     assert TaskOptions.__annotations__.keys() - task_fields == {"name", "secrets", "worker", "isolate", "once"}
-    workflow_fields = list_fields("SubWorkflow", "ScheduleSpec")
+    workflow_fields = list_fields("ScheduleSpec") | schema["properties"].keys()
     assert WorkflowOptions.__annotations__.keys() - workflow_fields == {"name", "logical_date", "inputs", "driver"}
 
 

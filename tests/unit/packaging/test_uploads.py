@@ -146,13 +146,3 @@ def test_use_of_the_directory_that_no_upload_can_replace_is_rejected(
     task = json.loads(json.dumps(task).replace("ROOT", str(tmp_path / "project")))
     with pytest.raises(InvalidWorkflowError, match=f"{problem}.*the workers cannot read"):
         replace_directory(define(tmp_path / "project", task, **fields), [{}], None)
-
-
-def test_files_of_a_sub_workflow_that_may_not_start_are_uploaded(tmp_path: Path) -> None:
-    inner = {"params": {"file": ""}, "tasks": {"read": {"shell": "cat {{ params.file }}"}}}
-    call = {"workflow": "inner", "params": {"file": "a.txt"}, "when": "tasks.t.output == 1"}
-    definition = define(tmp_path, {}, tasks={"t": {"shell": "true"}, "call": call}, workflows={"inner": inner})
-    fields, upload = replace_directory(definition, [{}], None)
-    assert upload is not None
-    assert upload.paths == ["a.txt"]
-    assert WorkflowDefinition.parse(fields).children["inner"].task_templates[0].spec["code"] == upload.digest

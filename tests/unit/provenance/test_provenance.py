@@ -29,12 +29,10 @@ def run(events_harness: EventsHarness) -> str:
     tasks = {
         "fit": {"argv": ["fit"], "pip": ["numpy"], "retries": 1, "awaits": {"dataset": "raw/1"}},
         "each": call(needs=["fit"], for_each=[1, 2]),
-        "inner": {"needs": ["fit"], "workflow": "other"},
+        "draw": call(needs=["fit"], produces="map/1"),
         "never": call(when="params.n > 1"),
     }
-    run = events_harness.start_run(
-        tasks, top={"params": {"n": 0}, "workflows": {"other": {"tasks": {"a": call(produces="map/1")}}}}
-    )
+    run = events_harness.start_run(tasks, top={"params": {"n": 0}})
     events_harness.finish_attempts(output=BUILT)
     events_harness.finish_attempts(cause="exit", exit_code=3, message="broken")
     events_harness.advance_and_settle(minutes=5)
@@ -60,10 +58,9 @@ def test_crate_includes_attempts_workers_environments_and_dataset_versions(
         "fit",
         "warrener.pip-ef3289f581",
         "each",
-        "inner",
-        "inner/a",
+        "draw",
     }
-    made = crate[crate[crate["#control/inner/a"]["object"][0]["@id"]]["result"][0]["@id"]]
+    made = crate[crate[crate["#control/draw"]["object"][0]["@id"]]["result"][0]["@id"]]
     assert (made["name"], crate[made["isBasedOn"][0]["@id"]]["identifier"]) == ("map/1", "abc")
     assert "creativeWorkStatus" not in crate["./"]
 
@@ -78,7 +75,7 @@ def test_prov_json_contains_same_relations(events_harness: EventsHarness, run: s
         return [[labels[key] for key in item.values()] for item in prov[sort].values()]
 
     assert related("wasDerivedFrom") == [["map/1", "raw/1"]]
-    assert related("wasGeneratedBy") == [["map/1", "a, attempt 1"]]
+    assert related("wasGeneratedBy") == [["map/1", "draw, attempt 1"]]
     assert ["fit, attempt 2", "north", "fit"] in related("wasAssociatedWith")
 
 

@@ -21,7 +21,6 @@ from warrener.scheduling.retries import (
     RetryPolicy,
     RetryResourceGrowth,
     compute_retry_delay,
-    get_failure_names,
 )
 
 SECONDS = st.floats(min_value=0, max_value=1e8)
@@ -173,20 +172,6 @@ def test_growth_steps_are_applied_in_order():
 def test_invalid_growth_is_rejected(wrong, description):
     with pytest.raises(ValidationError, match=re.escape(description)):
         RetryPolicy.model_validate({"grow": wrong})
-
-
-def test_latest_parameter_override_wins_and_exit_code_beats_cause():
-    change = {"exit": {"a": 1, "b": 1}, "exit:3": {"b": 3}, "timeout": {"a": 2}}
-    retry = RetryPolicy.model_validate({"count": 3, "change": change})
-    failed = [get_failure_names("exit", 3), get_failure_names("timeout", -15), get_failure_names("lost")]
-    assert [retry.get_param_overrides(failed[:n]) for n in range(4)] == [
-        {},
-        {"a": 1, "b": 3},
-        {"a": 2, "b": 3},
-        {"a": 2, "b": 3},
-    ]
-    assert RetryPolicy.model_validate({"change": {"before": {}}}).should_retry("before")
-    assert RetryPolicy.model_validate_json(retry.model_dump_json(exclude_defaults=True)) == retry
 
 
 def test_out_of_memory_is_retried_if_memory_grows():

@@ -7,7 +7,6 @@ import json
 import pytest
 
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
-from warrener.core.json_utils import dump_json
 from warrener.scheduling.task_policy import parse_policy
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
@@ -18,7 +17,6 @@ from warrener.workflows.targets_config import (
     apply_targets,
     parse_targets_config,
     validate_jobs,
-    validate_sub_workflow_jobs,
 )
 
 GIB = 1024**3
@@ -252,25 +250,6 @@ def test_jobs_can_be_validated_without_parameter_values():
     definition = WorkflowDefinition.parse({"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": job}})
     (problem,) = validate_jobs(definition, TARGETS_CONFIG)
     assert problem.path == ("tasks", "t", "application")
-
-
-def test_jobs_of_sub_workflows_are_validated():
-    inner = {"inner": {"tasks": {"t": {"argv": ["a"], "target": "hcp"}}}}
-    definition = WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "inner"}}})
-    (problem,) = validate_sub_workflow_jobs(definition, TARGETS_CONFIG)
-    assert problem.path == ("workflows", "inner", "tasks", "t", "target")
-
-
-def test_shared_sub_workflows_are_validated_once():
-    names = [f"w{n}" for n in range(18)]
-    inner = {
-        name: {"tasks": {"job": {"argv": ["a"], "target": "hcp"}} | {f"to-{x}": {"workflow": x} for x in rest}}
-        for name, rest in ((name, names[n + 1 :]) for n, name in enumerate(names))
-    }
-    definition = WorkflowDefinition.load_stored(
-        dump_json({"workflow": "w", "workflows": inner, "tasks": {"a": {"workflow": "w0"}}})
-    )
-    assert len(list(validate_jobs(definition, TARGETS_CONFIG))) == len(names)
 
 
 def test_identical_jobs_share_one_resolved_spec():

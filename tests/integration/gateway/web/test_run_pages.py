@@ -38,7 +38,7 @@ from warrener_services.cli.__main__ import app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.web.pages import run as run_page
 
-VIEWS = ("graph", "timeline", "tasks", "results", "grid", "log", "source", "files", "resources", "children", "details")
+VIEWS = ("graph", "timeline", "tasks", "results", "grid", "log", "source", "files", "resources", "details")
 
 
 async def list_runs(server: UiServer, query: str) -> list[str]:
@@ -276,33 +276,17 @@ async def test_rerun_is_explained_on_the_page_and_in_the_report(ui_server: UiSer
 
 
 @pytest.mark.slow
-async def test_waiting_runs_maps_and_child_runs(ui_server: UiServer):
+async def test_waiting_runs_and_maps(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
-    workflow = {
-        "workflow": "outer",
-        "workflows": {"release": {"tasks": GATED["tasks"]}},
-        "tasks": {"each": {"for_each": ["a/b", "c?d"], "workflow": "release"}},
-    }
-    run = (await client.submit(workflow)).id
-    page = await wait_until(
-        lambda: client.list_runs(parent=run, wait_reason=True),
-        lambda page: sum(bool(child.wait_reason and child.wait_reason.task) for child in page.runs) == 2,
-    )
-    children = {child.id for child in page.runs}
-    assert {*await list_runs(ui_server, f"parent={run}")} == children
-
-    page = await fetch(f"/runs/{run}?view=children")
-    assert {link["href"] for link in page.select("[data-row-link]")} == {f"/runs/{child}" for child in children}
-    review = await fetch(get_link(page, "#run-notices .notice-title a"))
+    tasks = {**GATED["tasks"], "each": {"for_each": ["a/b", "c?d"], "argv": ["true"]}}
+    run = (await client.submit({"workflow": "release", "tasks": tasks})).id
+    await wait_until(lambda: client.get_task(run, "each"), lambda task: task.state == "succeeded")
+    review = await fetch(get_link(await fetch(f"/runs/{run}"), "#run-notices .notice-title a"))
     assert get_text(review, ".page-title .state") == "Needs approval"
     assert list_texts(review, "select[name='answer.audience'] option") == ["Choose…", "internal", "public"]
-
     items = await fetch(build_task_path(run, "each"))
     assert len(items.select("#task-rows tr")) == 2
-    item = await fetch(get_link(items, "#task-rows [data-row-link]"))
-    child = await fetch(get_link(item, ".page-header a.button"))
-    assert get_link(child, "#run-facts a.mono") == f"/runs/{run}"
-
+    assert get_text(await fetch(get_link(items, "#task-rows [data-row-link]")), "h1").startswith("each[")
     await client.cancel(run, reason="Wrong branch.")
     await wait_for_run(client, run, "cancelled")
     assert "Wrong branch." in get_text(await fetch(f"/runs/{run}"), "#run-notices")

@@ -7,26 +7,20 @@ params:
   max_cloud_cover: {type: number, min: 0, max: 1, default: 0.6}
   token: {type: secret, default: "secret://copernicus", description: The access token for the archive.}
 schedule: {cron: "15 */6 * * *"}
-workflows:
-  correct-tile:
-    params: {tile: {type: string}}
-    tasks:
-      download: {call: {function: imagery.process, args: {step: Downloading, tile: "{{ params.tile }}"}}}
-      mask-clouds:
-        needs: [download]
-        call: {function: imagery.process, args: {step: Masking, tile: "{{ params.tile }}"}}
-      calibrate:
-        needs: [download]
-        call: {function: imagery.process, args: {step: Calibrating, tile: "{{ params.tile }}"}}
 tasks:
   search: {call: {function: imagery.process, args: {step: Searching, tile: "orbit {{ params.orbit }}"}}}
-  correct:
+  download:
     needs: [search]
     for_each: params.tiles
-    workflow: correct-tile
-    params: {tile: "{{ item }}"}
+    call: {function: imagery.process, args: {step: Downloading, tile: "{{ item }}"}}
+  mask-clouds:
+    needs: [{task: download, each: true}]
+    call: {function: imagery.process, args: {step: Masking, tile: "{{ item }}"}}
+  calibrate:
+    needs: [{task: download, each: true}]
+    call: {function: imagery.process, args: {step: Calibrating, tile: "{{ item }}"}}
   mosaic:
-    needs: [correct]
+    needs: [mask-clouds, calibrate]
     call: {function: imagery.process, args: {step: Joining, tile: all}}
     produces: ["mosaics/{{ params.orbit }}"]
   flag-clouds:

@@ -20,32 +20,20 @@ pytestmark = pytest.mark.usefixtures("call_worker")
 THREE = {"over": [1, 2, 3], "as": "item"}
 ONE_AT_A_TIME = {**THREE, "max_parallel": 1}
 FOLLOWS = call(needs=[{"task": "m", "each": True}])
-INNER = {"workflows": {"inner": {"tasks": {"x": call()}}}}
-DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
 
 
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     ("tasks", "top", "description"),
     [
-        (
-            {"a": call(group="disk"), "b": call(group="disk")},
-            DISK,
-            "its group disk has `max: 1`, in use by a (dispatched)",
-        ),
-        (
-            {"b": call(group="disk")},
-            {**DISK, "max_parallel": 1},
-            "its run has `max_parallel: 1`, in use by a (dispatched)",
-        ),
+        ({"b": call()}, {"max_parallel": 1}, "its run has `max_parallel: 1`, in use by a (dispatched)"),
         ({"b": call()}, {"finally": ["b"]}, "`finally` task and is waiting for the rest of the run: 1 task has not"),
         ({"b": call(delay="5m")}, {}, "when its delay of 5 min ends"),
         ({"c": call(), "b": call(needs=["a", "c"], join="any")}, {}, "one of a (dispatched) and c (dispatched)"),
         ({"b": call(approve={"timeout": "1h"})}, {}, "if nobody responds, it fails at 13:00"),
-        ({"b": {"workflow": "inner", "approve": {"timeout": "1h"}}}, INNER, "is waiting for approval"),
-        ({"b": {"workflow": "inner", "for_each": THREE}}, INNER, "It is waiting for its items: 3 of 3 created"),
+        ({"b": call(for_each=THREE)}, {}, "It is waiting for its items: 3 of 3 created"),
         ({"b": call(for_each=ONE_AT_A_TIME)}, {}, "its `for_each` has `max_parallel: 1`"),
-        ({"b": call(for_each=THREE, group="disk")}, DISK, "in use by b[0] (dispatched)"),
+        ({"b": call(for_each=ONE_AT_A_TIME)}, {}, "in use by b[0] (dispatched)"),
         (
             {"m": call(for_each=THREE, needs=["a"]), "b": FOLLOWS},
             {},
@@ -63,27 +51,6 @@ async def test_explanation_names_what_blocks_task(
     explanation = await explain_task(run, "b", gateway)
     assert description in explanation.explanation
     assert explanation in (await explain_run(run, gateway)).tasks
-
-
-async def test_repeating_task_explanation_names_next_iteration(
-    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
-) -> None:
-    run = submit_run(harness, {"a": call(repeat={"max": 3, "delay": "1m"})})
-    harness.advance(seconds=1)
-    finish_call(harness, call_worker, "a")
-    assert (
-        await explain_task(run, "a", gateway)
-    ).explanation == "It is waiting until 12:01:01 UTC to start iteration 2 of at most 3."
-
-
-async def test_explanation_names_generated_tasks_that_task_waits_for(
-    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
-) -> None:
-    run = submit_run(
-        harness, {"a": call(generates_tasks=True), "b": call(needs=[{"task": "a", "with_generated": True}])}
-    )
-    finish_call(harness, call_worker, "a", output={"tasks": {"more": call()}})
-    assert "more (" in (await explain_task(run, "b", gateway)).explanation
 
 
 async def test_map_item_not_yet_created_is_explained_by_its_map(

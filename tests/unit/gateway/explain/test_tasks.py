@@ -94,7 +94,6 @@ def test_long_dependency_list_is_truncated() -> None:
     ("fields", "description"),
     [
         ({}, "It is waiting for its items"),
-        ({"kind": "workflow", "child_run": "d1zpagaeg9nc67d9"}, "its child run d1zpagaeg9nc67d9"),
         ({"kind": "approve", "spec": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
         ({"kind": "approve", "spec": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
         (

@@ -36,19 +36,14 @@ def test_run_that_only_executes_has_no_wait_reason(harness: EventsHarness) -> No
     assert get_reason(harness, harness.start_run({"a": call(), "b": call(needs=["a"])})) is None
 
 
-def test_wait_reason_is_that_of_the_blocked_task_inside_child_runs_and_maps(harness: EventsHarness) -> None:
-    inner = {"tasks": {"each": call("absent.f", for_each=[1])}}
-    run = harness.start_run(
-        {"busy": call(), "outer": {"workflow": "inner"}, "after": call(needs=["outer"])},
-        top={"workflows": {"inner": inner}},
-    )
+def test_wait_reason_is_that_of_the_blocked_task_inside_maps(harness: EventsHarness) -> None:
+    run = harness.start_run({"busy": call(), "each": call("absent.f", for_each=[1]), "after": call(needs=["each"])})
     harness.advance_and_settle()
     reason = get_reason(harness, run)
     assert (reason.task, reason.is_stuck, list_references(reason)) == ("each[0]", True, [("queue", "call.absent")])
-    assert reason.run == harness.client.get_task(run, "outer").child_run
     assert reason.explanation.startswith("It is ready, but no worker for app absent is running")
     assert (reason.summary, reason.is_run_idle) == ("No worker is up for queue call.absent", False)
-    assert list_references(harness.client.explain_task(run, "after")) == [("task", "outer")]
+    assert list_references(harness.client.explain_task(run, "after")) == [("task", "each")]
 
 
 def test_wait_reason_refers_to_the_full_limit(harness: EventsHarness) -> None:
@@ -95,9 +90,8 @@ def test_summary_of_a_delay_is_continued_by_its_end(harness: EventsHarness) -> N
 
 
 @pytest.mark.parametrize(("function", "is_idle"), [("demo.f", False), ("absent.f", True)])
-def test_run_is_idle_only_if_its_child_runs_are(harness: EventsHarness, function: str, is_idle: bool) -> None:
-    workflows = {"inner": {"tasks": {"a": call(function)}}}
-    run = harness.start_run({"gate": call(approve=True), "outer": {"workflow": "inner"}}, top={"workflows": workflows})
+def test_run_is_idle_only_if_all_of_its_tasks_are(harness: EventsHarness, function: str, is_idle: bool) -> None:
+    run = harness.start_run({"gate": call(approve=True), "a": call(function)})
     harness.advance_and_settle()
     reason = get_reason(harness, run)
     assert (reason.task, reason.is_run_idle) == ("gate", is_idle)
@@ -111,20 +105,6 @@ def test_dispatched_task_is_a_wait_reason_once_no_worker_can_have_started_it(har
     assert (reason.task, reason.summary, reason.is_run_idle) == ("a", "No worker has started it", True)
     harness.grant(next(item for item in harness.workers.values() if item.kind == "call"), harness.last_dispatch("a"))
     assert get_reason(harness, run) is None
-
-
-@pytest.mark.parametrize(("function", "is_idle"), [("demo.f", False), ("absent.f", True)])
-def test_run_is_idle_only_if_all_of_many_nested_runs_are(harness: EventsHarness, function: str, is_idle: bool) -> None:
-    workflows = {
-        "gated": {"tasks": {"gate": call(approve=True)}},
-        "outer": {"tasks": {"nested": {"workflow": "inner"}}},
-        "inner": {"tasks": {"a": call(function)}},
-    }
-    tasks = {**{f"t{n}": {"workflow": "gated"} for n in range(12)}, "last": {"workflow": "outer"}}
-    run = harness.start_run(tasks, top={"workflows": workflows})
-    harness.advance_and_settle()
-    reason = get_reason(harness, run)
-    assert (reason.summary, reason.is_run_idle) == ("Needs approval", is_idle)
 
 
 def test_list_of_tasks_has_the_wait_reasons_of_their_own_explanations(harness: EventsHarness) -> None:
@@ -149,7 +129,7 @@ def test_list_of_tasks_has_the_wait_reasons_of_their_own_explanations(harness: E
     assert not any(task.wait_reason for task in harness.client.list_tasks(run).tasks)
 
 
-def test_queries_for_wait_reasons_do_not_grow_with_tasks_or_child_runs(harness: EventsHarness) -> None:
+def test_queries_for_wait_reasons_do_not_grow_with_tasks(harness: EventsHarness) -> None:
     def count_queries(size: int) -> int:
         kinds = {
             "retried": call(retries={"count": 1, "delay": "1h"}),
@@ -158,12 +138,11 @@ def test_queries_for_wait_reasons_do_not_grow_with_tasks_or_child_runs(harness: 
         }
         run = harness.start_run({f"{name}{n}": task for name, task in kinds.items() for n in range(size)})
         harness.finish_attempts(cause="exit")
-        workflows = {"gated": {"tasks": {"gate": call(approve=True)}}}
-        parent = harness.start_run({f"t{n}": {"workflow": "gated"} for n in range(size)}, top={"workflows": workflows})
+        gated = harness.start_run({f"t{n}": call(approve=True) for n in range(size)})
         harness.advance_and_settle()
         statements.clear()
         assert all(task.wait_reason for task in harness.client.list_tasks(run, wait_reason=True).tasks)
-        assert harness.client._send(HttpRequest("GET", f"/runs/{parent}/explanation", {"max_tasks": 0}))["wait_reason"]
+        assert harness.client._send(HttpRequest("GET", f"/runs/{gated}/explanation", {"max_tasks": 0}))["wait_reason"]
         return len(statements)
 
     statements: list[str] = []

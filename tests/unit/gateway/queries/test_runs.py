@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, submit_run
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
-from warrener_services.cli.formatting.runs import print_run
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 
 
@@ -23,12 +20,3 @@ def test_truncated_task_list_prefers_failed_and_active_tasks(harness: SchedulerH
     assert [task.state for task in some.tasks] == [TaskState.FAILED, TaskState.DISPATCHED, TaskState.DISPATCHED]
     assert (some.omitted, none.omitted) == (17, 20)
     assert whole.counts == some.counts == none.counts
-
-
-def test_child_run_shows_its_parent_run(harness: SchedulerHarness, capsys: pytest.CaptureFixture[str]) -> None:
-    outer = submit_run(harness, {"a": {"workflow": "in"}}, workflows={"in": {"tasks": {"b": call()}}})
-    harness.advance(seconds=1)
-    (inner,) = harness.transact(lambda tx: tx.runs.list_active_children(outer))
-    for run in (outer, inner):
-        print_run(harness.transact(lambda tx, run=run: build_run_detail(tx, find_run(tx, run))))
-    assert [line.split()[1] for line in capsys.readouterr().out.splitlines() if line.startswith("parent ")] == [outer]

@@ -274,8 +274,8 @@ def test_manual_run_needs_the_logical_time_if_the_parameters_are_constant() -> N
 
 
 def test_failed_run_is_superseded_by_a_later_success_of_its_logical_time() -> None:
-    harness, tasks = EventsHarness(), {"outer": {"workflow": "inner", "retries": 0}}
-    top = {"params": {"region": "eu"}, "workflows": {"inner": {"tasks": {"a": call(retries=0)}}}}
+    harness, tasks = EventsHarness(), {"a": call(retries=0)}
+    top = {"params": {"region": "eu"}}
     harness.deploy_workflow("w", tasks, schedule="@daily", **top)
 
     def finish(**report: str) -> None:
@@ -291,6 +291,6 @@ def test_failed_run_is_superseded_by_a_later_success_of_its_logical_time() -> No
     harness.backfill("2026-01-01", "2026-01-01", failed=True)
     finish()
     runs = harness.client.list_runs().runs
-    (repair,) = (run.id for run in runs if (run.state, run.parent, run.logical_time.day) == ("succeeded", None, 1))
+    (repair,) = (run.id for run in runs if (run.state, run.logical_time.day) == ("succeeded", 1))
     failed = [(run.logical_time.day, run.superseded_by) for run in runs if run.state == "failed"]
-    assert sorted(failed) == [(1, repair), (1, repair), (2, None), (2, None)]
+    assert sorted(failed) == [(1, repair), (2, None)]

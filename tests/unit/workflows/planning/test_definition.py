@@ -748,9 +748,9 @@ def test_spec_invalid_for_every_attempt_is_rejected_at_submission():
         plan({"t": {"argv": ["a"], "env": {"N": "{{ attempt }}"}, "files": {"../x": ""}}})
 
 
-@pytest.mark.parametrize("template", ["{{ previous_output | default({}) }}", "{{ {} }}", "{{ [attempt] }}"])
+@pytest.mark.parametrize("template", ["{{ {} }}", "{{ [attempt] }}"])
 def test_template_invalid_for_every_run_is_rejected_at_parse_time(template):
-    task = {"argv": ["a"], "env": {"F": template}, "repeat": {"max": 2}}
+    task = {"argv": ["a"], "env": {"F": template}}
     assert only_problem({"t": task}).startswith("tasks.t.env.F: expected text, got a ")
 
 
@@ -809,12 +809,10 @@ def test_reserved_field_is_rejected_with_specific_message(fields: dict[str, obje
     ],
 )
 def test_always_invalid_conditions_and_lists_are_found_statically(task: dict[str, Any], description: str) -> None:
-    inner = {"tasks": {"t": {**task, "argv": ["true"]}}}
-    outer = {"workflows": {"in": inner}, "tasks": {"t": {"workflow": "in"}}}
-    for top, place in ((inner, ()), (outer, ("workflows", "in"))):
-        (problem,) = WorkflowDefinition.parse({"workflow": "w", **top}).find_static_problems()
-        assert description in problem.message
-        assert problem.path[: len(place) + 2] == (*place, "tasks", "t")
+    definition = WorkflowDefinition.parse({"workflow": "w", "tasks": {"t": {**task, "argv": ["true"]}}})
+    (problem,) = definition.find_static_problems()
+    assert description in problem.message
+    assert problem.path[:2] == ("tasks", "t")
 
 
 def test_parameter_dependent_values_are_not_static_problems() -> None:
@@ -823,13 +821,24 @@ def test_parameter_dependent_values_are_not_static_problems() -> None:
     assert WorkflowDefinition.parse({"workflow": "w", "params": params, "tasks": tasks}).find_static_problems() == []
 
 
-def test_invalid_sub_workflow_is_not_reported_as_missing() -> None:
-    inner = {"sub": {"tasks": {"q": {"approve": True}}}}
-    with pytest.raises(InvalidWorkflowError) as caught:
-        WorkflowDefinition.parse({"workflow": "w", "workflows": inner, "tasks": {"one": {"workflow": "sub"}}})
-    above, within = caught.value.problems
-    assert above == "tasks.one.workflow: the sub-workflow sub is invalid; see the other errors"
-    assert "put approve on the task that has to wait" in within
+@pytest.mark.parametrize(
+    ("task", "top", "location", "replacement"),
+    [
+        ({"repeat": {"max": 2}}, {}, "tasks.t.repeat", "Python"),
+        ({"generates_tasks": True}, {}, "tasks.t.generates_tasks", "Python"),
+        ({"workflow": "inner"}, {}, "tasks.t.workflow", "include"),
+        ({"abort_on": {"exit": 3}}, {}, "tasks.t.abort_on", "on_failure"),
+        ({"sets_result": True}, {}, "tasks.t.sets_result", "allow_failure"),
+        ({"needs": [{"task": "a", "with_generated": True}]}, {}, "tasks.t.needs[0].with_generated", "for_each"),
+        ({"retries": {"change": {}}}, {}, "tasks.t.retries.change", "attempt"),
+        ({}, {"workflows": {}}, "workflows", "include"),
+        ({}, {"groups": {}}, "groups", "limits"),
+    ],
+)
+def test_removed_field_is_rejected_with_its_replacement(task, top, location, replacement):
+    problem = only_problem({"a": JOB, "t": JOB | task}, **top)
+    assert problem.startswith(f"{location}: the field '{location.rpartition('.')[2]}' has been removed; ")
+    assert replacement in problem
 
 
 @pytest.mark.parametrize(

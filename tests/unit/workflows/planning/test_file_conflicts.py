@@ -72,10 +72,9 @@ def test_mutually_exclusive_tasks_may_write_same_file() -> None:
 
 
 def test_tasks_limited_to_one_at_a_time_may_write_same_file() -> None:
-    tasks = {name: job(["sum"], ["sum"], group="one") for name in "ab"}
-    assert not problems(tasks, groups={"one": {"max": 1}})
-    assert problems(tasks, groups={"one": {"max": 2}})
-    assert not problems({name: writes("x") for name in "ab"}, max_parallel=1)
+    tasks = {name: writes("x") for name in "ab"}
+    assert not problems(tasks, max_parallel=1)
+    assert problems(tasks, max_parallel=2)
 
 
 def test_concurrent_map_items_need_distinct_outputs() -> None:

@@ -168,12 +168,6 @@ def test_finally_tasks_read_after_the_writer() -> None:
     assert [get_produced(task) for task in plan(tasks, **top).values()] == [[], ["x"]]
 
 
-def test_reader_of_a_generated_file_must_wait_for_the_generator() -> None:
-    tasks = {"gen": job(generates_tasks=True), "new": job("", "x", needs=["gen"], generated_by="gen")}
-    assert edges({**tasks, "b": job("x", needs=["gen"])}) == {"gen>new", "gen>b", "new>b"}
-    assert "with_generated: true" in get_problem({**tasks, "b": job("x")})
-
-
 @pytest.mark.parametrize(("tasks", "expected"), [
     (
         {"a": job("z,y", "x"), "b": job("x", "y")},

@@ -28,11 +28,7 @@ params:
   n: 1
   mode: {choices: [a, b], default: a}
 concurrency: {key: "k{{ params.n }}", max: 2}
-groups: {few: {max: 2}}
 finally: [report]
-workflows:
-  outer: {tasks: {t: {workflow: inner}}}
-  inner: {tasks: {t: {argv: ["true"]}}}
 tasks:
   make: {shell: "echo {{ attempt }} > a.txt", outputs: [a.txt], temporary: [a.txt], priority: 0, cache: false}
   read: {shell: cat a.txt, inputs: [a.txt], site: lab, limits: [db, "w:{{ params.mode }}"], slots: 2, task_class: bulk}
@@ -45,8 +41,6 @@ tasks:
   named: {call: {function: demo.f, args: {x: "{{ tasks.first.output ~ run.id }}"}}}
   costly: {call: {function: demo.f, args: {x: "{{ tasks.first.output }}", y: "{{ 'b' in 'abc' }}"}}}
   each: {call: {function: demo.f}, for_each: "[tasks.first.output, params.n]", when: item > 1}
-  loop: {call: {function: demo.f}, repeat: {until: output > 1, max: 3}}
-  child: {workflow: outer}
   report: {call: {function: demo.f}}
 """
 EXAMPLE_FILES = [

@@ -61,7 +61,7 @@ def save(directory: Path, sheet: bytes, tasks: dict[str, Any]) -> Path:
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_sheet_from_excel_names_its_items(tmp_path: Path, encoding: str) -> None:
     sheet = "sample,lane,fq,run,\r\n007,1,a.fq,x,\r\nNA,01,a.fq,y,\r\n,,,,\r\n".encode(encoding)
-    run = KnownRun(load_workflow(save(tmp_path, sheet, {})), {}, (), is_preceded=False)
+    run = KnownRun(load_workflow(save(tmp_path, sheet, {})), {})
     assert [(item.key, item.variables["item"]["run"], "run" in item.variables) for item in run.items[0]] == [
         ("007,1", "x", False),
         ("NA,01", "y", False),
@@ -110,5 +110,11 @@ SHEET = b"sample,lane,fq,other\nB,2,a.fq,A\nB,1,b.fq,A\nA,1,a.fq,A\n"
 def test_gathered_files(tmp_path: Path, task: dict[str, Any], expected: dict[str, Any]) -> None:
     others = {"p": {"for_each": {"table": "p.csv"}, "outputs": "p/{{ sample }}"}, "m": MERGE}
     tasks = {"t": task, **others, "none": {"for_each": [], "outputs": "none/{{ item }}"}}
-    items = KnownRun(load_workflow(save(tmp_path, SHEET, tasks)), {}, (), is_preceded=False).items[1]
+    items = KnownRun(load_workflow(save(tmp_path, SHEET, tasks)), {}).items[1]
     assert {item.key: [[file.path for file in files] for files in item.files.values()] for item in items} == expected
+
+
+@pytest.mark.parametrize(("name", "field"), [("samples.tsv", "table"), ("config/my-samples.txt", "lines")])
+def test_file_name_as_items_suggests_the_field(name: str, field: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=f"write for_each: {{{field}: {name}}}"):
+        load_workflow(f"workflow: w\ntasks: {{t: {{for_each: {{over: {name}}}, argv: [plot]}}}}")

@@ -41,7 +41,7 @@ TOPS = [
     "defaults: {retries: {count: 1, delay: 0.5, backoff: 3, max_delay: 1d, on: [exit, 'exit:75'], not_on: [timeout]}}",
     "defaults: {slots: 3, on_lost: hold, lease: 5m}",
     "defaults: {timeout: 1m, retries: {grow: {timeout: 2x, memory: [4GiB, 16GiB], max: {timeout: 4h, memory: 8GiB}}}}",
-    "defaults: {timeout: 1m, retries: {grow: {timeout: [5m, 2h], max: 1h}, change: {}}}",
+    "defaults: {timeout: 1m, retries: {grow: {timeout: [5m, 2h], max: 1h}}}",
 ]  # fmt: skip
 VALID = [
     f"workflow: w\nparams: {{p: x, q: {{type: list, required: false}}, r: null, s: {{default: 1}},"
@@ -80,7 +80,6 @@ INVALID = [
     "workflow: w\ntasks: {t: {switch: {cases: '{{ run.id }}'}}}",
     "workflow: w\ntasks: {t: {argv: [a], for_each: {over: 2}}}",
     "workflow: w\ntasks: {t: {argv: [a], limits: {name: a, unit: 2}}}",
-    "workflow: w\nworkflows: {s: {tasks: {t: {argv: [a], neds: []}}}}\ntasks: {t: {workflow: s}}",
     "workflow: w\ntasks: {t: {argv: [a], resources: {memory: 8}}}",
     "workflow: w\ntasks: {t: {argv: [a], resources: {cpus: 0}}}",
     "workflow: w\ntasks: {t: {argv: [a], resources: {mem: 8GiB}}}",
@@ -183,7 +182,7 @@ def test_every_property_has_a_description():
         for model, form in forms
         for name, field in form.get("properties", {}).items()
     }
-    assert {"SubWorkflow.tasks", "RetryPolicy.delay", "TaskFieldsSpec.shell"} <= described.keys()
+    assert {"RetryPolicy.delay", "TaskFieldsSpec.shell"} <= described.keys()
     assert [name for name, description in described.items() if not description] == []
 
 

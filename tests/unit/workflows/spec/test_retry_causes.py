@@ -44,15 +44,9 @@ MORE_MEMORY = {"grow": {"memory": "2x"}}
 MORE_TIME = {"grow": {"timeout": "2x"}}
 
 
-def change_after(cause):
-    return {"change": {cause: {"solver": "robust"}}}
-
-
 def parse_with_retries(default, own, memory="1GiB"):
-    task = {"shell": "echo {{ params.solver }}", "timeout": 60, "resources": {"memory": memory}, "retries": own}
-    return WorkflowDefinition.parse(
-        {"workflow": "w", "params": {"solver": "quick"}, "defaults": {"retries": default}, "tasks": {"a": task}}
-    )
+    task = {"shell": "true", "timeout": 60, "resources": {"memory": memory}, "retries": own}
+    return WorkflowDefinition.parse({"workflow": "w", "defaults": {"retries": default}, "tasks": {"a": task}})
 
 
 @pytest.mark.parametrize(
@@ -60,13 +54,9 @@ def parse_with_retries(default, own, memory="1GiB"):
     [
         (2, {"on": ["exit"], **MORE_MEMORY}, "tasks.a.retries.grow.memory", "oom"),
         (2, {"not_on": ["timeout"], **MORE_TIME}, "tasks.a.retries.grow.timeout", "timeout"),
-        (2, {"on": ["exit"], **change_after("oom")}, "tasks.a.retries.change.oom", "oom"),
-        (2, {"on": ["exit:4"], **change_after("exit:3")}, "tasks.a.retries.change", "exit:3"),
-        (2, {"not_on": ["exit:3"], **change_after("exit:3")}, "tasks.a.retries.change", "exit:3"),
         ({"on": ["exit"]}, MORE_MEMORY, "tasks.a.retries.grow.memory", "oom"),
         ({"on": ["exit"], **MORE_MEMORY}, 2, "tasks.a.retries.grow.memory", "oom"),
         (MORE_MEMORY, {"not_on": ["oom"]}, "tasks.a.retries.grow.memory", "oom"),
-        ({"on": ["exit"], **change_after("oom")}, 2, "tasks.a.retries.change.oom", "oom"),
     ],
 )
 def test_adjustment_for_a_cause_that_is_not_retried_is_rejected(default, own, location, cause):
@@ -81,12 +71,7 @@ def test_adjustment_for_a_cause_that_is_not_retried_is_rejected(default, own, lo
     ("default", "own"),
     [
         (2, {"on": ["oom"], **MORE_MEMORY}),
-        (2, {"on": ["exit"], **change_after("exit:3")}),
-        (2, {"on": ["exit:3"], **change_after("exit")}),
-        (2, {"on": ["after"], **change_after("exit:3")}),
-        (2, {"not_on": ["exit:3"], **change_after("exit")}),
         (MORE_MEMORY, {"not_on": ["oom"], "grow": None}),
-        (change_after("oom"), {"not_on": ["oom"], "change": {}}),
     ],
 )
 def test_adjustment_is_accepted_if_it_can_apply_or_is_removed(default, own):

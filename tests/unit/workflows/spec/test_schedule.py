@@ -61,12 +61,6 @@ def test_invalid_schedule_is_rejected(schedule: Any, description: str) -> None:
     assert description in str(caught.value)
 
 
-def test_sub_workflow_cannot_have_schedule() -> None:
-    inner = {"i": {"schedule": DAILY, "tasks": {"a": job()}}}
-    with pytest.raises(InvalidWorkflowError, match="only in the top-level workflow"):
-        WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"workflow": "i"}}, "workflows": inner})
-
-
 @pytest.mark.parametrize(
     ("schedule", "description"),
     [

@@ -21,14 +21,6 @@ def test_selected_values_are_defaults_that_run_may_override() -> None:
     assert WorkflowDefinition.parse(BASE).params["n"].required
 
 
-def test_sub_workflows_inherit_code_package_even_if_parsed_alone() -> None:
-    inner = {"b": {"tasks": {"c": {"workflow": "c"}}}, "c": {"tasks": TASKS}}
-    child = WorkflowDefinition.parse(BASE | {"code": CODE, "workflows": inner}).children["b"]
-    alone = WorkflowDefinition.parse(child.definition)
-    assert alone.digest == child.digest
-    assert alone.children["c"].task_templates[0].spec["code"] == CODE["digest"]
-
-
 @pytest.mark.parametrize(
     ("top", "description"),
     [
@@ -36,7 +28,6 @@ def test_sub_workflows_inherit_code_package_even_if_parsed_alone() -> None:
         ({"values": {"prod": {"n": "x"}}}, "values.prod.n"),
         ({"values": {"prod": {"m": 1}}}, "no such parameter"),
         ({"code": {"digest": "../x"}}, "code.digest"),
-        ({"workflows": {"b": {"tasks": TASKS, "code": CODE}}}, "only in the top-level workflow"),
         ({"tasks": {"a": {"argv": ["x"], "code": "0" * 64}}}, "--dir"),
         ({"notify": {"on": ["begun"]}}, "notify.on"),
         ({"notify": {"on": ["ended"], "to": "eve"}}, "notify.to"),

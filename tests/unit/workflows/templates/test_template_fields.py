@@ -65,8 +65,7 @@ TASKS: dict[str, Any] = {
         spread={"by": "host"},
         when="params.p == 'a'",
         args={"a": ["a"], "p": "{{ params.p }}"},
-        generated_by="build",
-        retries={"count": 1, "delay": "1s", "change": {"error": {"p": "a"}}},
+        retries={"count": 1, "delay": "1s"},
         task_class="batch",
     ),
     "data": call(
@@ -82,12 +81,10 @@ TASKS: dict[str, Any] = {
     "by-value": {"switch": {"on": "params.p", "cases": {"a": "one"}, "default": "two"}},
     "by-rule": {"switch": {"cases": {"params.p == 'a'": "one"}}},
     "joins": call(needs=[{"task": "by-value", "case": "one"}, {"task": "list", "on": "done"}], join="any"),
-    "loop": call(repeat={"until": "output == 'a'", "max": 2}),
     "ask": {"approve": {"timeout": "1h", "default": "reject", "fields": {"a": {"default": "a"}}}},
-    "inner": {"workflow": "sub", "params": {"q": "a"}},
     "pause": {"wait": {"question": "a"}},
     "lost": call(on_lost="fail"),
-    "last": {"argv": ["a"], "abort_on": {"exit": 1, "as": "failed"}},
+    "last": {"argv": ["a"]},
 }
 TOP: dict[str, Any] = {
     "version": "a", "site": "a", "task_class": "batch", "on_failure": "stop", "awaits": [{"file": "/a"}],
@@ -97,8 +94,8 @@ TOP: dict[str, Any] = {
     "schedule": {"cron": "0 0 * * *", "zone": "UTC", "except": ["closed"], "params": {"p": "a"}},
     "calendars": {"closed": ["2026-01-01"]}, "defaults": {"limits": ["a"], "timeout": "1h"},
     "on": {"datasets": ["in"], "filter": "true", "key": "'a'", "params": {"p": "a"}},
-    "groups": {"g": {"max": 1}}, "publish": {"to": "a", "files": ["o"]}, "source_paths": ["a"],
-    "finally": ["last"], "workflows": {"sub": {"params": {"q": "a"}, "tasks": {"a": call(group="a")}}},
+    "publish": {"to": "a", "files": ["o"]}, "source_paths": ["a"],
+    "finally": ["last"],
 }  # fmt: skip
 EVERYTHING = {"workflow": "w", **TOP, "tasks": TASKS}
 
@@ -133,8 +130,6 @@ def test_sample_workflow_covers_every_text_field() -> None:
         "max_parallel",
         "handles_failure",
         "allow_failure",
-        "sets_result",
-        "generates_tasks",
         "input_mode",
         "workdir",
     }
@@ -170,7 +165,6 @@ def test_unrendered_template_is_reported_but_other_tools_braces_are_allowed() ->
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"a": {"argv": ["a"], "files": {"f": text}, **more}}})
 
     parse("docker ps --format '{{.Names}}'; {{ item }} {{ .params.x }} f'{{{x}}}' {{ run }}")
-    parse("{{ params.x }}", generates_tasks=True)
     with pytest.raises(InvalidWorkflowError, match=r"tasks.a.files.f: templates are not rendered here, so \{\{ item"):
         parse("{{ item }}", for_each=[1])
 
