@@ -1723,12 +1723,27 @@ components:
           maxLength: 110
           title: Progress
           type: string
-        first_attempt:
-          default: 1
-          maximum: 2147483647
-          minimum: 1
-          title: First Attempt
-          type: integer
+        first_run:
+          anyOf:
+          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
+          - type: 'null'
+          default: null
+          title: First Run
+        checkpoint_owner:
+          anyOf:
+          - maxItems: 2
+            minItems: 2
+            prefixItems:
+            - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+              type: string
+            - maximum: 2147483647
+              minimum: 0
+              type: integer
+            type: array
+          - type: 'null'
+          default: null
+          title: Checkpoint Owner
         layers:
           default: []
           items:
@@ -2648,10 +2663,12 @@ components:
           title: Missing
           type: array
         change:
-          default: ''
-          maxLength: 1000
+          anyOf:
+          - maxLength: 1000
+            type: string
+          - type: 'null'
+          default: null
           title: Change
-          type: string
         problem:
           default: ''
           maxLength: 1000

@@ -754,9 +754,7 @@ deliveries = _build_event_table("deliveries", events.EventDeliveryRow, 2, "consu
 pending_batches = _build_event_table("pending_batches", events.PendingEventBatchRow, 2, "consumer due_at")
 waits = _build_event_table("waits", events.TaskWaitRow, 1, "run", "due_at")
 interests = _build_event_table("interests", events.TaskWaitTopicRow, 3, "wait")
-results = _build_event_table(
-    "results", events.ResultCacheEntryRow, 1, "root", "due_at", "task_id used_at", "holder_run"
-)
+results = _build_event_table("results", events.ResultCacheEntryRow, 1, "run", "due_at", "task_id used_at", "holder_run")
 cache_stats = _build_event_table("cache_stats", events.ResultCacheStatsRow, 1)
 circuits = _build_event_table("circuits", Circuit, 1)
 subscriptions = _build_event_table("subscriptions", events.EventSubscriptionRow, 1)

@@ -197,7 +197,7 @@ def build_dead_letter_alert(row: EventConsumerRow, message: str, *, resolved: bo
 def find_derived_results(journal: EventJournal, version: DatasetVersionRow) -> Sequence[ResultCacheEntryRow]:
     """Return the cached results of the runs that have read a data set version."""
     return journal.rows.results.list_where_in(
-        "root", (read.run for read in journal.rows.reads.list_where_in("offset", [version.offset]))
+        "run", (read.run for read in journal.rows.reads.list_where_in("offset", [version.offset]))
     )
 
 

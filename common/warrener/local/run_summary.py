@@ -220,12 +220,12 @@ def _count_task(task: TaskView, noted: list[TaskView]) -> Counter[str]:
     return Counter(["cached" if task.cache_hit else _COUNT_LABELS.get(task.state, "not started")])
 
 
-def list_all_tasks(client: Client, run: str, name: str = "") -> list[TaskView]:
-    """Return all tasks of a run, or all items of the map with this name."""
-    page = client.list_tasks(run, group=name, limit=1_000)
+def list_all_tasks(client: Client, run: str) -> list[TaskView]:
+    """Return all tasks of a run."""
+    page = client.list_tasks(run, limit=1_000)
     items = [*page.tasks]
     while page.next is not None:
-        page = client.list_tasks(run, group=name, after=page.next, limit=1_000)
+        page = client.list_tasks(run, after=page.next, limit=1_000)
         items += page.tasks
     return items
 

@@ -132,7 +132,7 @@ class TaskWaitState:
 
     Attributes:
         ticket: The ticket of the wait that is in progress.
-        conditions_met: Whether the task has passed its `awaits` conditions. Each iteration of a loop checks them again.
+        conditions_met: Whether the task has passed its `awaits` conditions.
         last_await: The latest wait for those conditions.
         awaited: The values that met the conditions, as JSON.
         input_digest: The `digest` of the job's `InputDigests`, which is a part of the cache key.

@@ -53,7 +53,7 @@ async def test_reader_misses_no_offset_with_concurrent_writers(store: Store, sto
 
 
 async def test_only_interested_waits_are_woken(store: Store) -> None:
-    waits = [TaskWaitRow(key, RUN, n, RUN, "p", "t", "[]", NOW, None) for n, key in enumerate([ANY_KEY, "a", "b"])]
+    waits = [TaskWaitRow(key, RUN, n, "p", "t", "[]", NOW, None) for n, key in enumerate([ANY_KEY, "a", "b"])]
 
     def work(journal: EventJournal) -> None:
         rows = journal.rows

@@ -26,7 +26,6 @@ class ReceivedSpan:
     end_ns: int
     is_error: bool
     attributes: dict[str, str]
-    linked_span_ids: list[str]
 
 
 class TraceCollector:
@@ -69,5 +68,4 @@ def _parse_span(block: str) -> ReceivedSpan:
         end_ns=int(fields["End time"]),
         is_error=fields["Status code"] == "STATUS_CODE_ERROR",
         attributes=dict(_ATTRIBUTE.findall(block)),
-        linked_span_ids=re.findall(r"-> ID: (\w+)", block),
     )

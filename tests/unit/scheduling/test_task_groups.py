@@ -31,7 +31,7 @@ from warrener.scheduling.task_groups import (
 )
 from warrener.scheduling.task_policy import TaskPolicy
 
-_POLICIES = [TaskPolicy(), TaskPolicy(group="db"), TaskPolicy(group="a"), TaskPolicy(groups=("", "gpu"))]
+_POLICIES = [TaskPolicy(), TaskPolicy(group="db"), TaskPolicy(group="a"), TaskPolicy(group="gpu", groups=("",))]
 _FINALLY = TaskPolicy(is_finally=True, group="db")
 
 
@@ -77,7 +77,7 @@ def test_groups_partition_the_tasks_into_a_bounded_acyclic_graph(tasks: list[Gro
 
     # A name that the author has written selects the same tasks in the graph.
     for index, group in enumerate(groups):
-        declared = {task.n for task in tasks if group.name in (task.policy.group, *task.policy.groups)}
+        declared = {task.n for task in tasks if group.name == task.policy.group}
         own = {task.n for task in tasks if members[task.n] == index}
         assert not declared or declared == own
         assert (group.task is not None) == (len(own) == 1)
@@ -116,14 +116,6 @@ def test_declared_group_is_split_only_if_it_would_form_a_cycle() -> None:
     labels = {"a": "db", "b": "db", "d": "db", "e": "db", "f": "end", "g": "end"}
     tasks = [task._replace(policy=TaskPolicy(group=labels.get(task.name))) for task in tasks]
     assert _count_by_name(tasks) == {"db (1)": 2, "c": 1, "db (2)": 2, "end": 2}
-
-
-def test_group_with_a_limit_is_merged_only_in_a_larger_run() -> None:
-    def count(size: int) -> dict[str, int]:
-        tasks = to_groupable_tasks(make_independent(size))
-        return _count_by_name([task._replace(policy=TaskPolicy(groups=("gpu",))) for task in tasks])
-
-    assert (count(2), count(100)) == ({"check_0": 1, "check_1": 1}, {"gpu": 100})
 
 
 def test_edges_keep_conditions_and_lead_to_finally_tasks() -> None:

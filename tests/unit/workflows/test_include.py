@@ -57,5 +57,5 @@ def test_mistake_is_reported_with_its_file(tmp_path: Path, text: str, expected: 
 
 
 def test_definition_without_a_file_cannot_include() -> None:
-    with pytest.raises(InvalidWorkflowError, match="include: only a top-level workflow that is loaded from a file"):
+    with pytest.raises(InvalidWorkflowError, match="include: only a workflow that is loaded from a file"):
         load_workflow(FILES["main.yaml"])

@@ -202,16 +202,14 @@ def test_arbitrary_text_raises_only_validation_error(text):
         load_workflow(text, "f.yaml")
 
 
-@pytest.mark.parametrize("outer", ["%s", "{workflows: {inner: %s}}"])
 @pytest.mark.parametrize(
     "job", ["{argv: [%s]}", "{args: [%s]}", "{env: {V: %s}}", "{before: {argv: [%s]}}", "{after: {argv: [%s]}}"]
 )
-def test_every_command_keeps_numbers_as_written(outer, job):
-    text = outer % f"{{tasks: {{a: {job}}}}}"
+def test_every_command_keeps_numbers_as_written(job):
+    text = f"{{tasks: {{a: {job}}}}}"
     assert parse_yaml(text % "1.10", "f")[0] == parse_yaml(text % "'1.10'", "f")[0]
 
 
-@pytest.mark.parametrize("outer", ["%s", "{workflows: {inner: %s}}"])
 @pytest.mark.parametrize(
     "testbed",
     [
@@ -219,13 +217,12 @@ def test_every_command_keeps_numbers_as_written(outer, job):
         "{params: {samples: [1.1, %s]}}",
         "{values: {prod: {samples: [%s]}}}",
         "{schedule: {params: {samples: [%s]}}}",
-        "{tasks: {a: {params: {samples: [%s]}}}}",
         "{tasks: {a: {for_each: [1.1, %s]}}}",
         "{tasks: {a: {for_each: {matrix: {python: [3.9, %s]}}}}}",
     ],
 )
-def test_label_is_not_silently_read_as_another_number(outer, testbed):
+def test_label_is_not_silently_read_as_another_number(testbed):
     with pytest.raises(InvalidWorkflowError, match=r"1\.10 would become 1\.1; put it in quotes"):
-        parse_yaml(outer % testbed % "1.10", "f")
+        parse_yaml(testbed % "1.10", "f")
     for unambiguous in ("'1.10'", "1.2", "10", "1.0", "1e-3"):
-        parse_yaml(outer % testbed % unambiguous, "f")
+        parse_yaml(testbed % unambiguous, "f")

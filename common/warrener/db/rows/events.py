@@ -127,7 +127,7 @@ class DatasetRow(NamedTuple):
 class DatasetVersionRow(NamedTuple):
     """A version of a dataset partition, identified by the journal offset of its announcement.
 
-    `run` and `task` produced the version, and `root` is their top-level run.
+    `run` and `task` produced the version. `root` is that run, or the run whose job has announced it.
     """
 
     offset: int
@@ -229,7 +229,6 @@ class TaskWaitRow(NamedTuple):
     name: str
     run: RunId
     n: int
-    root: RunId
     project: str
     ticket: str
     conditions: str
@@ -280,7 +279,6 @@ class ResultCacheEntryRow(NamedTuple):
     task: str
     run: RunId
     n: int
-    root: RunId
     ticket: str
     at: datetime
     output: str | None = None

@@ -346,7 +346,7 @@ class EventProcessor:
         paused = self._list_paused_owners(journal.now) if may_reorder else []
         due = journal.rows.waits.list_due(journal.now, limit, ("owner", paused) if paused else None)
         if busy and may_reorder:
-            for column in ("owner", "root"):
+            for column in ("owner", "run"):
                 excluded = [value for busy_column, value in busy if busy_column == column][-_MAX_EXCLUDED:]
                 due += journal.rows.waits.list_due(journal.now, limit, (column, excluded))
             due = [*{wait.name: wait for wait in due if wait.owner not in paused}.values()]

@@ -53,7 +53,7 @@ def check_waits(
         journal: The journal of the current pass.
         due: The waits to check.
         sensors: The pending sensor checks and their latest results.
-        deprioritized: The owners and top-level runs whose waits come last, as `("owner", …)` and `("root", …)`.
+        deprioritized: The owners and runs whose waits come last, as `("owner", …)` and `("run", …)`.
 
     Returns:
         The owner and the top-level run that used the most CPU time if the pass ran out of budget, and otherwise an
@@ -65,7 +65,7 @@ def check_waits(
         due,
         key=lambda item: (
             ("owner", item.owner) in deprioritized,
-            ("root", item.root) in deprioritized,
+            ("run", item.run) in deprioritized,
             item.due_at,
             item.at,
             item.run,
@@ -85,7 +85,7 @@ def check_waits(
                 condition.progress.met = None  # The wakeup carries the values, so the wait need not keep them.
             end_wait(journal, waits, with_progress(wait, conditions), failure or combined)
             reads.update(
-                DatasetReadRow(wait.root, offset, journal.offset)
+                DatasetReadRow(wait.run, offset, journal.offset)
                 for item in results
                 if not failure
                 for offset in item.read_offsets
@@ -94,14 +94,14 @@ def check_waits(
             waits.current[wait.name] = _update_pending_wait(journal, wait, conditions, results)
         used_s = journal.cpu_clock() - started_s
         by_owner_s[wait.owner] += used_s
-        by_run_s[wait.root] += used_s
+        by_run_s[wait.run] += used_s
         if journal.is_over_budget:
             break
     journal.rows.reads.put(*sorted(reads), keep_existing=True)
     waits.save()
     if not journal.is_over_budget or not any(by_run_s.values()):
         return []
-    return [("owner", max(by_owner_s, key=by_owner_s.__getitem__)), ("root", max(by_run_s, key=by_run_s.__getitem__))]
+    return [("owner", max(by_owner_s, key=by_owner_s.__getitem__)), ("run", max(by_run_s, key=by_run_s.__getitem__))]
 
 
 def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, result: WaitConditionResult) -> None:

@@ -48,7 +48,6 @@ def start_wait(
     fields = {
         "run": row.run,
         "n": row.n,
-        "root": row.run,
         "project": row.project,
         "ticket": ticket,
         "conditions": dump_conditions(conditions),

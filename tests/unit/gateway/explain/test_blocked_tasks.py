@@ -33,7 +33,7 @@ FOLLOWS = call(needs=[{"task": "m", "each": True}])
         ({"b": call(approve={"timeout": "1h"})}, {}, "if nobody responds, it fails at 13:00"),
         ({"b": call(for_each=THREE)}, {}, "It is waiting for its items: 3 of 3 created"),
         ({"b": call(for_each=ONE_AT_A_TIME)}, {}, "its `for_each` has `max_parallel: 1`"),
-        ({"b": call(for_each=ONE_AT_A_TIME)}, {}, "in use by b[0] (dispatched)"),
+        ({"b": call(for_each=THREE)}, {"max_parallel": 2}, "b[0] (dispatched)"),
         (
             {"m": call(for_each=THREE, needs=["a"]), "b": FOLLOWS},
             {},

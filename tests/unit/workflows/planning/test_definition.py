@@ -299,9 +299,9 @@ def test_all_problems_are_reported_together():
         ({"shell": "echo $WARRENER_RUN", "cache": True}, "tasks.t.cache: the task uses WARRENER_RUN, which is not"),
         ({**JOB, "gang": 4}, "tasks.t.gang: unknown field 'gang'"),
         ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
-        ({**JOB, "call": {"function": "a.b"}}, "workflow, wait, driver, external; this one has argv and call"),
-        ({}, "shell, argv, environment, stage, call, switch, workflow, wait, driver, external; this one has none"),
-        ("ls", ("tasks.t: expected a mapping with one of shell, argv, environment, stage, call, switch, workflow, "
+        ({**JOB, "call": {"function": "a.b"}}, "switch, wait, driver, external; this one has argv and call"),
+        ({}, "shell, argv, environment, stage, call, switch, wait, driver, external; this one has none"),
+        ("ls", ("tasks.t: expected a mapping with one of shell, argv, environment, stage, call, switch, "
 "wait, driver, external, got the")),
         ({"shell": "echo '{{ run.id }}'"}, "tasks.t.shell: {{ run.id }} is inside single quotes"),
         ({"shell": ""}, "expected the text of a script"),
@@ -767,21 +767,6 @@ def test_template_invalid_for_every_run_is_rejected_at_parse_time(template):
 )
 def test_retry_grow_requires_valid_base_value(fields, description):
     assert description in only_problem({"t": {**JOB, **fields}})
-
-
-@pytest.mark.parametrize(
-    ("change", "description"),
-    [
-        ({"timeout": {"y": 1}}, "tasks.t.retries.change.timeout.y: the workflow has no such parameter"),
-        ({"timeout": {"unused": 1}}, "no template of the task uses params.unused"),
-        ({"exit:3": {"x": "many"}}, "tasks.t.retries.change.exit:3.x: "),
-        ({"lost": {"x": 1}}, "'lost' is retried automatically"),
-        ({"timeout": {"x": "x" * 20_000}}, "is larger than 16 KiB"),
-    ],
-)
-def test_invalid_retry_parameter_change_is_rejected(change, description):
-    task = {"argv": ["a", "{{ params.x }}"], "retries": {"count": 1, "change": change}}
-    assert description in only_problem({"t": task}, params={"x": 1, "unused": 1})
 
 
 def test_default_retry_grow_is_ignored_for_task_without_that_field():

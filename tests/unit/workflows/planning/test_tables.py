@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.tables import Table, join_tables, parse_table
 from warrener.workflows.sources import KnownRun, find_missing_inputs

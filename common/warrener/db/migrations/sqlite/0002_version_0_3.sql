@@ -160,6 +160,7 @@ DROP TABLE unsupported_runs;
 DROP TABLE reopened_runs;
 UPDATE tasks SET policy = json_remove(policy, '$.retries.change', '$.retries.child')
 WHERE policy LIKE '%"change":%' OR policy LIKE '%"child":%';
+UPDATE tasks SET templated = FALSE WHERE kind = 'workflow';
 DROP INDEX runs_children;
 DROP INDEX runs_inheriting;
 ALTER TABLE runs DROP COLUMN parent;
@@ -167,6 +168,11 @@ ALTER TABLE runs DROP COLUMN parent_n;
 ALTER TABLE runs DROP COLUMN origin_workflow;
 ALTER TABLE runs DROP COLUMN retry_class;
 ALTER TABLE tasks DROP COLUMN child_run;
+DROP INDEX results_root;
+ALTER TABLE results DROP COLUMN root;
+CREATE INDEX results_run ON results (run);
+ALTER TABLE waits DROP COLUMN root;
+UPDATE inbox_items SET body = json_remove(body, '$.root') WHERE type = 'wait';
 
 -- Runs are no longer archived. The rows stay, because the highest version in this table must not decrease.
 UPDATE configuration SET value = NULL WHERE name IN ('old_runs', 'archive_retention');

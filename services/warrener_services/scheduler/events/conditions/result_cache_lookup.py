@@ -66,7 +66,6 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
         condition.task,
         wait.run,
         wait.n,
-        wait.root,
         wait.ticket,
         journal.now,
         task_id=condition.task_id,

@@ -85,11 +85,11 @@ def check_run_window(
     )
     progress.awaited_runs = found.awaited_runs
     if awaited_runs := found.awaited_runs:
-        check_context.cache.setdefault(("new", wait.root), set()).update(awaited_runs)
+        check_context.cache.setdefault(("new", wait.run), set()).update(awaited_runs)
         if cycle := find_shortest_cycle(
-            wait.root, lambda run: awaited_runs if run == wait.root else _get_awaited_runs(check_context, run)
+            wait.run, lambda run: awaited_runs if run == wait.run else _get_awaited_runs(check_context, run)
         ):
-            check_context.cache["new", wait.root] = set()
+            check_context.cache["new", wait.run] = set()
             raise TaskFailedError(
                 FailureCause.REJECTED, f"the runs wait for each other in a cycle: {format_cycle(cycle)}"
             )
