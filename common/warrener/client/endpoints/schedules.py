@@ -12,11 +12,11 @@ from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import SubmittedRun
 from warrener.client.endpoints.base import warn_of_undeliverable
 from warrener.client.endpoints.uploads import ANY_PARAMS, UploadApi
-from warrener.client.requests import HttpRequest, as_dict, build_path, load_definition
+from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, as_dict, build_path, load_definition
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
-    from warrener.client.requests import WorkflowSource
+    from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, WorkflowSource
 
 
 class ScheduleApi(UploadApi):
@@ -211,6 +211,6 @@ class ScheduleApi(UploadApi):
         """
         # The client chooses the key, so that retries are safe.
         body = {"by": self._owner, "key": token_hex(6), "from": str(start), "to": str(end), **extra}
-        return await self._post(
-            api.schedules.BackfillResponse, build_path("deployments", workflow, "backfills"), body, project=project
-        )
+        path = build_path("deployments", workflow, "backfills")
+        request = HttpRequest("POST", path, {"project": project}, body, timeout_s=LARGE_TIMEOUT_S)
+        return await self._send(api.schedules.BackfillResponse, request)

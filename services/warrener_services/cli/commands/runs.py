@@ -41,7 +41,7 @@ from warrener_services.cli.options import (
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from warrener.api.runs import RunCommandResponse, RunView
+    from warrener.api.runs import BulkCommandResult, RunCommandResponse, RunView
     from warrener.client.sync_client import Client
 
 
@@ -332,8 +332,9 @@ def cancel(
     if bool(runs) == bool(tag):
         raise InvalidRequestError("name the runs to cancel, or give --tag TAG, but not both")
     with open_client() as client:
-        selected = _list_active_runs(client, tag) if tag else runs or []
-        run_ids, exit_code = _cancel_runs(client, selected, reason)
+        run_ids, exit_code = (
+            _cancel_tagged_runs(client, tag, reason) if tag else _cancel_runs(client, runs or [], reason)
+        )
         try:
             ended = [client.get_run(run).wait() for run in run_ids] if wait else []
         except KeyboardInterrupt:
@@ -344,9 +345,33 @@ def cancel(
             raise typer.Exit(exit_code)
     for item in ended:
         print_line(f"{item.id} has ended: {item.state}.")
-    for run in () if wait else run_ids:
+    if tag and not wait:
+        print_line(f"{len(run_ids):,} run{'s' * (len(run_ids) != 1)} with the tag {tag} will be cancelled.")
+    for run in () if wait or tag else run_ids:
         print_line(f"{run} will be cancelled. To follow it: warrener status {run} --watch")
     raise typer.Exit(exit_code)
+
+
+def _cancel_tagged_runs(client: Client, tag: str, reason: str) -> tuple[list[str], int]:
+    """Cancel the active runs with a tag, and return their IDs and the exit code. A run that ends first is no error."""
+    results = _request_cancellations(client, _list_active_runs(client, tag), reason)
+    problems = [item.problem for item in results if item.problem]
+    if problems:
+        still_active = {*_list_active_runs(client, tag)}
+        problems = [item.problem for item in results if item.problem and item.run in still_active]
+    for problem in problems:
+        print_stderr(f"warrener: {problem}")
+    return [item.run for item in results if not item.problem], 2 if problems else 0
+
+
+def _request_cancellations(client: Client, runs: Sequence[str], reason: str) -> list[BulkCommandResult]:
+    from warrener.api.runs import MAX_BULK_RUNS
+
+    return [
+        item
+        for first in range(0, len(runs), MAX_BULK_RUNS)
+        for item in client.cancel_many(runs[first : first + MAX_BULK_RUNS], reason=reason)
+    ]
 
 
 def _list_active_runs(client: Client, tag: str) -> list[str]:
@@ -359,14 +384,11 @@ def _list_active_runs(client: Client, tag: str) -> list[str]:
         before = page.next
         if before is None:
             break
-    if not runs:
-        print_stderr(f"No waiting or running run has the tag {tag}.")
     return [run.id for run in sorted(runs, key=lambda run: run.accepted_at, reverse=True)]
 
 
 def _cancel_runs(client: Client, runs: Sequence[str], reason: str) -> tuple[list[str], int]:
     """Cancel runs and print the rejections. Return the IDs of the runs that will be cancelled, and the exit code."""
-    from warrener.api.runs import MAX_BULK_RUNS
     from warrener.core.ids import is_run_id
 
     ids: dict[str, None] = {}
@@ -376,11 +398,7 @@ def _cancel_runs(client: Client, runs: Sequence[str], reason: str) -> tuple[list
             ids[run if is_run_id(run) else client.get_status(run, max_tasks=0).id] = None
         except InvalidRequestError as error:
             problems.append(str(error))
-    results = [
-        item
-        for first in range(0, len(ids), MAX_BULK_RUNS)
-        for item in client.cancel_many([*ids][first : first + MAX_BULK_RUNS], reason=reason)
-    ]
+    results = _request_cancellations(client, [*ids], reason)
     problems += [item.problem for item in results if item.problem]
     for problem in problems:
         print_stderr(f"warrener: {problem}")
