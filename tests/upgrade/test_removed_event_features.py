@@ -36,6 +36,8 @@ VALUES
     (104, 'data:lab/sst', 'b', 2, 'announced', '{}', 1, '', '', 'ada', 0, '');
 INSERT INTO {schema}entries ("offset", topic, key, body, at, due_at) VALUES
     (102, 'data:lab/sst', 'a', '{}', 0, 0), (104, 'data:lab/sst', 'b', '{}', 0, 0);
+UPDATE {schema}tasks SET spec = '{"data":{"produces":[{"dataset":"a","checks":{"filled":"true"},"warn":{}}]}}'
+WHERE name = 'ship';
 """
 
 
@@ -75,3 +77,7 @@ def test_unusable_versions_leave_their_partitions_and_trigger_nothing(url: str) 
         ("b", 2),
     ]
     assert query(url, "SELECT key FROM entries WHERE topic = 'data:lab/sst'") == [("b",)]
+
+
+def test_only_the_run_that_still_needs_a_check_fails(url: str) -> None:
+    assert query(url, "SELECT workflow FROM runs WHERE state = 'failed'") == [("approval",)]

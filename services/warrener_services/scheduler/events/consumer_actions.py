@@ -115,6 +115,9 @@ def _reject_removed_fields(rule: Mapping[str, Json]) -> None:
     for name in REMOVED_FIELD_HINTS["DatasetTriggerSpec"]:
         if rule.get(name) not in (None, "announced"):  # Every stored trigger has this default for `quality`.
             raise TaskFailedError(FailureCause.REJECTED, format_removed_field("DatasetTriggerSpec", name))
+    for name in REMOVED_FIELD_HINTS["ProducedDatasetSpec"]:
+        if rule["map"].get("announce", {}).get(name):
+            raise TaskFailedError(FailureCause.REJECTED, format_removed_field("ProducedDatasetSpec", name))
 
 
 def _parse_event(body: Mapping[str, Json], max_bytes: int) -> Json:

@@ -9,7 +9,7 @@ from datetime import datetime
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.timezones import SUPPORTED_YEARS, get_timezone
-from warrener.core.validation_messages import describe_value, format_removed_field
+from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
 from warrener.events.wait_conditions import (
     CacheCondition,
@@ -86,8 +86,6 @@ def _render_condition(
             "interval": [entry.isoformat() for entry in interval],
             "before_first": condition.get("before_first", "ignore" if workflow == run.workflow else "fail"),
         }
-    if condition.get("quality") == "checked":  # Version 0.2 has stored it.
-        raise ValueError(format_removed_field("DatasetConditionSpec", "quality"))
     if "dataset" in condition:
         template = compile_template(condition["dataset"])
         steps = _list_partition_contexts(condition, run)
@@ -146,12 +144,8 @@ def render_announcement(
     """Render the templates that describe a produced data set version.
 
     Raises:
-        TaskFailedError: If a template fails, or if version 0.2 has stored the spec with checks.
+        TaskFailedError: If a template fails.
     """
-    for field in ("checks", "warn"):
-        if output_spec.get(field):
-            message = format_removed_field("ProducedDatasetSpec", field)
-            raise TaskFailedError(FailureCause.TEMPLATE, f"{location}: {message}")
     found: dict[str, Json] = {}
     for field in ("dataset", "digest", "uri"):
         with wrap_template_errors(f"{location}.{field}"):

@@ -33,11 +33,12 @@ SELECT 'upgrade:' || subject, 'upgrade', subject, message, 'error', '', owner, '
 FROM (
     SELECT
         name AS subject, owner, project, 'warrener events history ' || type || '/' || substr(name, instr(name, '/') + 1) AS command,
-        'The ' || type || ' ' || substr(name, instr(name, '/') + 1) || ' uses batch, debounce, throttle, drop_above or quality, which have been removed. '
-            || 'Its events become dead letters. Use concurrency in the workflow instead, and then replay them.' AS message
+        'The ' || type || ' ' || substr(name, instr(name, '/') + 1) || ' uses batch, debounce, throttle, drop_above, quality or checks, which have been removed. '
+            || 'Its events become dead letters, which say what to write instead, and can then be replayed.' AS message
     FROM consumers
     WHERE rule LIKE '%"batch":{"max":%' OR rule LIKE '%"debounce":{"wait":%' OR rule LIKE '%"throttle":{"max":%'
         OR rule LIKE '%"drop_above":{"max":%' OR rule LIKE '%"quality":"checked"%'
+        OR rule LIKE '%"checks":{"%},"warn":{%' OR rule LIKE '%"checks":{},"warn":{"%'
     UNION ALL
     SELECT
         topic, '', project, 'warrener data show ' || substr(topic, instr(topic, '/') + 1),
@@ -64,17 +65,6 @@ WHERE state IN ('blocked', 'retracted') OR "offset" IN (
     WHERE newest.state IN ('blocked', 'retracted')
         AND newest."offset" IN (SELECT max("offset") FROM versions GROUP BY topic, partition)
 );
-
--- A task that is waiting for a checked version fails, because an unchecked one would now end its wait.
-INSERT INTO wakeups (shard, run, n, ticket, reason, message, value, followers)
-SELECT
-    runs.shard, waits.run, waits.n, waits.ticket, 'rejected',
-    'awaits: the field ''quality'' has been removed; delete it, and continue with `warrener rerun ' || waits.run || ' --with FILE`',
-    'null', waits.followers
-FROM waits JOIN runs ON runs.id = waits.run
-WHERE waits.is_open AND waits.conditions LIKE '%"quality":"checked"%';
-UPDATE waits SET is_open = FALSE, due_at = NULL WHERE is_open AND conditions LIKE '%"quality":"checked"%';
-DELETE FROM interests WHERE wait IN (SELECT name FROM waits WHERE conditions LIKE '%"quality":"checked"%');
 
 UPDATE inbox_items SET body = replace(body, '"checks":{},', '') WHERE type = 'produced';
 DELETE FROM links WHERE role = 'fresh';
@@ -125,6 +115,11 @@ FROM runs JOIN workflows ON workflows.digest = runs.digest
 WHERE runs.finished_at IS NULL AND runs.tasks > 0 AND (
     runs.parent IS NOT NULL
     OR runs.id IN (SELECT run FROM reopened_runs)
+    OR EXISTS (
+        SELECT 1 FROM tasks WHERE tasks.run = runs.id AND tasks.finished_at IS NULL AND (
+            spec LIKE '%"quality":"checked"%' OR spec LIKE '%"checks":{"%},"warn":{%' OR spec LIKE '%"checks":{},"warn":{"%'
+        )
+    )
     OR definition LIKE '%run.aborted%'
     OR definition LIKE '%"with_generated":%'
     OR EXISTS (SELECT 1 FROM json_each(definition) WHERE json_each.key IN ('workflows', 'groups'))
