@@ -16,7 +16,7 @@ from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, as_dict, buil
 from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
-    from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, WorkflowSource
+    from warrener.client.requests import WorkflowSource
 
 
 class ScheduleApi(UploadApi):

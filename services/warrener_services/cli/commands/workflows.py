@@ -52,7 +52,7 @@ _GROUP_EPILOG = """
 See also the top-level commands validate, submit and deploy.
 """
 
-workflows = create_group("Create and import workflows; see schedules and stats; backfill.", _GROUP_EPILOG)
+workflows = create_group("Create workflows, see their schedules and stats, and backfill.", _GROUP_EPILOG)
 
 
 @workflows.command("list")
