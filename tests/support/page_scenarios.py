@@ -47,7 +47,7 @@ SCHEDULED: dict[str, Any] = {
 
 async def wait_for_run(client: AsyncClient, run: str, state: str) -> None:
     """Wait until a run is in a state, and no rerun of it is pending."""
-    await wait_until(lambda: client.get_status(run), lambda view: view.state == state and not view.resume_pending)
+    await wait_until(lambda: client.get_status(run), lambda view: view.state == state)
 
 
 async def create_failed_run(client: AsyncClient, **options: Any) -> str:

@@ -191,7 +191,8 @@ def test_backfill_skips_time_whose_older_run_is_retried() -> None:
         events_harness.finish_attempts(cause="exit")
         events_harness.advance_and_settle()
     assert events_harness.backfill(*day, failed=True, dry_run=True).times
-    events_harness.send_command(min(events_harness.list_occurrences(), key=lambda item: item.at).run, "rerun")
+    events_harness.client.rerun(min(events_harness.list_occurrences(), key=lambda item: item.at).run)
+    events_harness.advance_and_settle()
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
     events_harness.finish_attempts()
     assert events_harness.backfill(*day, failed=True, dry_run=True).times == []
