@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from generators.base import replace_section
-from warrener.core.run_states import FINAL_RUN_STATES, RUN_TRANSITIONS, RunState
+from warrener.core.run_states import RUN_TRANSITIONS, RunState
 from warrener.core.task_states import FINAL_TASK_STATES, TRANSITIONS, TaskState
 
 FILE = "reference/states.md"
@@ -21,11 +21,9 @@ def render_task_table() -> str:
 
 
 def render_run_diagram() -> str:
-    """Return a Mermaid diagram of a run's states, without reruns."""
+    """Return a Mermaid diagram of a run's states."""
     arrows = dict.fromkeys(
-        f"    {before} --> {after}"
-        for (before, _), after in RUN_TRANSITIONS.items()
-        if before not in FINAL_RUN_STATES and before != after
+        f"    {before} --> {after}" for (before, _), after in RUN_TRANSITIONS.items() if before != after
     )
     header = ["```mermaid", "stateDiagram-v2", "    direction LR", f"    [*] --> {RunState.ACCEPTED}"]
     return "\n".join([*header, *arrows, "```"])
