@@ -7,7 +7,6 @@ failover, and none is stored. The formats are those of https://www.w3.org/TR/tra
 from __future__ import annotations
 
 import hashlib
-from datetime import UTC, datetime
 
 from warrener.core.ids import AttemptRef, RunId
 
@@ -20,9 +19,9 @@ def compute_trace_id(run: RunId) -> int:
     return _hash(run, size_bytes=16)
 
 
-def compute_run_span_id(run: RunId, started_at: datetime) -> int:
-    """Return the 64-bit ID of a run's span. A run that is restarted after it has ended gets another span."""
-    return _hash(f"{run} {started_at.astimezone(UTC).isoformat()}", size_bytes=8)
+def compute_run_span_id(run: RunId) -> int:
+    """Return the 64-bit ID of a run's span."""
+    return _hash(f"{run}/", size_bytes=8)
 
 
 def compute_attempt_span_id(attempt: AttemptRef) -> int:

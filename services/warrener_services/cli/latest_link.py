@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from datetime import datetime
 from pathlib import Path
 
 from warrener.core.ids import get_creation_key
@@ -17,21 +16,20 @@ from warrener.core.ids import get_creation_key
 LATEST_LINK = "latest"
 
 
-def set_link(state_dir: Path, directory: str | None, finished_at: datetime) -> str | None:
+def set_link(state_dir: Path, directory: str | None) -> str | None:
     """Link to a run's directory if it has one and that is possible, and return the path to show for the directory."""
     link, new = state_dir / LATEST_LINK, state_dir / f".{LATEST_LINK}-{os.getpid()}"
     with suppress(OSError):
         link.unlink(missing_ok=True)
         if directory:
             new.symlink_to(os.path.relpath(Path(directory).resolve(), state_dir.resolve()))
-            os.utime(new, (finished_at.timestamp(),) * 2, follow_symlinks=False)
             return str(new.replace(link))
     return directory
 
 
-def remove_outdated_link(state_dir: Path, run: str, finished_at: datetime) -> None:
-    """Remove the link if it shows an older run than this one, or the same run before a rerun."""
-    link, end_s = state_dir / LATEST_LINK, int(finished_at.timestamp())  # Some file systems store only whole seconds.
+def remove_outdated_link(state_dir: Path, run: str) -> None:
+    """Remove the link if it shows an older run than this one."""
+    link = state_dir / LATEST_LINK
     with suppress(OSError):
-        if (get_creation_key(link.readlink().name), link.lstat().st_mtime) < (get_creation_key(run), end_s):
+        if get_creation_key(link.readlink().name) < get_creation_key(run):
             link.unlink()

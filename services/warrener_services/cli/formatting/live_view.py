@@ -401,7 +401,7 @@ def _link_latest(client: Client, run: RunDetailView, directory: str | None) -> s
     """Point a local server's `latest` to a run's directory if it is the newest run, and return the path to show."""
     session = client._connection.local_session  # noqa: SLF001
     if session and session.state_dir and run.finished_at and client.get_status("last", max_tasks=0).id == run.id:
-        return set_link(session.state_dir, directory, run.finished_at)
+        return set_link(session.state_dir, directory)
     return directory
 
 

@@ -491,8 +491,8 @@ class _OnDemandServices:
         with suppress(OSError, WarrenerError):
             if (self.settings.state / LATEST_LINK).is_symlink():
                 run = await self._store.read(lambda tx: tx.runs.get_latest_finished())
-                if run and run.finished_at:
-                    remove_outdated_link(self.settings.state, run.id, run.finished_at)
+                if run is not None:
+                    remove_outdated_link(self.settings.state, run.id)
 
     async def _run_gossip(self) -> None:
         """Run the gossip service, which processes alerts. A short command that raises none does not even import it."""

@@ -124,7 +124,7 @@ class RunSpanExporter:
             "warrener.project": run.project,
             "warrener.run.state": state.value,
         }
-        self._ids.trace_id, self._ids.span_id = compute_trace_id(run.id), compute_run_span_id(run.id, started_at)
+        self._ids.trace_id, self._ids.span_id = compute_trace_id(run.id), compute_run_span_id(run.id)
         span = self._start_span(run.workflow, Context(), attributes, min(started_at, activity.now))
         if state is RunState.FAILED:
             span.set_status(StatusCode.ERROR)
@@ -132,7 +132,7 @@ class RunSpanExporter:
 
     def _export_attempt(self, ended: EndedAttempt, activity: TickActivity) -> None:
         row, number, ending, queued_at, started_at, cause, worker, exit_code = ended
-        if row.run not in activity.run_started_at or not self.is_sampled(row.run):
+        if not self.is_sampled(row.run):
             return
         now = activity.now
         queued_at = min(queued_at or now, now)
@@ -152,7 +152,7 @@ class RunSpanExporter:
             "warrener.attempt.queue_time_s": ((started_at or now) - queued_at).total_seconds(),
             "warrener.attempt.run_time_s": None if started_at is None else (now - started_at).total_seconds(),
         }
-        parent = NonRecordingSpan(_build_run_context(row.run, activity.run_started_at[row.run]))
+        parent = NonRecordingSpan(_build_run_context(row.run))
         self._ids.span_id = compute_attempt_span_id(AttemptRef(row.run, row.n, number))
         # The items of a map share one span name, so that tracing systems can group them.
         span = self._start_span(row.name.partition("[")[0], set_span_in_context(parent), attributes, queued_at)
@@ -173,9 +173,9 @@ class RunSpanExporter:
         return self._tracer.start_span(name, parent, attributes=known, start_time=_to_nanoseconds(at))
 
 
-def _build_run_context(run: RunId, started_at: datetime) -> SpanContext:
+def _build_run_context(run: RunId) -> SpanContext:
     flags = TraceFlags(TraceFlags.SAMPLED)
-    return SpanContext(compute_trace_id(run), compute_run_span_id(run, started_at), is_remote=False, trace_flags=flags)
+    return SpanContext(compute_trace_id(run), compute_run_span_id(run), is_remote=False, trace_flags=flags)
 
 
 def _to_nanoseconds(moment: datetime) -> int:

@@ -8,13 +8,11 @@ This code runs for every attempt. It therefore only collects tuples, and leaves 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
 
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
@@ -49,8 +47,6 @@ class TickActivity:
     finished_task_states: list[TaskState] = field(default_factory=list)
     cache_hits: int = 0
     ended_attempts: list[EndedAttempt] = field(default_factory=list)
-    run_started_at: Mapping[RunId, datetime] = field(default_factory=dict)
-    """The start times of the runs of `ended_attempts`, and of the parents of `ended_runs`. Only tracing sets this."""
 
     def add_finished(self, row: TaskRow) -> None:
         """Record that a task has reached a final state."""
@@ -89,6 +85,6 @@ def _classify_ending(transition: TaskTransition, cause: str | None, *, was_taken
 
 
 def get_run_start(run: RunRow) -> datetime:
-    """Return when a run was accepted, or when its delayed start was due, or when it was last restarted."""
+    """Return when a run was accepted, or when its delayed start was due."""
     base_at = run.deadline_base_at
     return run.accepted_at if base_at is None or base_at < run.accepted_at else base_at

@@ -45,7 +45,7 @@ from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.storage_quotas import StoredItem
-from warrener_services.scheduler.tick.activity import TickActivity, get_run_start
+from warrener_services.scheduler.tick.activity import TickActivity
 from warrener_services.scheduler.tick.alerts import build_dead_letter_alert
 from warrener_services.scheduler.tick.attempts import TickAttempts
 from warrener_services.scheduler.tick.cpu_budget import TickCpuBudget
@@ -422,14 +422,7 @@ class Tick:
         changes.workers.cleared_quarantines = sorted(host for host, entry in self.quarantines.items() if entry is None)
         self.outbox.finalize(self.runs.read_many(self.outbox.runs_with_events))
         changes.messages.outgoing, changes.messages.sent_ids = self.outbox.reliable, sent
-        if self.config.is_run_sampled is not None:
-            self._add_run_start_times()
         return changes
-
-    def _add_run_start_times(self) -> None:
-        """Look up the times from which the IDs of the runs' spans are derived, for the spans that refer to them."""
-        run_ids = {row.run for row, *_ in self.activity.ended_attempts}
-        self.activity.run_started_at = {run.id: get_run_start(run) for run in self.runs.read_many(run_ids).values()}
 
     def _collect_epochs(self) -> dict[int, int]:
         """Return the epochs of the shards that this tick writes to or replies for."""
