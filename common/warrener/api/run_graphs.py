@@ -108,7 +108,7 @@ class PhaseTimesView(ResponseModel):
     running_s: float = 0
     queued_s: float = Field(default=0, description="The time in which a task was ready, but had not started.")
     waiting_s: float = Field(
-        default=0, description="All other time, such as for admission, retry delays, approvals, pauses and reruns."
+        default=0, description="All other time, such as for admission, retry delays, approvals and pauses."
     )
 
     @property

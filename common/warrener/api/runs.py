@@ -232,7 +232,7 @@ class SubmitResponse(ResponseModel):
 
 
 class BulkRunsRequest(RequestModel):
-    """The IDs of runs to cancel, rerun or look up in one transaction."""
+    """The IDs of runs to cancel, rerun or look up in one request."""
 
     runs: list[Annotated[str, Field(pattern=r"^(last|[0-9a-hjkmnp-tv-z]{1,16})$")]] = Field(
         min_length=1,

@@ -26,7 +26,7 @@ WORKERLESS_KINDS = frozenset({TaskKind.SWITCH, TaskKind.APPROVE, TaskKind.WAIT, 
 MAP_GROUP_SUFFIX = "[]"
 """The suffix of the implicit group `m[]`, which contains the items of a map `m` with `max_parallel`.
 
-The map itself limits only how many items it creates. The group also limits the items that a retry or a rerun restarts.
+The map itself limits only how many items it creates. The group also limits the items that a retry restarts.
 """
 
 SERVICE_BY_KIND: Mapping[str, str] = {

@@ -184,6 +184,7 @@ IS_QUEUED = text(
     "blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill)"
 )
 IS_LINKED = text("first_run IS NOT NULL")
+IS_CONTINUED = text("latest_run IS NOT NULL")
 IS_GRANT = text("action = 'admit'")
 IS_WAITING = text("state = 'waiting'")
 IS_OPEN = text("is_open")
@@ -356,6 +357,7 @@ runs = _build_table(
     _build_partial_index("runs_paused", text("paused_at IS NOT NULL"), "shard"),
     UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
     _build_partial_index("runs_chain", IS_LINKED, "first_run"),
+    _build_partial_index("runs_continued", IS_CONTINUED, "finished_at", "state"),
     # Two gateways cannot continue the same run.
     Index("runs_continues", "continues", unique=True, sqlite_where=IS_LINKED, postgresql_where=IS_LINKED),
     Index("runs_created", text(format_creation_key("id"))),

@@ -295,7 +295,7 @@ class RunStarter:
 
     def _can_continue(self, run: RunDetailView) -> bool:
         """Return whether a run of the same work has a result that no command has reported yet."""
-        if run.latest_run is not None:
+        if run.latest_run is not None or WORK_TAG_PREFIX + self._work not in run.tags:
             return False  # A linked run with an edited workflow or other parameters has taken over.
         if run.state == RunState.CANCELLING:
             self._follower.notify(f"Waiting for run {run.id} to stop.")

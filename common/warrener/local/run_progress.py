@@ -396,7 +396,7 @@ class _OutputReader:
     def _read_attempt(self, attempt: _AttemptOutput) -> None:
         try:
             lines = attempt.read(self._client)
-        except NotFoundError:  # A rerun has replaced the items of the task's map.
+        except NotFoundError:  # The run has been deleted.
             attempt.is_open = False
             return
         for line in lines:

@@ -51,7 +51,7 @@ class SiteCleanupPlan(NamedTuple):
     Attributes:
         project: The project whose files are deleted.
         runs: The verdicts on finished runs. Nothing of any other run is deleted.
-        decided_s: When those were made. A run whose directories have changed since then has been restarted.
+        decided_s: When those were made. A run whose directories have changed since then is in use.
         spared_s: The time from which incomplete contents and unpacked code are spared.
         code: The digests of the uploads whose unpacked code is kept.
         is_dry_run: Whether to measure only.

@@ -1,6 +1,6 @@
 """Identifies what a stage task, or the reader of a map's items, gets from local files and from buckets.
 
-The task records this digest, as a job records that of its inputs. Reruns and linked runs ask for the current one.
+The task records this digest, as a job records that of its inputs. Linked runs ask for the current one.
 Files on other hosts are not examined, because that could need a login or a download. A glob on a target is listed.
 """
 

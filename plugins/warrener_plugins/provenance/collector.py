@@ -15,6 +15,7 @@ from itertools import islice
 from typing import NamedTuple, TypeVar
 
 from warrener.core.errors import ConflictError
+from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.redaction import REDACTED, is_secret_reference, redact_for_sharing
 from warrener.core.run_states import FINAL_RUN_STATES
@@ -140,6 +141,7 @@ def get_producer_id(version: DatasetVersionRow) -> str:
 class RunProvenance:
     """The provenance of a run, which is read from the database on construction.
 
+    For a result that a linked run has taken over, it has the attempts of the earlier run that computed it.
     `omitted` describes each limit that was reached. The constructor raises `ConflictError` if no task has started.
     """
 
@@ -156,6 +158,8 @@ class RunProvenance:
         self.files: dict[str, list[ProvenanceFile]] = defaultdict(list)
         """The files in the manifests of the attempts, by the digest of the manifest. `read_files` fills this."""
         self._manifests: list[str] = []
+        self._chain = {other.id for other in tx.runs.list_chain(run)}
+        self._source_runs = {run.id}
         self._read_tasks()
         if not self.attempts:
             raise ConflictError(
@@ -228,7 +232,7 @@ class RunProvenance:
                     modules = [f"module {name}" for name in output.get("modules", ())]
                     packages = self._redactor.redact_value([*output.get("packages", ()), *modules] or [spec_text])
                     self.environments[built[row.name]] = "\n".join(map(str, packages))
-                for item in self._apply_limit("attempts", [*self._list_attempts(row)]):
+                for item in self._apply_limit("attempts", [*self._list_attempts(self._find_execution(row))]):
                     self.step_specs.setdefault(step, spec_text)
                     self._manifests += (item.files.inputs, item.files.outputs)
                     description = item.description or (spec_text if spec_text != self.step_specs[step] else "")
@@ -239,6 +243,15 @@ class RunProvenance:
             item._replace(environment=built.get(item.environment, item.environment)) if item.environment else item
             for item in self.attempts
         ]
+
+    def _find_execution(self, row: TaskRow) -> TaskRow:
+        """Return the task of an earlier run of the chain whose result a task has taken over, or else the task."""
+        hit = row.wait_state.cache_hit
+        if row.attempt or hit is None or hit.producer.get("run") not in self._chain - {row.run}:
+            return row
+        ref = TaskRef(hit.producer["run"], hit.producer["n"])
+        self._source_runs.add(ref.run)
+        return self._tx.tasks.load([ref]).get(ref, row)
 
     def _format_spec(self, row: TaskRow, spec: Json) -> str:
         if len(dump_json(spec)) > _MAX_SPEC_CHARS:
@@ -282,8 +295,14 @@ class RunProvenance:
     def _read_versions(self) -> None:
         """Load the data set versions that the run produced and consumed."""
         rows = self._tx.events
-        produced = self._apply_limit("versions", rows.versions.find(RECORD_LIMITS["versions"] + 1, root=self.run.id))
-        reads = self._apply_limit("versions", rows.reads.find(RECORD_LIMITS["versions"] + 1, run=self.run.id))
+        limit = RECORD_LIMITS["versions"] + 1
+        runs = sorted(self._source_runs)
+        attempt_ids = {item.id for item in self.attempts}
+        versions = (item for run in runs for item in rows.versions.find(limit, root=run))
+        used = [item for item in versions if item.root == self.run.id or get_producer_id(item) in attempt_ids]
+        produced = self._apply_limit("versions", used)
+        distinct_reads = {item.offset: item for run in runs for item in rows.reads.find(limit, run=run)}
+        reads = self._apply_limit("versions", [*distinct_reads.values()])
         self.produced = [self._redact_version(item) for item in produced]
         self.consumed = [
             *map(self._redact_version, sorted(rows.versions.list_where_in("offset", (item.offset for item in reads))))

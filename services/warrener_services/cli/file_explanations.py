@@ -21,6 +21,7 @@ from warrener.api.run_files import FileOriginView
 from warrener.api.runs import RunView
 from warrener.client.sync_client import Client
 from warrener.core.errors import NotFoundError, WarrenerError
+from warrener.core.ids import get_creation_key
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.files.delivery import find_publisher
 from warrener.local.run_summary import format_command_lines, read_command
@@ -110,7 +111,9 @@ def explain_file(client: Client, name: str) -> FileExplanation:
 
 
 def _find_newest(client: Client, path: str, workflow: str | None = None) -> tuple[RunView, FileOriginView] | None:
-    for run in client.list_runs(workflow=workflow, limit=_MAX_SEARCHED_RUNS).runs:
+    """Return the newest run that has a file. As in publishing, the runs of a chain rank by the first one."""
+    runs = client.list_runs(workflow=workflow, limit=_MAX_SEARCHED_RUNS, continued=True).runs
+    for run in sorted(runs, key=lambda run: get_creation_key(run.first_run or run.id), reverse=True):
         with suppress(NotFoundError):
             return run, client.get_file_origin(run.id, path)
     return None

@@ -82,7 +82,7 @@ returns the same run. Status 429 means that the request was not processed; retry
 every request must have the header `Authorization: Bearer <token>`, except for `GET /health` and the routes that verify
 their own signature or token.
 
-A command for a single run, such as a retry or a rerun, returns once the run's scheduler has processed it: with status
+A command for a single run, such as a pause or a skip, returns once the run's scheduler has processed it: with status
 202, or with 409 and the reason if it was rejected. If that takes more than five seconds, or if no scheduler is running,
 the response has status 202 and the field `pending`. The command is stored in that case, so do not repeat it. Its
 `ticket` will appear in the run's `audit_log`.

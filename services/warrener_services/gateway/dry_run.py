@@ -341,7 +341,7 @@ class _RunPredictor:
         """Return the output that an env task had in a recent run. Its environment is assumed to exist still."""
         queue = task.scheduling_key.task_queue
         on_same_host: str | None = None
-        for run in tx.runs.search(RunFilter(workflow=self._plan.name))[0]:
+        for run in tx.runs.search(RunFilter(workflow=self._plan.name, with_continued=True))[0]:
             numbers = tx.tasks.get_numbers_by_name(run.id, [task.name]).values()
             for row in tx.tasks.load([TaskRef(run.id, n) for n in numbers]).values():
                 spec = {name: value for name, value in row.parse_spec().items() if not name.startswith("pinned")}

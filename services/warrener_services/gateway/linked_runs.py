@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import RerunRequest, RunCommandResponse, SkipTaskRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.core.ids import WORK_TAG_PREFIX, RunId, TaskRef, new_run_id
@@ -56,6 +55,8 @@ async def rerun_in_linked_run(
         ConflictError: If the run cannot be continued, or has nothing left to do.
         NotFoundError: If it lacks one of the selected tasks.
     """
+    if request.key is not None and (repeated := await gateway.read(lambda tx: _find_by_key(tx, old, request.key))):
+        return RunCommandResponse(**dict(build_run_view(repeated)))
     driver = await gateway.read(lambda tx: _check_can_continue(tx, old))
     if request.skip_downstream and not request.tasks:
         raise ConflictError("skip_downstream: requires the names of the tasks to rerun")
@@ -194,10 +195,13 @@ def _list_occurrences(tx: Transaction, run: RunRow) -> list[ScheduleOccurrenceRo
     """Return the entry of a run in its schedule's history, if it has one."""
     if run.logical_time is None:
         return []
-    found = tx.occurrences.list_between(
-        run.origin_schedule, run.logical_time, run.logical_time + EPSILON, MAX_PAGE_SIZE
-    )
+    found = tx.occurrences.list_history(run.origin_schedule, run.logical_time + EPSILON, 1)
     return [occurrence for occurrence in found if occurrence.run == run.id]
+
+
+def _find_by_key(tx: Transaction, run: RunRow, key: str | None) -> RunRow | None:
+    """Return the linked run that an earlier request with this idempotency key has added to a run's chain."""
+    return next((other for other in tx.runs.list_chain(run) if other.first_run and other.key == key), None)
 
 
 def _check_can_continue(tx: Transaction, run: RunRow) -> TaskRow | None:

@@ -69,8 +69,10 @@ from warrener.db.rows.schedules import WorkflowDeploymentRow
 from warrener.db.scheduling_keys import decode_scheduling_key
 from warrener.db.tables import (
     IS_CANCELLED,
+    IS_CONTINUED,
     IS_FAILED,
     IS_IN_FLIGHT,
+    IS_LINKED,
     IS_READY,
     IS_UNSUCCESSFUL,
     alerts,
@@ -113,6 +115,9 @@ _SELECT_LATER_SUCCESS = (
 )
 _SELECT_ENDED = select(runs.c.finished_at).where(
     runs.c.finished_at >= bindparam("since"), runs.c.finished_at < bindparam("until")
+)
+_COUNT_CONTINUED = (
+    _SELECT_ENDED.with_only_columns(runs.c.state, func.count()).where(IS_CONTINUED).group_by(runs.c.state)
 )
 _SELECT_RECENT_RUNS = (
     select_fields(runs, RecentRun)
@@ -351,15 +356,21 @@ class MonitoringQueries(BaseQueries):
         )
 
     def count_finished_runs(self, since: datetime, until: datetime, limit: int) -> dict[RunState, int] | None:
-        """Count the runs that ended in a time range by state, or return `None` if there are more than `limit`."""
+        """Count the runs that ended in a time range by state, or return `None` if there are more than `limit`.
+
+        A chain counts once, as its latest run. The others are subtracted, so that each count reads only an index.
+        """
         bound = {"since": since, "until": until, "limit": limit + 1}
         total, failed, cancelled = self._connection.execute(self._count_finished_query, bound).one()
+        if total > limit:
+            return None
+        continued = self._fetch_dict(self._filter_visible(_COUNT_CONTINUED, runs.c.project), bound)
         counts = {
             RunState.SUCCEEDED: total - failed - cancelled,
             RunState.FAILED: failed,
             RunState.CANCELLED: cancelled,
         }
-        return counts if total <= limit else None
+        return {state: max(0, number - continued.get(state, 0)) for state, number in counts.items()}
 
     @cached_property
     def _count_finished_query(self) -> Select[Any]:
@@ -456,7 +467,7 @@ class MonitoringQueries(BaseQueries):
 
         Only the workflow's latest runs are examined.
         """
-        triggered = select(occurrences.c.origin).where(
+        triggered = select(occurrences.c.run).where(
             occurrences.c.schedule == deployed.schedule, occurrences.c.origin_type == "manual"
         )
         latest = [
@@ -522,6 +533,8 @@ class MonitoringQueries(BaseQueries):
     ) -> tuple[list[FinishedTaskTimes], int, bool]:
         """Return the tasks and map items of the latest runs that succeeded or failed at or after `since`.
 
+        A chain counts as one run, with the latest execution of each task.
+
         Returns:
             The tasks, the number of their runs, and whether no tasks were left out.
         """
@@ -542,11 +555,17 @@ class MonitoringQueries(BaseQueries):
         if since is not None:
             query = query.where(tasks.c.finished_at >= since)
         rows: Sequence[Any] = self._connection.execute(query.limit(2 * MAX_EXAMINED_TASKS)).all()
-        found = [
-            FinishedTaskTimes(flow, name, state != TaskState.SUCCEEDED, bool(hit), _to_s(ran_us), _to_s(queued_us))
-            for _, flow, name, state, hit, ran_us, queued_us in rows
-        ]
-        return found, len({row[0] for row in rows}), is_complete and len(rows) < 2 * MAX_EXAMINED_TASKS
+        is_complete &= len(rows) < 2 * MAX_EXAMINED_TASKS
+        first_runs = self._fetch_dict(select(*runs.c["id", "first_run"]).where(IS_LINKED, self._is_in(runs.c.id, ids)))
+        found: dict[tuple[RunId, str], FinishedTaskTimes] = {}
+        if first_runs:
+            rows = sorted(rows, key=lambda row: get_creation_key(row.run))
+        for run, flow, name, state, hit, ran_us, queued_us in rows:
+            key = first_runs.get(run, run), name
+            has_failed = state != TaskState.SUCCEEDED
+            if not hit or key not in found or found[key].has_failed:
+                found[key] = FinishedTaskTimes(flow, name, has_failed, bool(hit), _to_s(ran_us), _to_s(queued_us))
+        return [*found.values()], len({chain for chain, _ in found}), is_complete
 
     def _list_oldest_unfinished(self, workflow: str | None) -> tuple[list[RunId], bool]:
         """Return the oldest unfinished runs that have tasks, and whether these are all of them."""

@@ -129,7 +129,7 @@ class RunRetentionQueries(BaseQueries):
                 self._connection.execute(delete(table).where(found), bound.bind(keys))
 
     def delete_runs(self, ids: Collection[RunId], now: datetime) -> bool:
-        """Delete finished runs, and the alerts that quote them. Return False instead if one has been restarted."""
+        """Delete finished runs, and the alerts that quote them. Return False instead if one is still needed."""
         if self._lock_finished_runs(ids, now) != set(ids):
             return False
         self._update_occurrences(ids)

@@ -172,7 +172,7 @@ class ScheduleOccurrenceQueries(BaseQueries):
         conditions = occurrences.c.schedule == schedule, _HAS_RUN
         is_active = runs.c.id.is_not(None) & runs.c.finished_at.is_(None)
         finished_at = func.coalesce(runs.c.finished_at, occurrences.c.run_finished_at, occurrences.c.at)
-        by_end = is_active, finished_at, occurrences.c.run  # Order by end time, because an older run may be retried.
+        by_end = is_active, finished_at, occurrences.c.run  # An older run may have been rerun since.
         query = select(occurrences.c.logical_time, _RUN_STATE).select_from(_OCCURRENCES_WITH_RUNS).order_by(*by_end)
         query = query.where(*conditions, self._is_in(occurrences.c.logical_time, times))
         latest = self._fetch_dict(query)

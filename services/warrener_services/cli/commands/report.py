@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from datetime import UTC, datetime
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -26,6 +27,8 @@ _MAX_FAILURES, _MAX_LOGS = 20, 5
 """The number of failed tasks in a report, and the number of those whose logs are included."""
 _MAX_SEARCHED_GROUPS = 5
 """The number of groups of a large run in which to look for tasks with earlier failures."""
+_MAX_SEARCHED_RUNS = 5
+"""The number of earlier runs of a chain in which to look for them."""
 _UNFAILED_TRANSITIONS = (
     TaskTransition.SUCCEED,
     TaskTransition.CONFIRM_CANCEL,
@@ -64,7 +67,7 @@ def report(
             resources=client.get_resources(status.id),
             failures=_read_failures(client, status),
             created_at=datetime.now(UTC),
-            earlier_failures=_read_earlier_failures(client, timeline),
+            earlier_failures=_read_failures_in_chain(client, status) | _read_earlier_failures(client, timeline),
         )
     html = render_report(content).encode(errors="replace")
     if output == Path("-"):
@@ -94,6 +97,20 @@ def _read_failures(client: Client, run: RunDetailView) -> list[ReportedFailure]:
         ReportedFailure(task, read_log_tail(client, run.id, task, LOG_TAIL_LINES) if index < _MAX_LOGS else ())
         for index, task in enumerate(tasks)
     ][:_MAX_FAILURES]
+
+
+def _read_failures_in_chain(client: Client, run: RunDetailView) -> dict[str, AttemptView]:
+    """Return the last attempt of the first tasks that have failed in the runs which a run continues, by task name."""
+    from warrener.api.tasks import AttemptView
+
+    earlier = [*takewhile(lambda other: other.id != run.id, run.chain)]
+    found: dict[str, AttemptView] = {}
+    for other in earlier[-_MAX_SEARCHED_RUNS:]:
+        for task in client.list_tasks(other.id, state=["failed"], limit=_MAX_FAILURES).tasks:
+            if task.attempt and task.finished_at and task.items is None:
+                fields = task.model_dump(include={"attempt", "worker", "cause", "message"})
+                found[task.name] = AttemptView(**fields, transition=TaskTransition.FAIL, ended_at=task.finished_at)
+    return dict(islice(found.items(), _MAX_FAILURES))
 
 
 def _read_earlier_failures(client: Client, timeline: RunTimelineView) -> dict[str, AttemptView]:

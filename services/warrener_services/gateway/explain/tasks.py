@@ -152,9 +152,8 @@ def _explain_awaited_helpers(
     if not (refs := [TaskRef(run.id, n) for n in numbers if n is not None]):
         return {}
     rows = [row for row in explainer.tx.tasks.load(refs).values() if row.finished_at is None]
-    last = [
-        replace(row, wait_state=replace(row.wait_state, awaited_helper=None)) for row in rows
-    ]  # A chain ends after one step.
+    # What the helpers themselves await is not followed.
+    last = [replace(row, wait_state=replace(row.wait_state, awaited_helper=None)) for row in rows]
     views = explain_tasks(explainer, run, last, is_brief=is_brief)
     return {row.n: (row, view) for row, view in zip(rows, views, strict=True)}
 

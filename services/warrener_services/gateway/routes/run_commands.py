@@ -147,7 +147,7 @@ async def approve(run: RunIdParam, request: ApprovalRequest, gateway: GatewayDep
     if request.rejected and request.answer:
         raise ConflictError("answer: not allowed when rejecting a task; use `reason` to explain the rejection")
     if not request.rejected:
-        answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_run(tx, run), request))
+        answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_latest_run(tx, run), request))
         _check_output_size(answer, "answer")
         detail |= {} if answer is None else {"answer": answer}
     return await submit_run_command(gateway, run, action, request, detail)

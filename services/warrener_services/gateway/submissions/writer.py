@@ -122,6 +122,8 @@ def _build_changes(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tupl
             if existing is row:
                 new.append(row)
                 definitions[row.digest] = pending.submission.definition
+            elif row.continues is None and existing.latest_run is not None:
+                existing = _find_latest_of_same_work(tx, existing)
             results.append(
                 SubmittedRun.model_construct(
                     id=existing.id, key=row.key, new=existing is row, note=_describe_key_conflict(existing, row)
@@ -152,6 +154,15 @@ def _find_successor(tx: Transaction, row: RunRow, new: Sequence[RunRow]) -> RunR
     if row.continues is None:
         return None
     return next((other for other in (*tx.runs.list_chain(row), *new) if other.continues == row.continues), None)
+
+
+def _find_latest_of_same_work(tx: Transaction, run: RunRow) -> RunRow:
+    """Return the run that a continued run's key stands for: the latest of its chain that has kept its parameters.
+
+    A sweep that is submitted again therefore finds the results of its reruns.
+    """
+    params = json.loads(run.params)
+    return next((other for other in reversed(tx.runs.list_chain(run)) if json.loads(other.params) == params), run)
 
 
 def _describe_key_conflict(existing: RunRow, requested: RunRow) -> str:

@@ -47,7 +47,7 @@ class RunReport:
     """The content of a report.
 
     `failures` has only the first few failed tasks. `earlier_failures` has the last failed attempt of the first few
-    tasks that were retried and are no longer failed, by task name.
+    tasks that were retried, or that have failed in an earlier run of the chain, by task name.
     """
 
     run: RunDetailView

@@ -22,19 +22,19 @@ MAX_QUEUE_LABELS = 50
 RUNS_STARTED = Metric(
     "warrener_runs_started_total",
     "counter",
-    "Runs that have started, including finished runs that were restarted.",
+    "Runs that have started, including linked runs.",
     ("workflow",),
 )
 RUNS_FINISHED = Metric(
     "warrener_runs_finished_total",
     "counter",
-    "Runs that have ended as `succeeded`, `failed` or `cancelled`. A run that is restarted ends again.",
+    "Runs that have ended as `succeeded`, `failed` or `cancelled`. Each run of a chain counts.",
     ("workflow", "state"),
 )
 RUN_DURATION = Metric(
     "warrener_run_duration_seconds",
     "histogram",
-    "The time from a run's acceptance, delayed start or restart to its end.",
+    "The time from a run's acceptance or delayed start to its end.",
     ("workflow",),
 )
 TASKS_FINISHED = Metric(

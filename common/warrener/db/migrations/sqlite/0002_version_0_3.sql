@@ -202,6 +202,7 @@ ALTER TABLE runs ADD COLUMN rerun_mode TEXT;
 ALTER TABLE runs ADD COLUMN skip_output TEXT;
 UPDATE runs SET rerun_mode = 'from' WHERE selected_tasks IS NOT NULL;
 CREATE INDEX runs_chain ON runs (first_run) WHERE first_run IS NOT NULL;
+CREATE INDEX runs_continued ON runs (finished_at, state) WHERE latest_run IS NOT NULL;
 CREATE UNIQUE INDEX runs_continues ON runs (continues) WHERE first_run IS NOT NULL;
 CREATE INDEX runs_concurrent ON runs (concurrency, blocked, accepted_at, id) WHERE concurrency IS NOT NULL AND finished_at IS NULL;
 CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS NOT NULL AND finished_at IS NULL;

@@ -219,7 +219,7 @@ async def _load_failure(
     else:
         return None
     if name:
-        with suppress(NotFoundError):  # A rerun can remove a map item at any moment.
+        with suppress(NotFoundError):  # The run can be deleted at any moment.
             task = await tasks.get_task(run.id, name, gateway, item_outputs=False)
             tail = await load_log_tail(request, gateway, run.id, name, None)
             # A deep library would otherwise push the user's own frames out of the box.

@@ -303,7 +303,7 @@ async function followLog(signal) {
   }
 }
 
-/** Follow the log until it is closed. After that, look again only if the page has changed, as it does for a rerun. */
+/** Follow the log until it is closed. After that, look again only if the page has changed, as it does for a retry. */
 async function stayUpToDate(signal) {
   let hasPageChanged = false;
   document.addEventListener("warrener:updated", () => (hasPageChanged = true), { signal });
