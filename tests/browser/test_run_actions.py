@@ -24,6 +24,13 @@ async def confirm(page: Page, label: str, reason: str = "") -> None:
     await expect(dialog).to_have_count(0)
 
 
+async def follow_linked_run(page: Page, ui_server: UiServer, run: str) -> str:
+    """Wait until the browser shows the linked run that continues a run, and return its ID."""
+    earlier = await wait_until(lambda: ui_server.client.get_status(run), lambda view: view.latest_run is not None)
+    await page.wait_for_url(f"**/runs/{earlier.latest_run}")
+    return str(earlier.latest_run)
+
+
 async def expect_state(page: Page, label: str) -> None:
     await expect(page.locator(".page-title .state")).to_have_text(label)
 
@@ -40,7 +47,7 @@ async def test_pause_resume_cancel_and_rerun_a_run(page: Page, ui_server: UiServ
         await open_dialog(page, button)
         await confirm(page, submit, f"Testing {button}")
         await expect_state(page, state)
-    log = (await ui_server.client.get_status(run)).audit_log
+    log = (await ui_server.client.get_status(await follow_linked_run(page, ui_server, run))).audit_log
     assert [entry.reason for entry in log] == [f"Testing {name}" for name in ("Pause", "Resume", "Cancel", "Rerun")]
 
 
@@ -64,7 +71,8 @@ async def test_rerun_of_a_python_workflow_opens_its_linked_run(page: Page, ui_se
         await page.goto(f"runs/{run}{path}")
         await open_dialog(page, "Rerun")
         await page.get_by_role("dialog").get_by_role("button", name="Rerun", exact=True).click()
-        await expect(page.locator("#run-facts")).to_contain_text(re.compile(rf"Continues\s*{run[:8]}"))
+        run = await follow_linked_run(page, ui_server, run)
+        await wait_for_run(ui_server.client, run, "failed")
     await page.goto(f"runs/{run}")
     await page.get_by_role("link", name="New run like this…").click()
     await page.get_by_label("last").fill("2")
@@ -81,9 +89,8 @@ async def test_reject_then_approve_with_typed_answers(page: Page, ui_server: UiS
     await expect_state(page, "Failed")
     await open_dialog(page, "Rerun")
     await confirm(page, "Rerun")
-    await expect_state(page, "Needs approval")
+    run = await follow_linked_run(page, ui_server, run)
 
-    await page.goto(f"runs/{run}")
     await open_dialog(page, "Approve")
     await page.get_by_label("audience").select_option("public")
     await page.get_by_label("copies").fill("3")
@@ -103,23 +110,29 @@ async def test_skip_and_rerun_tasks(page: Page, ui_server: UiServer, problems: B
     await expect(dialog.get_by_role("alert")).to_contain_text("marked as succeeded")
     await dialog.get_by_role("checkbox").check()
     await confirm(page, "Skip")
-    await expect(page.locator("#output")).to_contain_text('"rows": 7')
+    run = await follow_linked_run(page, ui_server, run)
     await wait_for_run(client, run, "succeeded")
+    await page.goto(f"runs/{run}/tasks/transform")
+    await expect(page.locator("#output")).to_contain_text('"rows": 7')
 
     await page.goto(f"runs/{run}/tasks/extract")
     await open_dialog(page, "Rerun")
     await page.get_by_label("Rerun only this task").check()
     await confirm(page, "Rerun")
-    await expect(page.locator("#task-attempts .state")).to_have_text(["Succeeded", "Succeeded"])
-    await expect(page.locator("#task-notices")).to_contain_text("without downstream tasks")
+    run = await follow_linked_run(page, ui_server, run)
     await wait_for_run(client, run, "succeeded")
+    assert (await client.get_task(run, "extract")).attempt == 1
+    await page.goto(f"runs/{run}/tasks/extract")
+    await expect(page.locator("#task-notices")).to_contain_text("without downstream tasks")
 
     await page.goto(f"runs/{run}")
     await open_dialog(page, "Rerun")
     await page.get_by_label("Start from").select_option(label="The beginning")
     await confirm(page, "Rerun")
+    run = await follow_linked_run(page, ui_server, run)
     await expect_state(page, "Failed")
-    assert (await client.get_task(run, "extract")).attempt == 3
+    await expect(page.locator("#run-chain .state")).to_have_text(["Failed", "Succeeded", "Succeeded", "Failed"])
+    assert (await client.get_task(run, "extract")).attempt == 1
 
 
 async def test_bulk_actions_apply_to_what_the_preview_has_checked(page: Page, ui_server: UiServer):
@@ -139,8 +152,8 @@ async def test_bulk_actions_apply_to_what_the_preview_has_checked(page: Page, ui
 
     await page.get_by_role("link", name="Rerun all matching").click()
     await page.get_by_role("button", name="Rerun 2 selected").click()
-    for run in chosen:
-        await wait_for_run(client, run, "running")
+    await expect(page.locator("#runs .state")).to_have_text(["Waiting"] * 3)
+    assert {run.continues for run in (await client.list_runs()).runs} == {*chosen, None}
     assert not (await client.get_status(spared)).audit_log
 
 

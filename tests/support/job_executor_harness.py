@@ -59,13 +59,12 @@ class JobExecutorHarness:
         self.output[stream] += (f"[{missing}]" if missing else "") + text
 
     def make_assignment(
-        self, script: str = "true", *, attempt=1, first_attempt=1, timeout_s=None, lease_s=60.0, **body
+        self, script: str = "true", *, attempt=1, timeout_s=None, lease_s=60.0, **body
     ) -> AssignedAttempt:
         dispatch = Dispatch(
             run="0123456789abcdef",
             n=1,
             attempt=attempt,
-            first_attempt=first_attempt,
             task_name="fit",
             workflow="w",
             task_kind=TaskKind.JOB,

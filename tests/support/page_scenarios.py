@@ -46,7 +46,7 @@ SCHEDULED: dict[str, Any] = {
 
 
 async def wait_for_run(client: AsyncClient, run: str, state: str) -> None:
-    """Wait until a run is in a state, and no rerun of it is pending."""
+    """Wait until a run is in a state."""
     await wait_until(lambda: client.get_status(run), lambda view: view.state == state)
 
 

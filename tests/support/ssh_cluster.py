@@ -71,7 +71,7 @@ class Cluster:
     ) -> AssignedAttempt:
         """Return an attempt of a job, or of a stage task if there is no script."""
         dispatch = Dispatch(
-            run="0123456789abcdef", n=n or next(self._numbers), attempt=attempt, first_attempt=1, task_name="t",
+            run="0123456789abcdef", n=n or next(self._numbers), attempt=attempt, task_name="t",
             workflow="w", task_kind=TaskKind.JOB, body={"argv": ["/bin/sh", "-c", script], **body} if script else body,
             layers=[*self.layers], run_site=run_site,
         )  # fmt: skip

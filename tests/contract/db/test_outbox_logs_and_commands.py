@@ -80,14 +80,14 @@ async def test_log_chunks_are_replaced_only_by_longer_ones(store: Store) -> None
 
 async def test_pending_commands_are_listed_in_order(store: Store) -> None:
     other_shard_run = make_run_row(shard=2).id
-    for run, what in ((RUN, "cancel"), (other_shard_run, "cancel"), (RUN, "rerun")):
+    for run, what in ((RUN, "cancel"), (other_shard_run, "cancel"), (RUN, "pause")):
         await store.transact(
             lambda tx, run=run, what=what: tx.write(
                 ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, what, NOW)]))
             )
         )
     found = await store.read(lambda tx: tx.commands.list_pending([1], 10))
-    assert [(item.run, item.action) for item in found] == [(RUN, "cancel"), (RUN, "rerun")]
+    assert [(item.run, item.action) for item in found] == [(RUN, "cancel"), (RUN, "pause")]
     await store.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(done=[found[0].id]))))
     assert await store.read(lambda tx: tx.commands.list_pending([1], 10)) == found[1:]
     assert [row.run for row in await store.read(lambda tx: tx.commands.list_by_run(other_shard_run))] == [

@@ -170,8 +170,22 @@ async def test_run_with_pending_command_is_not_deleted(store: Store) -> None:
     found = await store.read(lambda tx: tx.retention.find_expired_rows(finished.shard, later, 9))
     assert {row.run for row in found} == {finished.id}
     await store.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(finished.id, "rerun", NOW)])))
+        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(finished.id, "cancel", NOW)])))
     )
     assert not await store.read(lambda tx: tx.retention.find_expired_rows(finished.shard, later, 9))
     await store.transact(lambda tx: tx.retention.delete_rows(found, later))
     assert await store.read(lambda tx: tx.runs.load([finished.id]))
+
+
+async def test_chain_is_kept_until_its_latest_run_has_expired(store: Store) -> None:
+    first = await add_finished_run(store, "first", days=30)
+    linked = await add_finished_run(store, "linked", days=5, continues=first.id, first_run=first.id)
+    found_earlier = await store.read(lambda tx: tx.retention.find_expired_rows(1, NOW - 10 * DAY, 500))
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(continued=[(first.id, linked.id)]))))
+
+    await store.transact(lambda tx: tx.retention.delete_rows(found_earlier, NOW - 10 * DAY))
+    assert await delete_expired_runs(store, NOW - 10 * DAY, 500) == []
+    assert len(await store.read(lambda tx: tx.tasks.list_by_run(first.id))) == 3
+
+    await delete_expired_runs(store, NOW, 4)
+    assert await store.read(lambda tx: tx.runs.load([first.id, linked.id])) == {}

@@ -32,22 +32,21 @@ async def test_run_round_trips(store: Store) -> None:
 
 async def test_finished_flags_are_returned_for_many_runs(store: Store) -> None:
     open_, finished, unknown = make_run_row("a"), make_run_row("b", state="failed", finished_at=NOW), make_run_row("c")
-    reopening = make_run_row("d", state="failed", finished_at=NOW, paused_at=NOW)
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[open_, finished, reopening]))))
-    request = [open_.id, finished.id, unknown.id, reopening.id]
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[open_, finished]))))
+    request = [open_.id, finished.id, unknown.id]
     found = await store.read(lambda tx: tx.runs.get_finished_flags(request))
-    assert found == {open_.id: False, finished.id: True, reopening.id: False}
+    assert found == {open_.id: False, finished.id: True}
     assert await store.read(lambda tx: tx.runs.get_finished_flags([])) == {}
 
 
 async def test_completions_and_outputs_are_returned_for_many_runs(store: Store) -> None:
     ended = [make_run_row(state, state=state, finished_at=NOW) for state in ("succeeded", "corrupt", "failed")]
-    runs = [*ended, make_run_row("open"), make_run_row("reopening", state="failed", finished_at=NOW, paused_at=NOW)]
+    runs = [*ended, make_run_row("open")]
     task = make_task_row(runs[0].id, state=TaskState.SUCCEEDED, finished_at=NOW, output="123")
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs), tasks=TaskChanges(new=[task]))))
     ids = [run.id for run in runs]
     found = {row.id: row[1:] for row in await store.read(lambda tx: tx.runs.list_completions(ids))}
-    assert [*map(found.get, ids)] == [("succeeded", 3), ("succeeded", 0), ("failed", None), (None, None), (None, None)]
+    assert [*map(found.get, ids)] == [("succeeded", 3), ("succeeded", 0), ("failed", None), (None, None)]
     assert [row.output for row in await store.read(lambda tx: tx.tasks.list_outputs(ids))] == ["123"]
 
 

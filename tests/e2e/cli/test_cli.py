@@ -198,8 +198,8 @@ def test_long_log_is_truncated_in_middle_and_available_in_full(terminal: Termina
 def test_failed_run_can_be_retried(terminal: Terminal) -> None:
     run = RUN_ID.search(terminal.run("submit", "bad.yaml", "-w").stdout)
     assert run
-    assert "Rerunning tasks of" in terminal.run("rerun", run[0]).stdout
-    assert terminal.run("status", run[0], "--watch").returncode == 1
+    assert f", which continues {run[0]}." in terminal.run("rerun", run[0]).stdout
+    assert terminal.run("status", "last", "--watch").returncode == 1
 
 
 def test_running_run_can_be_followed_and_cancelled(terminal: Terminal) -> None:

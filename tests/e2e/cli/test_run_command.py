@@ -22,6 +22,7 @@ from tests.support.waiting import wait_until_sync
 from warrener.client.state_directory import read_record
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow, load_workflow_file
+from warrener.core.errors import ConflictError
 from warrener.local.resuming import RunStarter, StartedRun
 from warrener.local.run_progress import MAX_OUTPUT_ITEMS, MAX_TASK_LINES, RunFollower, RunProgress
 from warrener.local.run_summary import summarize_run
@@ -138,21 +139,24 @@ def test_same_command_resumes_with_its_own_limit(client: Client, project: Projec
     assert client.get_status(first.run.id).state == ("running" if is_killed else "cancelled")
     (project.directory / "source.txt").touch()
     second = start(jobs=3)
-    assert second.notices == [f"Resuming run {first.run.id} of gated."]
+    assert second.notices[0] == f"Resuming run {first.run.id} of gated."
     project.open_gate()
-    run = client.get_run(first.run.id).wait()
+    run = client.get_run(second.run.id).wait()
+    assert run.continues == (None if is_killed else first.run.id)
     assert (run.state, run.max_parallel, project.first_task_runs) == ("succeeded", 3, 1)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_resuming_repeats_task_whose_source_changed(project: Project, start: Any, is_killed: bool) -> None:
+def test_resuming_repeats_task_whose_source_changed(
+    client: Client, project: Project, start: Any, is_killed: bool
+) -> None:
     first = start()
     first.alive.close() if is_killed else first.interrupt()
     (project.directory / "source.txt").write_text("two")
     second = start()
-    assert (second.run.id, project.first_task_runs) == (first.run.id, 2)
-    assert second.notices[-1] == "Finished work is repeated, because source.txt changed (read by first)."
+    assert (client.get_status(second.run.id).continues, project.first_task_runs) == (first.run.id, 2)
+    assert client.get_task(second.run.id, "first").cache_miss == "source.txt changed"
 
 
 @pytest.mark.slow
@@ -165,22 +169,23 @@ def test_changed_source_of_running_task_is_noticed(client: Client, project: Proj
         wait_until_sync((project.root / "begun").is_dir)
     (project.directory / "source.txt").write_text("two")
     with RunStarter(RunFollower(client), workflow, server, {}) as starter:
-        assert starter.start().id == run
+        linked = starter.start().id
         project.open_gate()
-        client.get_run(run).wait()
+        assert client.get_run(linked).wait().continues == run
     assert (project.directory / "results/out").read_text() == "two"
 
 
 @pytest.mark.slow
-def test_resuming_a_paused_run_repeats_task_whose_source_changed(client: Client, project: Project, start: Any) -> None:
+def test_paused_run_whose_source_changed_must_be_rerun(client: Client, project: Project, start: Any) -> None:
     run = start().run.id
     client.pause(run)
     (project.directory / "source.txt").write_text("two")
-    assert "source.txt changed" in subprocess.check_output(
-        [WARRENER, "resume", run], stderr=subprocess.STDOUT, text=True
-    )
+    with pytest.raises(ConflictError, match=r"source\.txt changed.*warrener cancel.*warrener rerun"):
+        client.resume(run)
+    client.cancel(run)
+    client.get_run(run).wait()
     project.open_gate()
-    assert (client.get_run(run).wait().state, project.first_task_runs) == ("succeeded", 2)
+    assert (client.get_run(client.rerun(run).id).wait().state, project.first_task_runs) == ("succeeded", 2)
 
 
 @pytest.mark.slow
@@ -352,7 +357,7 @@ def test_signal_stops_job_and_same_command_resumes(project: Project, number: int
     project.open_gate()
     resumed = terminal.check_output("run", *args)
     assert resumed.startswith("Resuming run ")
-    assert ": 2 ran, 0 cached.\n" in resumed
+    assert ": 1 ran, 1 cached.\n" in resumed
     assert "exit_code" not in resumed
     assert project.first_task_runs == 1
 

@@ -96,10 +96,20 @@ async def crash_during_large_rerun(scenario: CrashScenario) -> None:
     run = await scenario.submit("large", code=3)
     await scenario.wait_for_state(run, "failed")
     async with scenario.crashing():
-        await scenario.client.rerun(run)
-    tasks = await scenario.wait_for_state(run, "succeeded")
-    assert tasks.pop("first") == ("succeeded", 2)
-    assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 10, ("skipped", 0): 4_990}
+        linked = await scenario.client.rerun(run, params={"code": 0})
+    tasks = await scenario.wait_for_state(RunId(linked.id), "succeeded")
+    assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 11, ("skipped", 0): 4_990}
+
+
+async def crash_during_large_cancellation(scenario: CrashScenario) -> None:
+    workflow = workflows.large("")
+    held = {**workflow, "tasks": {**workflow["tasks"], "first": {"approve": True}}}
+    run = RunId((await scenario.client.submit(held)).id)
+    await scenario.wait_for_state(run, "running")
+    async with scenario.crashing():
+        await scenario.client.cancel(run)
+    tasks = await scenario.wait_for_state(run, "cancelled")
+    assert Counter(tasks.values()) == {("cancelled", 0): 5_002}
 
 
 async def crash_during_halt(scenario: CrashScenario) -> None:
@@ -127,9 +137,8 @@ async def crash_during_continued_job(scenario: CrashScenario) -> None:
 
 SCENARIOS = [
     ("scheduler.half-written", crash_during_large_run),
-    ("scheduler.command-started", crash_during_large_rerun),
-    ("scheduler.half-reopened", crash_during_large_rerun),
-    ("scheduler.command-forwarded", crash_during_large_rerun),
+    ("scheduler.half-written", crash_during_large_rerun),
+    ("scheduler.command-started", crash_during_large_cancellation),
     ("scheduler.command-forwarded", crash_during_halt),
     ("gateway.command-stored", crash_during_approval),
     ("worker.started", crash_during_continued_job),

@@ -1,4 +1,4 @@
-"""Tests that reruns and linked runs repeat exactly the work whose key has changed, with a real server and real jobs."""
+"""Tests that linked runs repeat exactly the work whose key has changed, with a real server and real jobs."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ import pytest
 from tests.support.terminal import Terminal
 from warrener.client.sync_client import Client
 from warrener.core.errors import ConflictError
+from warrener_services.cli.file_explanations import explain_file
 
 
 @pytest.fixture(scope="module")
@@ -71,9 +72,9 @@ def project(server: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> It
         yield Project(client, tmp_path)
 
 
-@pytest.mark.parametrize("is_linked", [False, True])
+@pytest.mark.parametrize("is_edited", [False, True])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 8))])
-def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Project, seed: int, is_linked: bool) -> None:
+def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Project, seed: int, is_edited: bool) -> None:
     random, names = Random(seed), [*"abcdef"]
     needs = {name: random.sample(names[:i], min(i, random.randint(0, 2))) for i, name in enumerate(names)}
     is_map = {name: random.random() < 0.4 for name in names}
@@ -93,7 +94,7 @@ def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Proje
     edited = random.sample([*sources], 2)
     for unit, text in (sources := sources | dict.fromkeys(edited, "new")).items():
         project.write(f"{unit}.txt", f"{unit}-{text} ")  # The others get only a new modification time.
-    run = project.client.rerun(run, workflow=workflow if is_linked else None).id
+    run = project.client.rerun(run, workflow=workflow if is_edited else None).id
 
     expected: dict[str, str] = {}
     for name in names:
@@ -104,8 +105,8 @@ def test_exactly_the_changed_tasks_and_their_downstream_tasks_run(project: Proje
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_linked", [False, True])
-def test_changes_in_globs_staged_files_and_sensors_count(project: Project, is_linked: bool) -> None:
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_changes_in_globs_staged_files_and_sensors_count(project: Project, is_edited: bool) -> None:
     tasks = {
         "each": project.job(
             "{{ s }}", "cp in/{{ s }}.txt {{ outputs }}", for_each="in/{s}.txt", outputs="out/{{ s }}.txt"
@@ -127,18 +128,18 @@ def test_changes_in_globs_staged_files_and_sensors_count(project: Project, is_li
     (project.root / "project/in/gone.txt").unlink()
     for name in ["in/b.txt", *names[2:]]:
         project.write(name, "new ")
-    run = project.client.rerun(run, workflow=workflow if is_linked else None).id
+    run = project.client.rerun(run, workflow=workflow if is_edited else None).id
     assert project.finish(run) == ["after", "b", "plain", "sense", "use"]
     assert project.client.get_logs(run, "last") == "old new new new "
 
 
 @pytest.mark.slow
-def test_rerun_includes_new_match_of_a_sensor(project: Project) -> None:
+def test_rerun_from_a_sensor_includes_its_new_match(project: Project) -> None:
     project.write("drop/a", "old ")
     fields = {"awaits": [{"file": "drop/*"}], "inputs": "{{ awaited[0].files }}"}
     run = project.fail(project.define({"sense": project.job("sense", "cat {{ inputs }} > all", **fields)}, "cat all"))
     project.write("drop/b", "new")
-    assert project.client.rerun(run).changes == "drop/b changed (read by sense)"
+    run = project.client.rerun(run, ["sense"]).id
     assert (project.finish(run), project.client.get_logs(run, "last")) == (["sense"], "old new")
 
 
@@ -161,15 +162,14 @@ def test_linked_runs_reuse_every_kind_of_task_until_a_dependency_runs_again(proj
     run = project.client.rerun(run, params={"day": 2}).id
     assert project.finish(run) == ["after", "load", "query"]
     assert project.client.get_task(run, "query").cache_miss == "load ran again"
-    project.client.rerun(run, ["alone"])
-    assert project.finish(run) == ["alone"]
+    assert project.finish(project.client.rerun(run, ["alone"]).id) == ["alone"]
 
 
 @pytest.mark.slow
 def test_linked_run_does_not_reuse_result_that_predates_a_rerun_of_its_dependency(project: Project) -> None:
     tasks = {"load": project.job("load"), "query": project.job("query", needs=["load"])}
     run = project.fail(workflow := project.define(tasks))
-    project.client.rerun(run, ["load", "last"], skip_downstream=True)
+    run = project.client.rerun(run, ["load", "last"], skip_downstream=True).id
     assert project.finish(run) == ["load"]
     assert project.finish(project.client.rerun(run, workflow=workflow).id) == ["query"]
 
@@ -232,3 +232,20 @@ def test_rerun_notices_an_edited_item_file_and_is_rejected_after_a_move_of_the_p
             project.client.rerun(run, ["a"], skip_downstream=skip_downstream)
     project.client.get_run(project.client.rerun(run, workflow=moved / "w.yaml").id).wait()
     assert [path.name for path in (moved / "results/o").iterdir()] == ["C"]
+
+
+@pytest.mark.slow
+def test_rerun_of_mondays_run_keeps_its_id_and_leaves_tuesdays_results(project: Project) -> None:
+    project.write("empty", "")
+    tasks = {"report": {"outputs": "day.txt", "shell": "echo {{ params.day }} > day.txt"}}
+    workflow = project.define(tasks, "echo {{ run.id }} $WARRENER_RUN", params={"day": "monday"}, publish=["day.txt"])
+    monday = project.fail(workflow)
+    tuesday = project.client.submit(workflow, {"day": "tuesday"}).wait()
+    linked = project.client.rerun(monday).id
+    project.finish(linked)
+
+    assert project.client.get_logs(linked, "last") == f"{monday} {monday}\n"
+    published = project.root / "project/results/day.txt"
+    assert published.read_text() == "tuesday\n"
+    explanation = explain_file(project.client, str(published))
+    assert (explanation.run, explanation.changes) == (tuesday.id, [])

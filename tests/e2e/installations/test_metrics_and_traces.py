@@ -58,7 +58,7 @@ async def run_up(directory: Path, port: int, **variables: str) -> AsyncIterator[
 
 
 @pytest.mark.slow
-async def test_up_exports_every_service_once_and_continues_its_traces_after_a_restart(tmp_path: Path) -> None:
+async def test_up_exports_every_service_once_and_traces_a_rerun_after_a_restart(tmp_path: Path) -> None:
     port = find_free_port()
     async with run_server(TraceCollector(tmp_path)) as collector:
         tracing = {"OTEL_EXPORTER_OTLP_ENDPOINT": collector.url}
@@ -81,8 +81,8 @@ async def test_up_exports_every_service_once_and_continues_its_traces_after_a_re
                 from_gateway = Scrape((await gateway.get("http://up/metrics")).text)
 
         async with run_up(tmp_path, port, **tracing, TRACEPARENT="inherited-2") as client:
-            await client.rerun(bad.id)
-            for run in (await client.get_run(bad.id), await client.submit(GOOD)):
+            linked = await client.rerun(bad.id)
+            for run in (await client.get_run(linked.id), await client.submit(GOOD)):
                 await run.wait()
             restarted = await wait_until(
                 lambda: scrape(port), lambda found: found.sum("warrener_runs_finished_total") == 2
@@ -110,8 +110,8 @@ async def test_up_exports_every_service_once_and_continues_its_traces_after_a_re
     (job,) = [span for span in spans if span.name == "job" and not span.is_error]
     assert traceparent == f"00-{job.trace_id}-{job.span_id}-01"
     first, second = roots = [span for span in spans if span.name == "bad"]
-    assert first.span_id != second.span_id
-    attempts = [span for span in spans if span.trace_id == first.trace_id == second.trace_id and span not in roots]
+    assert first.trace_id != second.trace_id
+    attempts = [span for span in spans if span.trace_id in (first.trace_id, second.trace_id) and span not in roots]
     assert [span.parent_id for span in attempts] == [first.span_id] * 2 + [second.span_id] * 2
 
 

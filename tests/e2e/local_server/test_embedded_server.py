@@ -146,8 +146,7 @@ def test_run_and_rerun_get_the_variables_of_their_own_command(project: Path, mon
             (run := client.submit("notes.yaml")).result(timeout=90)
         monkeypatch.setenv("SEED", "second")
         with Client() as client:
-            client.rerun(run.id, ["note"])
-            client.get_run(run.id).result(timeout=90)
+            client.get_run(client.rerun(run.id, ["note"]).id).result(timeout=90)
             monkeypatch.setenv("SEED", "linked")
             (project / "notes.yaml").write_text(NOTES.replace("OTHER-none", "OTHER-unset"))
             client.get_run(client.rerun(run.id, workflow="notes.yaml").id).result(timeout=90)

@@ -183,10 +183,10 @@ def test_cleanup_removes_only_unused_images_that_warrener_pulled(engine, make_us
 def test_rerun_keeps_the_image_of_the_results_that_it_reuses(make_user, registry):
     user = make_user("docker")
     image = registry.push("moved:1", build_layer(texts={"/old": ""}))
-    tasks = {"a": {"shell": "true"}, "b": {"needs": ["a"], "shell": 'cat /old; [ "$WARRENER_ATTEMPT" = 2 ]'}}
-    user.run_workflow(defaults={"container": image}, tasks=tasks, code=1)
+    tasks = {"a": {"shell": "true"}, "b": {"needs": ["a"], "shell": "cat /old && exit {{ params.code }}"}}
+    user.run_workflow(defaults={"container": image}, params={"code": 3}, tasks=tasks, code=1)
     registry.push("moved:1", build_layer(texts={"/new": ""}))
-    user.warrener("rerun", "last", "--watch")
+    user.warrener("rerun", "last", "-p", "code=0", "--watch")
 
 
 @pytest.mark.parametrize("engine", ENGINES)

@@ -83,16 +83,14 @@ def test_operator_can_pause_skip_and_rerun(terminal: Terminal, client: Client) -
     terminal.check_output("resume", run.id)
     assert run.wait(60).state == "failed"
     terminal.check_output("tasks", "skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
-    assert run.wait(60).state == "succeeded"
-    assert client.get_task(run.id, "second").output == 7
+    linked = client.get_run(client.get_status(run.id).latest_run)
+    assert linked.wait(60).state == "succeeded"
+    assert client.get_task(linked.id, "second").output == 7
     nothing = terminal.run("rerun", run.id)
-    assert (nothing.returncode, "was not changed: the run has no failed tasks" in nothing.stderr) == (2, True)
-    terminal.check_output("rerun", run.id, "--only", "first", "--reason", "once more")
-    while client.get_task(run.id, "first").attempt == 1:
-        client.get_status(run.id, wait_s=1, etag="")
-    assert run.wait(60).state == "succeeded"
+    assert (nothing.returncode, "has succeeded, so there is nothing to rerun" in nothing.stderr) == (2, True)
+    terminal.check_output("rerun", run.id, "--only", "first", "--reason", "once more", "--watch")
     assert (directory / "ran").read_text() == "1\n1\n"
-    displayed = terminal.check_output("status", run.id)
+    displayed = terminal.check_output("status", "last")
     assert "pause by token (" in displayed
     assert "once more" in displayed
 
@@ -112,7 +110,7 @@ def test_edited_workflow_and_new_parameter_start_linked_runs(terminal: Terminal,
     assert (second.state, second.continues, client.get_status(failed.id).state) == ("succeeded", failed.id, "failed")
     terminal.check_output("rerun", "last", "-p", "version=1.10", "--watch")
     assert "1.10/2014" in terminal.check_output("logs", "last", "show")
-    assert f"continues run {second.id}" in terminal.check_output("status", "last")
+    assert f"{second.id}  succeeded, accepted" in terminal.check_output("status", "last")
 
 
 def test_approval_answer_reaches_next_task_and_cleanup_runs(terminal: Terminal, client: Client) -> None:
@@ -148,7 +146,7 @@ def test_job_resumes_from_checkpoint(client: Client) -> None:
     assert (task.attempt, [attempt.transition for attempt in task.attempts]) == (3, ["repeat", "repeat"])
 
 
-def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Terminal, client: Client) -> None:
+def test_map_over_job_output_file_gets_new_items_in_a_rerun(terminal: Terminal, client: Client) -> None:
     (source := terminal.directory / "source").write_text("".join(f"photo-{n}.png\n" for n in range(1, 30_001)))
     each = {"needs": ["list"], "for_each": {"lines": "names", "batch": 15_000}, "argv": ["touch", "{{ item[0] }}"]}
     run = client.submit({"workflow": "listed", "tasks": {"list": {"shell": f"cp {source} names"}, "each": each}})
@@ -156,9 +154,8 @@ def test_map_over_job_output_file_can_be_rerun_with_fresh_items(terminal: Termin
     assert "2/2 done" in terminal.check_output("status", run.id)
     assert [file.name for file in client.list_files(run.id)] == ["names", "photo-1.png", "photo-15001.png"]
     source.write_text("new.png")
-    terminal.check_output("rerun", run.id, "--from", "list", "--fresh-items")
-    assert run.wait(60).state == "succeeded"
-    assert [*read_directory(get_run_dir(client, run.id))] == ["names", "new.png"]
+    terminal.check_output("rerun", run.id, "--from", "list", "--watch")
+    assert [*read_directory(get_run_dir(client, client.get_status("last").id))] == ["names", "new.png"]
 
 
 WITH_CODE = """\

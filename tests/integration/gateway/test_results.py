@@ -20,7 +20,7 @@ from warrener.core.task_states import TaskState
 from warrener.db import tables
 from warrener.db.base import Store
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges, TaskChanges
-from warrener.db.rows.run_commands import REOPENING_ACTIONS, NewRunCommand
+from warrener.db.rows.run_commands import NewRunCommand
 from warrener_services.gateway.queries import runs as run_queries
 
 
@@ -91,18 +91,11 @@ async def test_result_takes_two_statements(client: AsyncClient, store: Store) ->
     assert len(statements) == 2
 
 
-@pytest.mark.parametrize("action", [*sorted(REOPENING_ACTIONS), "pause"])
-async def test_run_has_a_result_exactly_when_its_status_is_finished(
-    client: AsyncClient, store: Store, action: str
-) -> None:
+async def test_finished_run_has_a_result_despite_a_pending_command(client: AsyncClient, store: Store) -> None:
     run = await client.get_run(await insert_succeeded_run(store, 1))
-    command = NewRunCommand(run.id, action, NOW, None, "{}")
+    command = NewRunCommand(run.id, "pause", NOW, None, "{}")
     await store.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
-    if (await run.status()).is_finished:
-        assert (action, await run.result(timeout=0)) == ("pause", {"t0": 0})
-    else:
-        with pytest.raises(TimeoutError):
-            await run.result(timeout=0)
+    assert await run.result(timeout=0) == {"t0": 0}
 
 
 async def test_outputs_that_are_too_large_raise_an_error_but_do_not_affect_waiting(

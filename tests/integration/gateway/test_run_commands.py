@@ -80,8 +80,8 @@ async def test_null_bytes_from_client_do_not_reach_database(
     [
         ("succeeded", "cancel", "has already succeeded"),
         ("cancelled", "cancel", "has already been cancelled"),
-        ("accepted", "rerun", "wait until it is running or has finished"),
-        ("cancelling", "rerun", "wait until it is running or has finished"),
+        ("accepted", "rerun", "has not finished; wait for it"),
+        ("cancelling", "rerun", "has not finished; wait for it"),
     ],
 )
 async def test_command_is_rejected_if_run_state_forbids_it(
@@ -150,7 +150,7 @@ async def test_unroutable_dead_letter_is_kept_after_failed_replay(client: AsyncC
 async def test_run_command_is_validated_and_stored_with_actor_and_reason(client: AsyncClient, store: Store) -> None:
     run = (await client.submit(WORKFLOW)).id
     with pytest.raises(ConflictError, match="is accepted; wait until it is running"):
-        await client.rerun(run)
+        await client.skip(run, "plot")
     with pytest.raises(ConflictError, match="is not paused"):
         await client.resume(run)
     await client.pause(run, reason="lunch")
@@ -167,8 +167,6 @@ async def test_linked_run_keeps_the_settings_and_the_declared_parameters(client:
     with pytest.raises(ConflictError, match="has not finished"):
         await client.rerun(old, params={"b": 3})
     await set_run_state(store, old, "failed")
-    with pytest.raises(ConflictError, match="cannot also select"):
-        await client.rerun(old, ["t"], params={"b": 3})
     with pytest.raises(InvalidWorkflowError, match="the name must match"):
         await client.rerun(old, workflow=workflow | {"workflow": "other"})
     linked = await client.rerun(old, workflow=workflow | {"params": {"a": 1, "b": 1}}, params={"b": 3})
@@ -199,6 +197,6 @@ async def test_linked_run_is_checked_against_the_target_of_its_run(client: Async
     await client.apply({"targets": {"local": {"max": {"cpus": 2}}, "big": {"max": {"cpus": 8}}}})
     run = (await client.submit({"workflow": "w", "tasks": {"a": {"shell": "true"}}}, target="big")).id
     await set_run_state(store, run, "failed")
-    await client.rerun(run, workflow={"workflow": "w", "tasks": {"b": {"shell": "true", "resources": {"cpus": 8}}}})
     with pytest.raises(InvalidWorkflowError, match="big"):
         await client.rerun(run, workflow={"workflow": "w", "tasks": {"c": {"shell": "true", "resources": {"cpus": 9}}}})
+    await client.rerun(run, workflow={"workflow": "w", "tasks": {"b": {"shell": "true", "resources": {"cpus": 8}}}})

@@ -56,7 +56,7 @@ from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.handlers import database_polling, run_commands
+from warrener_services.scheduler.handlers import database_polling
 from warrener_services.scheduler.lifecycle import expansion as parts
 from warrener_services.scheduler.loop import publisher, retention, service
 from warrener_services.scheduler.loop.planning_process import create_subprocess_runner
@@ -283,8 +283,7 @@ async def test_config_can_change_while_scheduler_runs(testbed: SchedulerTestbed)
 async def test_large_run_is_planned_outside_scheduler_loop(
     testbed: SchedulerTestbed, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in (parts, run_commands):
-        monkeypatch.setattr(module, "LARGE_RUN_TASKS", 100)
+    monkeypatch.setattr(parts, "LARGE_RUN_TASKS", 100)
     names = [f"t{n}" for n in range(4_500)]
 
     async def wait_for_run_state(state: RunState) -> None:
@@ -303,10 +302,6 @@ async def test_large_run_is_planned_outside_scheduler_loop(
         assert len(await testbed.store.read(lambda tx: tx.tasks.list_numbers(run))) == len(names)
         await send_command("cancel")
         await wait_for_run_state(RunState.CANCELLED)
-        await send_command("rerun")
-        await wait_for_run_state(RunState.RUNNING)
-        counts = partial(testbed.store.read, lambda tx: tx.tasks.count_by_state(run))
-        await wait_until(counts, lambda found: found.keys() <= {"ready", "dispatched"}, timeout_s=WITHIN_S)
 
 
 @pytest.mark.parametrize("unavailable", ["store", "broker"])

@@ -10,7 +10,7 @@ from warrener_services.gateway.cleanup import select_kept_runs
 
 def build(name: str, day: int, state: str = "succeeded", **fields: object) -> RunSummary:
     at = datetime(2026, 1, day, tzinfo=UTC)
-    run = RunSummary(name, "w", state, None, None, at, None if state == "running" else at, None, False)
+    run = RunSummary(name, "w", state, None, None, at, None, None if state == "running" else at, None, False)
     return run._replace(**fields)
 
 
@@ -20,8 +20,14 @@ def test_each_workflow_keeps_its_latest_and_latest_successful_run() -> None:
     assert select_kept_runs(runs) == {"good", "worse", "other"}
 
 
-def test_unfinished_run_keeps_the_run_that_it_continues() -> None:
-    runs = [build("first", 1), build("second", 2, continues="first"), build("third", 3, "running", continues="second")]
-    runs += [build("new", 6, continues="first")]
-    runs += [build("rerun", 5, has_pending_command=True)]
-    assert select_kept_runs(runs) == {"second", "third", "rerun", "new"}
+def test_unfinished_run_keeps_the_earlier_runs_of_its_chain() -> None:
+    runs = [build("first", 1, latest_run="third"), build("second", 2, latest_run="third"), build("third", 3, "running")]
+    runs += [build("replaced", 4, latest_run="new"), build("new", 6)]
+    runs += [build("commanded", 5, has_pending_command=True)]
+    assert select_kept_runs(runs) == {"first", "second", "third", "commanded", "new"}
+
+
+def test_rerun_of_older_work_does_not_replace_the_run_whose_results_are_published() -> None:
+    monday = build("monday", 1, "failed", latest_run="rerun")
+    rerun = build("rerun", 3, first_accepted_at=monday.accepted_at)
+    assert select_kept_runs([monday, build("tuesday", 2), rerun]) == {"tuesday", "rerun"}

@@ -44,7 +44,7 @@ def status(harness: SchedulerHarness, run: RunId) -> RunDetailView:
     return harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run)))
 
 
-async def test_rerun_is_rejected_if_no_worker_can_check_the_inputs(
+async def test_rerun_of_a_successful_run_is_rejected_if_no_worker_can_check_the_inputs(
     harness: SchedulerHarness, gateway: GatewayContext
 ) -> None:
     harness.add_workers(worker := make_job_worker("jobs"))
@@ -52,9 +52,7 @@ async def test_rerun_is_rejected_if_no_worker_can_check_the_inputs(
     harness.deliver(worker.report(grant, files=TaskFiles(input_digest="0" * 32)))
     gateway.clock = SimpleNamespace(now=lambda: harness.now + timedelta(hours=1))  # The worker has fallen silent.
     with pytest.raises(ConflictError, match="cannot check whether the inputs of a in run"):
-        await rerun(run, RerunRequest(tasks=["a"]), gateway)
-    await run_requests(harness, rerun(run, RerunRequest(tasks=["a"], skip_downstream=True), gateway))
-    assert status(harness, run).state == "running"
+        await rerun(run, RerunRequest(), gateway)
 
 
 async def test_scheduler_rejection_is_returned_as_conflict_error(
@@ -64,7 +62,6 @@ async def test_scheduler_rejection_is_returned_as_conflict_error(
     finish_call(harness, call_worker, "a")
     results = await run_requests(
         harness,
-        rerun(run, RerunRequest(tasks=["a"]), gateway),
         skip(run, SkipTaskRequest(task="a"), gateway),
         approve(run, ApprovalRequest(task="b"), gateway),
         change(run, ChangeRunRequest(task="a", priority=5), gateway),
@@ -86,26 +83,15 @@ async def test_identical_concurrent_commands_get_separate_results(
     assert [entry.ticket == first.ticket for entry in status(harness, run).audit_log] == [True, False]
 
 
-@pytest.mark.parametrize("action", ["rerun", "skip"])
-async def test_run_is_not_finished_while_command_to_reopen_it_is_pending(
-    harness: SchedulerHarness,
-    call_worker: FakeWorker,
-    gateway: GatewayContext,
-    monkeypatch: pytest.MonkeyPatch,
-    action: str,
+async def test_command_is_pending_while_the_scheduler_is_busy(
+    harness: SchedulerHarness, gateway: GatewayContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(run_commands, "COMMAND_TIMEOUT_S", 0.01)
     run = submit_run(harness, CHAIN)
-    finish_call(harness, call_worker, "a", code=1)
-    assert status(harness, run).is_finished
-    response = await {
-        "rerun": lambda: rerun(run, RerunRequest(), gateway),
-        "skip": lambda: skip(run, SkipTaskRequest(task="a", succeeded=True), gateway),
-    }[action]()
+    response = await skip(run, SkipTaskRequest(task="b"), gateway)
     assert "stored but has not been processed yet: the scheduler is still busy" in response.pending
-    assert (response.state, response.is_finished, status(harness, run).is_finished) == ("failed", False, False)
     harness.advance(seconds=1)
-    assert (status(harness, run).state, status(harness, run).resume_pending) == ("running", False)
+    assert status(harness, run).counts["skipped"] == 1
 
 
 async def test_command_returns_pending_immediately_if_run_has_no_scheduler(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections import Counter, defaultdict
 from random import Random
@@ -11,6 +12,7 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.api.run_graphs import RunGraphView, RunTimelineView
+from warrener.api.runs import RerunRequest
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
 from warrener.db.changes import ChangeSet, RunCommandChanges
@@ -20,6 +22,7 @@ from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.task_groups import group_tasks
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.routes.run_commands import rerun
 from warrener_services.gateway.routes.run_graphs import TimelineRequest, get_graph, get_timeline
 from warrener_services.gateway.routes.tasks import ListTasksRequest, list_tasks
 from warrener_services.gateway.run_graphs import snapshots
@@ -102,26 +105,27 @@ async def test_timeline_separates_queue_time_retries_and_run_time(
     assert lay_out_graph(before) == lay_out_graph(graph)
 
 
-async def test_rerun_keeps_earlier_attempts_and_folds_the_time_in_between(
+async def test_retry_keeps_earlier_attempts_and_folds_the_time_in_between(
     harness: SchedulerHarness, gateway: GatewayContext, worker: FakeWorker
 ) -> None:
-    run = submit_run(harness, {"a": call(), "tidy": call()}, **{"finally": ["tidy"]})
+    retries = {"count": 1, "delay": "30s"}
+    run = submit_run(harness, {"a": call(retries=retries), "tidy": call()}, **{"finally": ["tidy"]})
     _run(harness, worker, "a", seconds=1, fails=True)
-    _wait(harness, worker, 1)
-    finish_call(harness, worker, "tidy")
     graph, _ = await _read(harness, gateway, run)
-    assert ([group.state for group in graph.groups], graph.edges[0].condition) == (["failed", "succeeded"], "finally")
-    _wait(harness, worker, 20)
-    _command(harness, run, "rerun")
+    assert ([group.state for group in graph.groups], graph.edges[0].condition) == (["waiting", "waiting"], "finally")
+    delay_s = 0
+    while harness.last_dispatch("a").attempt == 1:  # The delay has a random part.
+        _wait(harness, worker, 1)
+        delay_s += 1
     _run(harness, worker, "a", seconds=2)
     _run(harness, worker, "tidy", seconds=1)
     graph, timeline = await _read(harness, gateway, run)
     assert graph.counts == {"succeeded": 2}
     assert [bar[3] for bar in _list_bars(timeline, "a") if bar[0] == "running"] == ["failed", "succeeded"]
-    assert [(gap.start_s, gap.end_s) for gap in timeline.gaps] == [pytest.approx((2, 23))]
+    assert [(gap.start_s, gap.end_s) for gap in timeline.gaps] == [pytest.approx((1, 1 + delay_s))]
     assert [part.group for part in timeline.critical_path.groups] == ["a", "tidy"]
     assert [bar.state for bar in timeline.critical_path.bars if bar.phase == "running"][:2] == ["failed", "succeeded"]
-    assert "(for a retry or rerun after it failed)" in render_timeline(timeline, None)
+    assert "(for a retry after it failed)" in render_timeline(timeline, None)
 
 
 async def test_queue_time_on_the_critical_path_names_the_limits_of_its_task(
@@ -222,6 +226,15 @@ async def test_large_run_is_grouped_by_its_planner(
     assert stored.grouping == group_tasks(harness.transact(lambda tx: tx.graphs.list_groupable_tasks(run))).to_json()
 
 
+async def _rerun(harness: SchedulerHarness, gateway: GatewayContext, run: RunId) -> RunId:
+    async with asyncio.TaskGroup() as tasks:
+        writer = tasks.create_task(gateway.submission_writer.run())
+        linked = await rerun(run, RerunRequest(), gateway)
+        writer.cancel()
+    harness.notice_new_runs()
+    return RunId(linked.id)
+
+
 def _submit_lanes(harness: SchedulerHarness) -> RunId:
     """Submit a run in which four samples with two lanes each pass through two steps."""
     lanes = {"over": [f"{sample},{lane}" for sample in ("Ab", "aC", "d_", "e") for lane in (1, 2)], "key": "item"}
@@ -238,6 +251,8 @@ async def test_grid_agrees_with_the_task_list_through_failures_and_a_rerun(
     monkeypatch.setattr(snapshots, "BLOCK_SIZE", 4)
     rng, run = Random(seed), _submit_lanes(harness)
     for failure_rate in (0.3, 0):
+        if harness.get_run(run).is_finished:
+            run = await _rerun(harness, gateway, run)
         while True:
             _wait(harness, worker, 1)
             items = [task for task in (await list_tasks(run, ListTasksRequest(), gateway)).tasks if "[" in task.name]
@@ -256,7 +271,6 @@ async def test_grid_agrees_with_the_task_list_through_failures_and_a_rerun(
                 break
             name = rng.choice([item.name for item in items if item.state == "dispatched"])
             finish_call(harness, worker, name, code=int(rng.random() < failure_rate))
-        _command(harness, run, "rerun")
     assert {item.state for item in items} == {"succeeded"}
 
 

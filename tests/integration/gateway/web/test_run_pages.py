@@ -217,7 +217,7 @@ async def test_failed_run_leads_to_its_error_its_tasks_and_its_files(ui_server: 
         if link.startswith(("/runs", "/api/", "/static/")):
             assert (await ui_server.http.get(link)).status_code == 200, link
 
-    await client.skip(run, "transform", succeeded=True, reason="The column is optional.")
+    run = (await client.skip(run, "transform", succeeded=True, reason="The column is optional.")).id
     await wait_for_run(client, run, "succeeded")
     for path in (f"/runs/{run}", build_task_path(run, "transform")):
         assert "Skip transform as succeeded" in get_text(await fetch(path), ".notice")
@@ -254,25 +254,30 @@ async def test_rerun_is_explained_on_the_page_and_in_the_report(ui_server: UiSer
     await wait_for_run(client, run, "failed")
     page = await fetch(f"/runs/{run}")
     assert list_texts(page, "#rerun-tasks p") == ["Failed or cancelled: check (1 of 2)", "Blocked by a failure: load"]
-    assert {"Rerun", "Logical time"}.isdisjoint(list_texts(page, "#run-facts dt"))
+    assert "Logical time" not in list_texts(page, "#run-facts dt")
+    assert page.select("#run-chain") == []
     details = await fetch(get_link(page, "#run-facts a.chip"))
     assert list_texts(details, "#default-params :is(dt, dd)") == ["rows", "200"]
     error = (await client.get_task(run, "check[b]")).message
 
     (tmp_path / "fixed").touch()
-    await client.rerun(run, reason="Fixed the data.")
+    first = run
+    run = (await client.rerun(first, reason="Fixed the data.")).id
     await wait_for_run(client, run, "succeeded")
-    assert "RerunOnce," in get_text(await fetch(f"/runs/{run}"), "#run-facts")
+    assert list_texts(await fetch(f"/runs/{run}"), "#run-chain .state") == ["Failed", "Succeeded"]
+    for path in (f"/runs/{first}", build_task_path(first, "check[b]")):
+        page = await fetch(path)
+        assert get_link(page, "#continued-notice a").startswith(f"/runs/{run}")
+        assert list_texts(page, ".page-header .actions button") == []
     env = {"WARRENER_GATEWAY": ui_server.settings.listen_url, "WARRENER_STATE": str(ui_server.settings.state)}
     result = await asyncio.to_thread(
         CliRunner(env=env).invoke, app, ["runs", "report", run, "-o", "-"], catch_exceptions=False
     )
     report = BeautifulSoup(result.stdout, "html.parser")
-    assert get_text(report, ".notice-title") == "This run was rerun once"
+    assert get_text(report, ".notice-title") == "This run continues 1 earlier run"
     assert "Fixed the data." in get_text(report, ".notice")
     assert "check[b]" in get_text(report, ".report-failure h3")
     assert get_text(report, ".report-failure p") == error
-    assert len(report.select(".timeline-path .is-failed")) == 1
 
 
 @pytest.mark.slow

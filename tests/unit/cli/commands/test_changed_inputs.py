@@ -44,11 +44,15 @@ def test_failed_run_warns_that_a_retry_keeps_staged_files(kind, warns):
         make_task("fetch", kind, TaskState.SUCCEEDED),
         make_task("count", "job", TaskState.FAILED),
     ]
-    lines = suggest_next_commands(SimpleNamespace(id="r1", state="failed", tasks=tasks))
+    lines = suggest_next_commands(
+        SimpleNamespace(id="r1", state="failed", tasks=tasks, latest_run=None, is_finished=True)
+    )
     assert any("are not staged again" in line for line in lines) is warns
 
 
 def test_failed_run_explains_how_to_rerun_an_edited_workflow():
     tasks = [make_task("count", "job", TaskState.FAILED)]
-    lines = suggest_next_commands(SimpleNamespace(id="r1", state="failed", tasks=tasks))
+    lines = suggest_next_commands(
+        SimpleNamespace(id="r1", state="failed", tasks=tasks, latest_run=None, is_finished=True)
+    )
     assert lines[-2:] == ["Run it again: warrener rerun r1", "If you have edited the workflow, add --with FILE."]

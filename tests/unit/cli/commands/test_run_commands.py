@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -20,6 +21,7 @@ def stub_client_responses(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[
     requests: list[HttpRequest] = []
     run = {"id": RUN, "workflow": "w", "owner": "me", "key": "k", "state": "running"}
     response = {**run, "accepted_at": "2026-01-01T00:00:00Z", **more}
+    monkeypatch.setattr("warrener_services.cli.commands.rerun._get_latest_run", lambda _, run: SimpleNamespace(id=run))
     for check in ("_check_upload", "_check_embedded_files"):
         monkeypatch.setattr(f"warrener_services.cli.commands.rerun.{check}", lambda *_, **__: None)
     monkeypatch.setattr(
@@ -52,7 +54,6 @@ def test_skip_can_mark_task_as_succeeded(monkeypatch: pytest.MonkeyPatch) -> Non
         ([], {"tasks": []}),
         (["--from", "plot"], {"tasks": ["plot"], "skip_downstream": False}),
         (["--only", "plot"], {"tasks": ["plot"], "skip_downstream": True}),
-        (["--fresh-items"], {"fresh_items": True}),
         (["--reason", "fixed"], {"reason": "fixed"}),
     ],
 )
@@ -61,7 +62,7 @@ def test_rerun_applies_to_all_given_runs(
 ) -> None:
     requests, runs = stub_client_responses(monkeypatch, ticket="1"), [RUN, f"e{RUN[1:]}"]
     done = CliRunner().invoke(app, ["rerun", *runs, RUN, *options])
-    assert (done.exit_code, done.output.count("Rerunning")) == (0, 2)
+    assert (done.exit_code, done.output.count("Started run")) == (0, 2)
     assert sorted(requests.path for requests in requests) == [f"/runs/{run}/rerun" for run in runs]
     assert all(requests.body.items() >= fields.items() for requests in requests)
 
@@ -69,7 +70,7 @@ def test_rerun_applies_to_all_given_runs(
 def test_rejected_rerun_does_not_stop_others(monkeypatch: pytest.MonkeyPatch) -> None:
     stub_client_responses(monkeypatch, ticket="1")
     done = CliRunner().invoke(app, ["rerun", "not/found", RUN])
-    assert (done.exit_code, done.stdout.count("Rerunning"), "not/found" in done.stderr) == (2, 1, True)
+    assert (done.exit_code, done.stdout.count("Started run"), "not/found" in done.stderr) == (2, 1, True)
 
 
 @pytest.mark.parametrize("args", [["runs"], ["runs", "--limit", "5"], ["runs", "list", "--limit", "5"]])

@@ -39,7 +39,10 @@ def test_error_message_moves_below_table_in_narrow_terminal(
 
 @pytest.mark.parametrize(
     ("state", "description"),
-    [("failed", "warrener rerun 01h8xk2m01h8xk2m\n"), ("running", "rerun 01h8xk2m01h8xk2m --from 'plot[1]'\n")],
+    [
+        ("failed", "Run it again: warrener rerun 01h8xk2m01h8xk2m\n"),
+        ("running", "When the run has ended, run it again: warrener rerun 01h8xk2m01h8xk2m\n"),
+    ],
 )
 def test_suggested_retry_command_is_valid_for_run_state(
     state: str, description: str, capsys: pytest.CaptureFixture[str]
@@ -67,7 +70,7 @@ def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytes
 def test_audit_entries_are_printed(
     action: str, detail: dict[str, Any], description: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    done = AuditEntryView(action=action, at=NOW, actor="ada", detail=detail)
+    done = AuditEntryView(run=RUN.id, action=action, at=NOW, actor="ada", detail=detail)
     print_run(RUN.model_copy(update={"audit_log": [done]}))
     assert description in capsys.readouterr().out
 
@@ -85,7 +88,7 @@ def test_graph_describes_dependency_conditions(capsys: pytest.CaptureFixture[str
 
 
 def test_older_audit_entries_are_shown_as_count(capsys: pytest.CaptureFixture[str]) -> None:
-    print_run(RUN.model_copy(update={"audit_log": [AuditEntryView(action="pause", at=NOW)] * 7}))
+    print_run(RUN.model_copy(update={"audit_log": [AuditEntryView(run=RUN.id, action="pause", at=NOW)] * 7}))
     assert "2 earlier" in capsys.readouterr().out
 
 

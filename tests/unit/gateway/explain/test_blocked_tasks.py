@@ -72,17 +72,6 @@ async def test_map_item_not_yet_created_is_explained_by_its_map(
     assert "Its run has been paused since" in (await explain_task(run, "m[2]", gateway)).explanation
 
 
-async def test_finished_run_explanation_mentions_pending_retry_command(
-    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
-) -> None:
-    run = submit_run(harness, {"a": call()})
-    finish_call(harness, call_worker, "a", code=1)
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    assert (await explain_run(run, gateway)).explanation.startswith("It will resume when a scheduler")
-
-
 async def test_map_over_file_refers_to_its_reader_task(
     harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
 ) -> None:

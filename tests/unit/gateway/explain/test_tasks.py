@@ -20,7 +20,6 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import parse_policy
 from warrener_services.gateway.explain.blocked_tasks import RunExplanationContext
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
-from warrener_services.gateway.queries.runs import build_run_view
 
 NOW = datetime(2026, 11, 21, 12, 0, 0, tzinfo=UTC)
 RUN_ID = RunId("d1zpagaeg9nc67d8")
@@ -292,15 +291,9 @@ def test_failed_run_names_its_first_failed_task_with_cause_and_log_command() -> 
     )
 
 
-def test_large_run_being_reopened_is_not_reported_as_finished_or_paused() -> None:
-    reopening = run(state="failed", finished_at=NOW, paused_at=NOW, tasks=9_000)
-    assert explain_run_state(reopening, 0, NOW).text == (
-        "It is about to resume. The run is large (9,000 tasks), "
-        "and the tasks that will run again are still being reset."
-    )
-    assert not build_run_view(reopening).is_finished
-    assert build_run_view(run(state="failed", finished_at=NOW)).is_finished
-    assert get_explanation(task(), of=reopening) == f"Its run is about to resume; see `warrener why {RUN_ID}`."
+def test_continued_run_names_the_latest_run_of_its_chain() -> None:
+    continued = run(state="failed", finished_at=NOW, latest_run="0123456789abcdef")
+    assert explain_run_state(continued, 0, NOW).text == "It has ended (failed), and run 0123456789abcdef continues it."
 
 
 def test_task_with_paused_target_suggests_resume_command() -> None:

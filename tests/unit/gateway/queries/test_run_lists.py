@@ -195,14 +195,15 @@ def test_bulk_commands_do_what_their_dry_runs_report(harness: EventsHarness) -> 
     ids = [failed, succeeded, running, "0" * 16]
     for send, affected in ((client.rerun_many, [failed]), (client.cancel_many, [failed, running])):
         states = [run.state for run in client.list_runs().runs]
+        latest = client.get_status(failed).latest_run or failed
         preview = send(ids, dry_run=True)
         harness.settle()
         assert [run.state for run in client.list_runs().runs] == states
-        assert [item.summary and item.summary.id for item in preview] == [*ids[:3], None]
+        assert [item.summary and item.summary.id for item in preview] == [latest, succeeded, running, None]
         assert [item.run for item in preview if not item.problem] == affected
         assert [item.problem for item in send(ids, reason="why")] == [item.problem for item in preview]
         harness.settle()
-    log = client.get_status(failed).audit_log
+    log = client.get_status(client.get_status(failed).latest_run).audit_log
     assert [(entry.action, entry.reason, entry.problem) for entry in log] == [
         ("rerun", "why", None),
         ("cancel", "why", None),

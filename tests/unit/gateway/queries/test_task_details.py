@@ -22,9 +22,7 @@ def test_partial_output_dir_belongs_only_to_the_final_failure(harness: EventsHar
     harness.finish_attempts(cause="exit", message="no", partial_output_dir="/failed/2")
     (task,) = client.list_tasks(run).tasks
     assert (task.state, task.message, task.partial_output_dir) == ("failed", "no", "/failed/2")
-    client.rerun_many([run])
-    harness.settle()
-    assert client.get_task(run, "a").partial_output_dir is None
+    assert client.get_task(harness.rerun(run), "a").partial_output_dir is None
 
 
 def test_dependencies_of_an_item_are_those_of_its_map(harness: EventsHarness) -> None:

@@ -68,7 +68,7 @@ def test_templates_use_only_existing_icons():
 
 def test_override_ends_when_its_task_is_rerun_in_full():
     def entry(action, task, problem=None, **options):
-        return AuditEntryView(action=action, at=NOW, detail={"tasks": [task], **options}, problem=problem)
+        return AuditEntryView(run="r", action=action, at=NOW, detail={"tasks": [task], **options}, problem=problem)
 
     log = [
         entry("skip", "a"),

@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.examples import EXAMPLES
-from tests.support.scheduler_harness import call, force_chunking, insert_run
+from tests.support.scheduler_harness import call, insert_run
 from tests.support.stored_plans import describe, forget_definitions
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning import stored_plan
@@ -114,16 +114,14 @@ def test_gateway_validates_repeated_definition_once(to_source: Any, parser: Mock
     assert parser.call_count == 1
 
 
-@pytest.mark.parametrize("max_tasks", [0, 100])
-def test_restarted_scheduler_parses_nothing(parser: Mock, monkeypatch: pytest.MonkeyPatch, max_tasks: int) -> None:
+def test_restarted_scheduler_parses_nothing(parser: Mock) -> None:
     harness = EventsHarness()
     harness.deploy_workflow("scheduled", {"a": call()}, schedule={"every": "1m"})
     harness.deploy_workflow("triggered", {"b": call()}, on={"datasets": "d"})
     insert_run(harness, {"c": call()})
     harness.crash()
     parser.reset_mock()
-    with force_chunking(monkeypatch, max_tasks):
-        harness.client.announce("d")
-        harness.advance_and_settle(seconds=61)
+    harness.client.announce("d")
+    harness.advance_and_settle(seconds=61)
     assert {dispatch.task_name for dispatch in harness.dispatches} == {"a", "b", "c"}
     assert not parser.called
