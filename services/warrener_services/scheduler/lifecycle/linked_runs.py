@@ -289,7 +289,7 @@ def _find_history(tick: Tick, row: TaskRow) -> _History | None:
         earlier = load_task(tick, earlier_run.id, numbers.get(row.name if call is None else call.signature))
         if earlier is not None and earlier.kind == row.kind and not earlier.fault:
             rows.append(earlier)
-            if _is_predecessor(earlier):
+            if _is_predecessor(earlier, earlier_run):
                 return _History(rows, None if selected_by else earlier, selected_by)
         if selected_by is None and _is_selected(earlier_run, row):
             selected_by = earlier_run
@@ -304,9 +304,11 @@ def _is_selected(run: RunRow, row: TaskRow) -> bool:
     return run.rerun_mode != RerunMode.SKIP and map_name in run.selected_names
 
 
-def _is_predecessor(row: TaskRow) -> bool:
+def _is_predecessor(row: TaskRow, run: RunRow) -> bool:
     if TaskFlag.NOT_REPEATED in row.flags:
         return False
+    if run.rerun_mode == RerunMode.ONLY and TaskFlag.CACHE_HIT in row.flags:
+        return False  # It has kept its result unchecked, so its own spec and dependencies say nothing about that.
     return row.has_executed or row.has_failed or bool(row.flags & (TaskFlag.FORCED | TaskFlag.OVERRIDDEN))
 
 
