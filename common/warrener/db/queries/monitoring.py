@@ -601,7 +601,8 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
     in_list = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
     is_item = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, in_list).correlate(tasks)
     is_top_level = and_(tasks.c.parent.is_(None), ~has_items)
-    is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~IS_CACHE_HIT)
+    is_overridden = tasks.c.flags.bitwise_and(int(TaskFlag.OVERRIDDEN)) != 0
+    is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~IS_CACHE_HIT, ~is_overridden)
     is_counted = and_(or_(is_top_level, is_item), ~is_empty)
     succeeded, failed, running, handled = (
         func.count(case((condition, 1))) for condition in (has_succeeded, _HAS_FAILED_STATE, _IS_RUNNING, _IS_HANDLED)

@@ -231,9 +231,9 @@ async def test_returned_files_and_dates_are_readable(ui_server: UiServer):
     tasks = {"file": {"argv": ["false"]}, "day": {"argv": ["false"]}}
     tasks["writer"] = {"shell": f"mkdir -p {stored}; echo rows > {stored}/a.txt"}
     run = (await client.submit({"workflow": "w", "tasks": tasks})).id
-    await wait_for_run(client, run, "failed")
     for name, output in (("file", file), ("day", {"$type": "date", "value": "2026-12-30"})):
-        await client.skip(run, name, succeeded=True, output=output)
+        await wait_for_run(client, run, "failed")
+        run = (await client.skip(run, name, succeeded=True, output=output)).id
     await wait_for_run(client, run, "succeeded")
 
     page = await fetch(f"/runs/{run}?view=results")
