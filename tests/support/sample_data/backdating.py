@@ -46,8 +46,8 @@ def backdate_runs(connection: Connection) -> None:
     """Change the times of all runs and their alerts, and make the resource usage of jobs fit the new times."""
     rng, now, runs = Random(0), datetime.now(UTC), tables.runs
     rows = sorted(connection.execute(select(runs)), key=lambda row: get_creation_key(row.id))
-    finished = [row for row in rows if row.parent is None and row.finished_at]
-    unfinished = [row for row in rows if row.parent is None and not row.finished_at]
+    finished = [row for row in rows if row.finished_at]
+    unfinished = [row for row in rows if not row.finished_at]
     moves: list[Mapping[str, object]] = []
     for group, oldest, newest in (
         (finished, timedelta(days=7), timedelta(hours=3)),
@@ -58,8 +58,7 @@ def backdate_runs(connection: Connection) -> None:
             duration = _DURATIONS.get(row.workflow, _DEFAULT_DURATION) * rng.uniform(0.7, 1.3)
             factor = (duration if row.finished_at else age) / ((row.finished_at or now) - row.accepted_at)
             old_us, new_us = tables.to_microseconds(row.accepted_at), tables.to_microseconds(now - age)
-            family = [row.id, *(child.id for child in rows if child.parent == row.id)]
-            moves += [{"run_id": run, "old_us": old_us, "new_us": new_us, "factor": factor} for run in family]
+            moves.append({"run_id": row.id, "old_us": old_us, "new_us": new_us, "factor": factor})
             if row.logical_time and abs(row.logical_time - row.accepted_at) < timedelta(minutes=1):
                 # A run that was started by hand has the time of its submission as its logical time.
                 connection.execute(update(runs).where(runs.c.id == row.id).values(logical_time=now - age))
