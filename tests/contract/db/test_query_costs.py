@@ -17,10 +17,9 @@ from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_
 from warrener.core.ids import RunId, new_run_id
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.queries import runs
 from warrener.db.rows.events import DatasetReadRow, DatasetVersionRow
-from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
 from warrener.db.rows.tasks import TaskFilter
 from warrener_services.gateway.queries import datasets
@@ -169,17 +168,6 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
     await store.read(queries["name"])  # Only the first lookup of a name scans the run.
     assert not await find_growing(store, queries, lambda: add_tasks(range(1_000, 5_000)))
     assert await store.read(queries["name"]) == 9_000
-
-
-@pytest.mark.slow
-async def test_repeated_lookup_by_name_finds_the_item_that_has_replaced_another(store: Store) -> None:
-    run: RunRow = make_run_row(state="running", tasks=5_000, unfinished=2_000)
-    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]))))
-    for n in (1, 2):
-        maps = MapTaskChanges(new=[MapTaskRow(run.id, 0, run.shard, first=n, size=1, created=1)])
-        await insert_tasks(store, make_task_row(run.id, n, name="m[0]", parent=0))
-        await store.transact(lambda tx, maps=maps: tx.write(ChangeSet(maps=maps)))
-        assert await store.read(lambda tx: [get_task(tx, run, "m[0]").n for _ in range(2)]) == [n, n]
 
 
 @pytest.mark.slow

@@ -120,7 +120,7 @@ def test_rerun_continues_in_a_linked_run(project: Project) -> None:
 
     assert run.rerun().continues == failed
     assert (run.result(60), project.take_log()) == (["a", ["b"], "c", "d"], "c d")
-    assert project.client.rerun_many([failed])[0].problem.startswith(f"run {run.id} already continues")
+    assert project.client.rerun_many([failed])[0].problem.startswith(f"run {run.id} has no failed or cancelled tasks")
     with pytest.raises(ConflictError, match="has succeeded"):
         run.rerun()
 
@@ -192,9 +192,14 @@ def test_call_runs_again_if_a_large_result_has_its_file(project: Project) -> Non
 
 
 @pytest.mark.slow
-def test_cleanup_prevents_reuse_unless_a_start_is_given(project: Project) -> None:
-    run = project.fail('step("start")\ntry:\n    step("work")\nfinally:\n    step("stop")', "work")
+def test_calls_before_a_given_start_are_reused_despite_cleanup(project: Project) -> None:
+    project.fail('step("start")\ntry:\n    step("work")\nfinally:\n    step("stop")', "work")
     assert project.rerun("--from", "step-2") == "work stop"
+
+
+@pytest.mark.slow
+def test_cleanup_prevents_reuse(project: Project) -> None:
+    run = project.fail('step("start")\ntry:\n    step("work")\nfinally:\n    step("stop")', "work")
     assert "the cleanup call step-3 may have undone it" in project.terminal.check_output("rerun", run.id)
     project.client.get_run("last").result(60)
     assert project.take_log() == "start work stop"

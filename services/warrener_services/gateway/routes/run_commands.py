@@ -122,10 +122,10 @@ async def skip(run: RunIdParam, request: SkipTaskRequest, gateway: GatewayDep) -
         raise ConflictError("output: only a task that is marked as succeeded can have an output; add succeeded: true")
     _check_output_size(request.output, "output")
     found = await gateway.read(lambda tx: find_latest_run(tx, run))
-    if problem := check_run_state(found, "skip"):
-        raise ConflictError(problem)
     if request.output is not None:  # An output can become a part of later commands.
         await check_cluster_account(gateway, found.owner)
+    if problem := check_run_state(found, "skip"):
+        raise ConflictError(problem)
     output = await gateway.read(lambda tx: _validate_skip_output(tx, found, request)) if request.succeeded else None
     if found.is_finished:
         return await skip_in_linked_run(gateway, found, request, output)
