@@ -4425,9 +4425,7 @@ components:
       description: 'A batch of run events or task events, published with the routing key `runs` or `tasks`.
 
 
-        Events may be duplicated or arrive out of order, and the event with the latest `at` is the current one. A final
-
-        state can be followed by further events after a retry, rerun or skip.'
+        Events may be duplicated or arrive out of order, and the event with the latest `at` is the current one.'
       properties:
         to:
           default: ''
