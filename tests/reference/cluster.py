@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from datetime import timedelta
 from functools import cache
 from random import Random
@@ -22,10 +22,12 @@ from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
 from warrener.messages.base import MessageBody
 from warrener.messages.control import SchedulerWakeupMessage
+from warrener.messages.files import InputDigests, InputQuery
 from warrener_services.gateway.app import create_app
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
+from warrener_services.gateway.site_files import SiteFileClient
 from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.engine import PostCommitActions
 from warrener_services.scheduler.events.processor import EventProcessor
@@ -69,6 +71,11 @@ class _CurrentGateway:
         return getattr(_CurrentGateway.gateway, name)
 
 
+async def _report_unchanged_inputs(_: SiteFileClient, queries: Sequence[InputQuery], *__: object) -> list[InputDigests]:
+    """Answer in place of a job worker. The simulated jobs read no files."""
+    return [InputDigests(n=query.n, change="") for query in queries]
+
+
 @cache
 def _get_transport() -> httpx.ASGITransport:
     return httpx.ASGITransport(
@@ -102,6 +109,7 @@ class Cluster(SchedulerHarness):
         # The gateway normally generates run IDs from the system's random source, and IDs break ties between runs.
         with (
             patch.object(validation, "_rng", self._gateway.rng),
+            patch.object(SiteFileClient, "query_inputs", _report_unchanged_inputs),
             asyncio.Runner(loop_factory=_VirtualTimeLoop) as runner,
         ):
             return runner.run(main())

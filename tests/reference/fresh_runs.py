@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -21,8 +22,6 @@ from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.events.journal import open_journal, publish_event
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
@@ -100,15 +99,14 @@ class Execution:
             self.cluster.settle(CancelRunsMessage(owner="me", runs=[self.run]))
             self.finish()
             if self.state != RunState.SUCCEEDED:
-                self._command("rerun")
+                self.rerun([])
         else:
             name = self.rng.choice(self._names)
             self.log.append(f"--from {name}")
-            self._command("rerun", tasks=[name], cancel=True)
-            while self.cluster.get_run(self.run).rerun_pending:
-                self.step()
-            if self.cluster.transact(lambda tx: tx.commands.list_audit_entries(self.run))[-1].problem is None:
-                self.versions[name] += 1
+            if self.rng.random() < 0.5:
+                self.cluster.settle(CancelRunsMessage(owner="me", runs=[self.run]))
+            self.finish()
+            self.versions[name] += self.rerun([name])
 
     def finish(self) -> None:
         """Step until the run has finished."""
@@ -129,11 +127,13 @@ class Execution:
         with open_journal(tx, self.cluster.now) as journal:
             publish_event(journal, DEFAULT_PROJECT, "go", "", {})
 
-    def _command(self, what: CommandAction, **detail: Any) -> None:
-        command = NewRunCommand(self.run, what, self.cluster.now, detail=dump_json(detail) if detail else None)
-        self.cluster.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
-        self.cluster.advance_time(1)
-        self.cluster.settle(self.worker.heartbeat())
+    def rerun(self, tasks: list[str]) -> bool:
+        """Continue the finished run, and return whether that was possible."""
+        send = partial(self.cluster.request, "POST", f"/runs/{self.run}/rerun", {"tasks": tasks}, lambda _: None)
+        response = self.cluster.run_until_complete(send)
+        if response.is_success:
+            self.run = response.json()["id"]
+        return response.is_success
 
     def _perform(self, dispatch: Dispatch) -> Any:
         name, args = dispatch.task_name, dispatch.body.get("args", {})
@@ -163,6 +163,9 @@ def check_seed(seed: int) -> bool:
             disturbed.step()
         disturbed.disturb()
     disturbed.finish()
+    if disturbed.state != RunState.SUCCEEDED:  # A selection may have left tasks out.
+        disturbed.rerun([])
+        disturbed.finish()
     if disturbed.state != RunState.SUCCEEDED:
         return False
     fresh = Execution(seed, workflow, versions)

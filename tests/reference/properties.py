@@ -3,7 +3,8 @@
 `results`: A run that succeeded has the outputs and files that the interpreter computes.
 `dispatch`: Limits, `max_parallel`, pauses and cancellations apply to every task.
 `termination`: Every run ends. `finally` tasks run to completion, and `finally` runs once.
-`admission`: `concurrency`, `overlap` and the parallelism of a backfill hold however a run starts or restarts, and
+`reuse`: A linked run repeats a succeeded task only if that or a task upstream of it has run again or was selected.
+`admission`: `concurrency`, `overlap` and the parallelism of a backfill hold however a run starts, and
     every request that the gateway has accepted is carried out.
 """
 
@@ -33,20 +34,23 @@ class ViolationError(Exception):
 
 @dataclass(eq=False)
 class RunModel:
-    """What the scenario knows about a run.
+    """What the scenario knows about a chain of runs.
 
     Attributes:
+        id: The ID of the latest run.
+        planned_id: The ID of a run of the chain that has tasks, if any has.
         name: A short name for the log.
         workflow: The definition.
         params: The current parameters.
         origin: `schedule`, `backfill`, or `manual` for submissions and triggers.
         source_versions: The version of the external source that each task read last, by name.
         failed_tasks: The tasks that the scenario has made fail at some time.
+        reusable: The tasks that have succeeded, and have had no reason to run again since.
         is_overridden: The operator has explicitly mixed old and new results, as with `rerun --only`.
         is_forced: The operator has asked to stop `finally` tasks too, as with a second cancel.
         is_paused: The operator's pause is in effect.
         is_cancelled: The operator has cancelled the run, and it has not ended yet.
-        awaits_restart: The gateway has accepted a retry, and the run has not changed its state since.
+        awaits_restart: The gateway has accepted a retry, and the linked run has not changed its state since.
     """
 
     id: str
@@ -54,10 +58,12 @@ class RunModel:
     workflow: dict[str, Any]
     params: dict[str, Any]
     origin: str
+    planned_id: str = ""
     state: str = "accepted"
     external: ExternalState = field(default_factory=ExternalState)
     source_versions: dict[str, int] = field(default_factory=dict)
     failed_tasks: set[str] = field(default_factory=set)
+    reusable: set[str] = field(default_factory=set)
     is_overridden: bool = False
     is_forced: bool = False
     is_paused: bool = False
@@ -65,7 +71,6 @@ class RunModel:
     awaits_restart: bool = False
     has_started: bool = False
     was_cancelled_by_operator: bool = False
-    end_count: int = 0
 
     def is_teardown(self, task: str) -> bool:
         """Return whether a task is a `finally` task."""
@@ -79,10 +84,9 @@ def check_results(run: RunModel, outputs: dict[str, Any], tx: Transaction) -> No
     still recorded in the run. A failure counts only if the scenario caused it. Of a failed run,
     only the tasks that succeeded are compared: they must not have worked with incomplete inputs.
     """
-    # A later item replaces an earlier one of its name.
-    rows = {row.name: row for row in sorted(tx.tasks.list_by_run(run.id), key=lambda row: row.n)}
-    if run.state != SUCCEEDED and any(row.state == "cancelled" for row in rows.values()):
-        return  # Which tasks a cancellation interrupts depends on timing.
+    rows = {row.name: row for row in tx.tasks.list_by_run(run.id)}
+    if run.state != SUCCEEDED and any(row.state == "cancelled" or row.cause == "rejected" for row in rows.values()):
+        return  # Which tasks a cancellation interrupts depends on timing, and a selection leaves some out.
     failing = {name for name, row in rows.items() if row.state == "failed" and name in run.failed_tasks}
     fresh = Interpreter(lambda name: run.source_versions.get(name, -1), failing)
     result = fresh.run_workflow(run.workflow, run.params)
@@ -109,6 +113,10 @@ def check_dispatch(run: RunModel, task: str) -> None:
         raise ViolationError("dispatch/pause", f"{run.name}/{task} was dispatched while {run.name} is paused")
     if run.is_cancelled and not run.is_teardown(task):
         raise ViolationError("dispatch/cancel", f"{run.name}/{task} was dispatched after {run.name} was cancelled")
+    if task in run.reusable and not run.is_teardown(task):
+        raise ViolationError(
+            "reuse/repeated", f"{run.name}/{task} has succeeded before, and nothing upstream has changed"
+        )
 
 
 def check_parallelism(running: Collection[tuple[RunModel, str]]) -> None:
@@ -140,14 +148,9 @@ def check_stop(run: RunModel, task: str) -> None:
 
 @dataclass
 class FinallyMonitor:
-    """Checks the `finally` tasks of one run.
-
-    Attributes:
-        reruns: The number of reruns since the run started. Each one may run the `finally` tasks once more.
-    """
+    """Checks the `finally` tasks of each run of a chain."""
 
     run: RunModel
-    reruns: int = 0
     _successes: Counter[str] = field(default_factory=Counter)
     _since_last_work: set[str] = field(default_factory=set)
 
@@ -156,7 +159,7 @@ class FinallyMonitor:
         final = self.run.workflow.get("finally", ())
         if task not in final:
             self._since_last_work.clear()
-        elif self._successes[task] > self.reruns:
+        elif self._successes[task]:
             raise ViolationError("termination/finally-twice", f"{self.run.name}/{task} runs a second time")
         elif still_running := [other for other in running if other not in final]:
             raise ViolationError(
@@ -168,12 +171,13 @@ class FinallyMonitor:
         self._since_last_work.add(task)
 
     def handle_end(self) -> None:
-        self.reruns = 0
+        succeeded = self._since_last_work
+        self._since_last_work = set()
         self._successes.clear()
         for task in self.run.workflow.get("finally", ()):
             if task in self.run.failed_tasks or self.run.is_forced:
                 return  # The next `finally` task depends on this one.
-            if task not in self._since_last_work:
+            if task not in succeeded:
                 raise ViolationError("termination/finally-missing", f"the run ended without {self.run.name}/{task}")
 
 

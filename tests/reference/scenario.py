@@ -13,7 +13,6 @@ from typing import Any
 
 from tests.reference import generator, properties
 from tests.reference.cluster import BusyLoopError, Cluster
-from tests.reference.interpreter import get_needs
 from tests.reference.programs import get_program_args, run_program
 from tests.reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError
 from tests.support.scheduler_harness import START, FakeWorker
@@ -25,6 +24,7 @@ from warrener.messages.base import MessageBody
 from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.events import StateChangeEvent
 from warrener.messages.reports import AttemptOutcome
+from warrener.scheduling.critical_paths import find_downstream
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import build_job
@@ -75,6 +75,8 @@ class Scenario:
         self.workers: dict[TaskKind, FakeWorker] = {}
         self.checkpoints: dict[str, Any] = {}
         self._submitting: tuple[dict[str, Any], dict[str, Any]] | None = None
+        self._models: dict[str, RunModel] = {}
+        """The model of each run's chain. `runs` has each model once."""
         self._monitors: dict[str, FinallyMonitor] = {}
         self._unchecked: list[RunModel] = []
 
@@ -186,8 +188,8 @@ class Scenario:
             actions += [] if run.is_paused else [(1.5, self._pause_and_cancel)]
         if run.state in ("failed", "cancelled"):
             actions += [(5, self._retry), (2, self._retry_all)]
-        if run.has_started:
-            actions += [(6 if run.state in FINAL else 2, self._rerun)]
+        if run.state in FINAL:
+            actions += [(6, self._rerun)]
         (action,) = rng.choices([one for _, one in actions], [weight for weight, _ in actions])
         self.counts[action.__name__.lstrip("_")] += 1
         await action(run)
@@ -253,12 +255,11 @@ class Scenario:
         await self._cancel(run)
 
     async def _retry(self, run: RunModel) -> None:
-        """Rerun the unsuccessful tasks of a finished run. `_rerun` covers active runs."""
-        if run.state not in ("failed", "cancelled"):
-            return
-        run.awaits_restart = True
-        if not await self._request("POST", f"/runs/{run.id}/rerun", {}):
-            run.awaits_restart = False
+        """Rerun the unsuccessful tasks of a finished run."""
+        if run.state in ("failed", "cancelled") and not run.awaits_restart:
+            run.awaits_restart = True
+            if not await self._send_rerun(run, {}):
+                run.awaits_restart = False
 
     async def _retry_all(self, _: RunModel) -> None:
         for run in [*self.runs.values()]:
@@ -268,34 +269,34 @@ class Scenario:
         """Change the external source, and rerun a part of a run."""
         rng, tasks = self.rng, run.workflow["tasks"]
         self.source_version += 1
-        body: dict[str, Any] = {"cancel": run.state in ACTIVE and rng.random() < 0.7}
-        if rng.random() < 0.9:
-            name = rng.choice([*tasks][: rng.choice([1, 2, None, None])])
-            is_map = "for_each" in tasks[name] or any(need.get("each") for need in get_needs(tasks[name]))
-            items = [row for row in self.cluster.get_states(run.id) if row.startswith(f"{name}[")] if is_map else []
-            body["tasks"] = [rng.choice(items) if items and rng.random() < 0.4 else name]
-            body["skip_downstream"] = rng.random() < 0.25
-            body["fresh_items"] = is_map and body["tasks"] == [name] and rng.random() < 0.3
-        await self._send_rerun(run, body)
+        name = rng.choice([*tasks][: rng.choice([1, 2, None, None])])
+        items = [row for row in self.cluster.get_states(run.id) if row.startswith(f"{name}[") and row[-2:] != "[]"]
+        selected = rng.choice(items) if items and rng.random() < 0.4 else name
+        await self._send_rerun(run, {"tasks": [selected], "skip_downstream": rng.random() < 0.25})
 
-    async def _send_rerun(self, run: RunModel, body: dict[str, Any]) -> Any:
-        """Send a rerun request, and return the response, or `None` if it was refused."""
-        was_active, end_count = run.state in ACTIVE, run.end_count
-        monitor = self._monitors[run.id]
-        if was_active:
-            monitor.reruns += 1
-        response = await self._request("POST", f"/runs/{run.id}/rerun", body)
-        if was_active and body.get("cancel") and run.end_count > end_count and (not response or run.state not in FINAL):
-            self._report(ViolationError("admission/rerun-ends-run", f"{run.name} ended during `rerun --cancel`"))
-        if not response:
-            if was_active:
-                monitor.reruns = max(0, monitor.reruns - 1)
-            return None
-        # A pending request, such as one that is queued for admission, may still be refused or cancelled.
-        run.is_overridden |= bool(body.get("skip_downstream") or response["pending"])
-        for name in body.get("tasks", ()):
+    async def _send_rerun(self, run: RunModel, body: dict[str, Any]) -> bool:
+        """Send a rerun request, and return whether it has started a linked run."""
+        selected = body.get("tasks", [])
+        run.reusable -= {task for task in run.reusable if {task, task.partition("[")[0]} & {*selected}}
+        for name in selected:
+            self._expect_repetition_downstream(run, name)
+        if not (response := await self._request("POST", f"/runs/{run.id}/rerun", body)):
+            return False
+        self._locate(response["id"])
+        run.is_overridden |= bool(body.get("skip_downstream"))
+        for name in selected:
             run.source_versions.pop(name, None)  # The task must read the source again.
-        return response
+        return True
+
+    def _expect_repetition_downstream(self, run: RunModel, task: str) -> None:
+        """Allow the tasks after a task that runs or is selected to run again. A map counts as a whole."""
+        if not run.reusable:
+            return
+        numbers = self.cluster.transact_quietly(lambda tx: tx.tasks.get_all_numbers(run.planned_id))
+        edges = self.cluster.transact_quietly(lambda tx: tx.tasks.list_top_level_needs(run.planned_id))
+        start = numbers.get(task.partition("[")[0])
+        downstream = find_downstream({start}, lambda n: [edge[1] for edge in edges if edge[0] == n]) - {start}
+        run.reusable -= {name for name in run.reusable if numbers.get(name.partition("[")[0]) in downstream}
 
     # Faults
 
@@ -358,7 +359,7 @@ class Scenario:
         await self._check_results()
 
     def _work_during_request(self, seconds: float) -> None:
-        """Confirm stops and finish teardown tasks, which is what `rerun --cancel` waits for."""
+        """Confirm stops and finish teardown tasks while the gateway waits for the scheduler."""
         claimed = [attempt for attempt in self.attempts.values() if attempt.grant]
         reports = [
             self._finish(attempt) for attempt in claimed if attempt.is_stopped or attempt.run.is_teardown(attempt.task)
@@ -384,7 +385,7 @@ class Scenario:
             )
         output = self._execute(attempt)
         self._note(f"  {run.name}/{task} returns {output}")
-        self._monitors[run.id].handle_success(task)
+        self._monitors[run.name].handle_success(task)
         return worker.report(proof, output=output)
 
     def _execute(self, attempt: Attempt) -> Any:
@@ -423,6 +424,8 @@ class Scenario:
         for event in events:
             if event.n is None:
                 self._handle_run_event(event)
+            elif event.state == "succeeded" and event.task:
+                self._locate(event.run).reusable.add(event.task)
             elif event.message and not event.message.startswith("injected"):
                 run = self._locate(event.run)
                 self._note(f"    {run.name}/{event.task} is {event.state}: {event.message}")
@@ -432,11 +435,15 @@ class Scenario:
             if dispatch.ref not in self.attempts:
                 self._note(f"    dispatched: {run.name}/{task}")
                 self.attempts[dispatch.ref] = Attempt(dispatch, run, task)
+                run.planned_id = dispatch.run
+                self._expect_repetition_downstream(run, task)
                 # Any cancellation ends the pause of the run that it reaches, so that the run's teardown can proceed.
-                if not (run.is_paused and run.is_teardown(task) and cluster.get_run(run.id).state == "cancelling"):
+                if not (
+                    run.is_paused and run.is_teardown(task) and cluster.get_run(dispatch.run).state == "cancelling"
+                ):
                     self._check(properties.check_dispatch, run, task)
                 claimed = [attempt.task for attempt in self.attempts.values() if attempt.run is run and attempt.grant]
-                self._check(self._monitors[run.id].handle_dispatch, task, claimed)
+                self._check(self._monitors[run.name].handle_dispatch, task, claimed)
         if dispatches:
             # The scheduler may have abandoned an attempt that was never claimed. Its claim will be refused.
             live = {row.attempt_ref for row in cluster.engine.state.attempts.in_flight.values()}
@@ -472,27 +479,33 @@ class Scenario:
             return
         self._note(f"    {run.name} is {event.state}")
         if before in ACTIVE and event.state in FINAL:
-            self._check(self._monitors[run.id].handle_end)
+            self._check(self._monitors[run.name].handle_end)
         run.state, run.awaits_restart = event.state, False
         run.has_started |= event.state in ACTIVE
         if event.state in FINAL:
             run.is_paused = run.is_cancelled = False
-            run.end_count += 1
             run.is_forced = False
         if event.state in ("succeeded", "failed"):
             self._unchecked.append(run)
 
     def _locate(self, run_id: str) -> RunModel:
-        """Return the model of a run, and create it if the run is new."""
-        if run_id not in self.runs:
-            row = self.cluster.get_run(run_id)
+        """Return the model of a run's chain, and create it if the chain is new."""
+        if run_id in self._models:
+            return self._models[run_id]
+        row = self.cluster.get_run(run_id)
+        if row.first_run is not None:
+            run = self.runs[row.first_run]
+            run.id = run_id
+            run.state = "accepted"
+        else:
             origin = "manual" if self._submitting or row.origin is None else row.origin.type
             origin = "backfill" if row.is_backfill else origin
             workflow, params = self._submitting or (self.workflow, {})
             run = self.runs[run_id] = RunModel(run_id, f"run{len(self.runs) + 1}", workflow, params, origin)
             self._note(f"    {run.name} is {run_id} ({origin})")
-            self._monitors[run_id] = FinallyMonitor(run)
-        return self.runs[run_id]
+            self._monitors[run.name] = FinallyMonitor(run)
+        self._models[run_id] = run
+        return run
 
     async def _check_results(self) -> None:
         while self._unchecked:

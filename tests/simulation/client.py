@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import Any, Literal
 
@@ -14,14 +15,17 @@ from tests.simulation.events import producers
 from tests.simulation.invariants import MANUAL_OUTPUT, InvariantChecker
 from tests.simulation.store import SimStore
 from tests.simulation.trace import Trace
+from warrener.api.runs import RerunRequest, SkipTaskRequest
 from warrener.broker.base import Message, QueueDeclaration
 from warrener.broker.topology import CONTROL_EXCHANGE, REPORTS_EXCHANGE, SUBMISSIONS_QUEUE
 from warrener.core.cpu_limit import stopped_cpu_clock
 from warrener.core.errors import (
     BrokerUnavailableError,
     InvalidMessageError,
+    InvalidRequestError,
     StoreRejectedError,
     StoreUnavailableError,
+    UnavailableError,
 )
 from warrener.core.ids import RunId, RunIdempotencyKey, new_token
 from warrener.core.json_utils import dump_json
@@ -29,6 +33,7 @@ from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
+from warrener.db.rows.runs import RunRow
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.messages.base import MessageBody, decode, encode
 from warrener.messages.control import SchedulerWakeupMessage
@@ -37,6 +42,8 @@ from warrener.messages.submissions import CancelRunsMessage, RunSubmission, Subm
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import SubmissionPlanner, build_definition_row
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.linked_runs import rerun_in_linked_run, skip_in_linked_run
+from warrener_services.gateway.queries.runs import find_latest_run
 
 OWNER = "tester"
 _REPLIES = QueueDeclaration("replies.client", exclusive=True)
@@ -57,7 +64,10 @@ class SimClient:
         """The keys of submissions that the broker confirmed and that the client will not resend."""
 
     async def listen(self) -> None:
-        """Consume the replies to submissions until cancelled."""
+        """Consume the replies to submissions, and commit the gateway's submissions, until cancelled."""
+        await asyncio.gather(self._receive_replies(), self._gateway.submission_writer.run())
+
+    async def _receive_replies(self) -> None:
         subscription = None
         while subscription is None:
             try:
@@ -146,16 +156,15 @@ class SimClient:
             await asyncio.sleep(5)
 
     async def retry(self, key: str) -> None:
-        """Retry a run if it has failed or was cancelled."""
-        run = self._checks.accepted.get((OWNER, key))
+        """Continue a run if it has failed or was cancelled."""
+        run = self._get_latest_run(key)
         if run is not None and self._checks.get_run_state(run) in ("failed", "cancelled"):
             self._trace.add("client", "retry", run)
-            self._checks.reopened.add(run)
-            await self.send_command(run, "rerun")
+            await self._continue(run, partial(rerun_in_linked_run, request=RerunRequest()))
 
     async def intervene(self, key: str, action: Literal["rerun", "pause"]) -> None:
         """Rerun the first task of a run and its downstream tasks, or pause the run for a few seconds."""
-        run = self._checks.accepted.get((OWNER, key))
+        run = self._get_latest_run(key)
         if run is None:
             return
         self._trace.add("client", action, run)
@@ -164,22 +173,35 @@ class SimClient:
             await asyncio.sleep(self._rng.uniform(0, 9))
             await self.send_command(run, "resume")
         else:
-            self._checks.reopened.add(run)
-            await self.send_command(run, "rerun", dump_json({"tasks": ["t0"], "cancel": self._rng.random() < 0.5}))
+            request = RerunRequest(tasks=["t0"], skip_downstream=self._rng.random() < 0.3)
+            await self._continue(run, partial(rerun_in_linked_run, request=request))
 
     async def override(self, key: str, action: Literal["change", "skip"], task: str) -> None:
         """Change the run's priority, or skip `task`."""
-        run, number = self._checks.accepted.get((OWNER, key)), self._rng.randrange(10)
+        run = self._get_latest_run(key)
+        number = self._rng.randrange(10)
         if run is None:
             return
         self._trace.add("client", action, run, task)
         if action == "change":
             await self.send_command(run, "change", dump_json({"priority": number}))
             return
-        self._checks.reopened.add(run)
-        await self.send_command(
-            run, "skip", dump_json({"tasks": [task], "succeeded": number % 2 == 0, "output": MANUAL_OUTPUT})
-        )
+        succeeded = number % 2 == 0
+        if self._checks.get_run_state(run) in FINAL_RUN_STATES:
+            request = SkipTaskRequest(task=task, succeeded=succeeded)
+            await self._continue(run, partial(skip_in_linked_run, request=request, output=MANUAL_OUTPUT))
+        else:
+            detail = {"tasks": [task], "succeeded": succeeded, "output": MANUAL_OUTPUT}
+            await self.send_command(run, "skip", dump_json(detail))
+
+    def _get_latest_run(self, key: str) -> str | None:
+        run = self._checks.accepted.get((OWNER, key))
+        return None if run is None else self._checks.get_latest_run(run)
+
+    async def _continue(self, run: str, start: Callable[[GatewayContext, RunRow], Awaitable[object]]) -> None:
+        """Start a linked run with the gateway's code, unless that refuses or cannot reach the store."""
+        with suppress(InvalidRequestError, UnavailableError):
+            await start(self._gateway, await self._gateway.read(lambda tx: find_latest_run(tx, run)))
 
     async def answer_approvals(self) -> None:
         """Approve or reject the tasks that wait for approval, until cancelled. Some answers arrive late or twice."""

@@ -27,7 +27,6 @@ from warrener.core.task_states import (
     TRANSITIONS,
     TaskFlag,
     TaskState,
-    TaskTransition,
 )
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.worker.models import WorkerIdentity
@@ -41,14 +40,13 @@ _WITHOUT_LIST = "SELECT n FROM maps WHERE run = ? AND size = 0 AND (created > 0 
 
 
 def _compute_reachable_states() -> dict[TaskState, set[TaskState]]:
-    """Return the states that each state can reach within one commit, through any transitions except reopening."""
+    """Return the states that each state can reach within one commit, through any transitions."""
     reached: dict[TaskState, set[TaskState]] = {state: {state} for state in TaskState}
     for _ in TaskState:
-        for (state, what), after in TRANSITIONS.items():
-            if what is not TaskTransition.REOPEN:
-                for known in reached.values():
-                    if state in known:
-                        known.add(after)
+        for (state, _), after in TRANSITIONS.items():
+            for known in reached.values():
+                if state in known:
+                    known.add(after)
     return reached
 
 
@@ -71,9 +69,7 @@ class InvariantChecker:
         self._needs: dict[str, list[tuple[int, int, str | None]]] = {}
         self.accepted: dict[tuple[str, str], str] = {}
         """The run ID that the client received for each owner and key."""
-        self.reopened: set[str] = set()
-        """The runs whose finished tasks may start again, for example after a retry or a rerun."""
-        self._semantics = WorkflowSemanticsChecker(database.connection, self.reopened, loop.violate)
+        self._semantics = WorkflowSemanticsChecker(database.connection, loop.violate)
         self.events: EventInvariantChecker | None = None
         executions.on_dispatch = self._semantics.check_dispatch
 
@@ -150,13 +146,13 @@ class InvariantChecker:
         if previous is None or previous.state is not task.state or previous.attempt != task.attempt:
             facts = (f"#{task.attempt}", f"{before}→{task.state}", task.worker or "-", task.cause or "")
             self._trace.add("store", "task", name, *facts)
-        if task.state not in _REACHABLE[before] and task.run not in self.reopened:
+        if task.state not in _REACHABLE[before]:
             self._violate(f"the task {name} went from {before} to {task.state}")
-        if previous is not None and before in FINAL_TASK_STATES and task.run not in self.reopened:
+        if previous is not None and before in FINAL_TASK_STATES:
             self._violate(f"the final task {name} changed: {previous} became {task}")
         if previous is not None and task.attempt < previous.attempt:
             self._violate(f"the task {name} went back from attempt {previous.attempt} to {task.attempt}")
-        stopped = self._runs.get(task.run, run).state in ("cancelling", "cancelled") and task.run not in self.reopened
+        stopped = self._runs.get(task.run, run).state in ("cancelling", "cancelled")
         if previous is not None and stopped and task.attempt > previous.attempt and not task.is_finally:
             self._violate(f"the task {name} of a cancelled run got the attempt {task.attempt}")
         self._check_result(name, task)
@@ -165,6 +161,12 @@ class InvariantChecker:
         if task.state is TaskState.SUCCEEDED and (task.message or "").startswith("cache hit"):
             if json.loads(task.output) not in self._executions.results:
                 self._violate(f"the cache gave {name} the output {task.output}, which no leader gave")
+        elif task.state is TaskState.SUCCEEDED and (task.message or "").startswith("reused from run "):
+            earlier = (other for other in self._tasks.values() if other.run == (task.message or "").split()[-1])
+            if (task.name, task.state, task.output) not in {
+                (other.name, other.state, other.output) for other in earlier
+            }:
+                self._violate(f"{name} has the output {task.output}, which the earlier run did not give")
         elif task.state is TaskState.SUCCEEDED and task.attempt and not task.is_internal:
             ref = AttemptRef(RunId(task.run), task.n, task.attempt)
             output = json.loads(task.output or "null")
@@ -183,9 +185,7 @@ class InvariantChecker:
         if len(keys) != len(runs):
             self._violate("two runs have one key")
         self._check_concurrency(runs.values())
-        for run, _, _, state, count, unfinished, failed, cancelled, finished_at, paused_at, *_ in runs.values():
-            if state in FINAL_RUN_STATES and paused_at is not None:
-                continue  # The run is being resumed in chunks.
+        for run, _, _, state, count, unfinished, failed, cancelled, finished_at, *_ in runs.values():
             own = by_run[run]
             if state == "accepted" and len(own) < count:
                 continue  # The run is being expanded in chunks.
@@ -198,8 +198,7 @@ class InvariantChecker:
             if (count, unfinished, failed, cancelled) != expected:
                 self._violate(f"the run {run} counts {(count, unfinished, failed, cancelled)}, its tasks {expected}")
             done = state in FINAL_RUN_STATES
-            is_between = state == "accepted" or runs[run].rerun_pending
-            if not is_between and (done != (unfinished == 0) or done != (finished_at is not None)):
+            if state != "accepted" and (done != (unfinished == 0) or done != (finished_at is not None)):
                 self._violate(f"the run {run} is {state} with {unfinished} tasks unfinished")
             if run not in self._corruption.runs:
                 self._check_needs(run, own)
@@ -230,15 +229,11 @@ class InvariantChecker:
         chained: dict[int, str | None] = {}
         for upstream, n, condition in self._needs.get(run, ()):
             need = own[upstream]
-            # A map that is waiting again will get other items.
-            if condition == "each" and upstream in maps and need.state is not TaskState.WAITING:
+            if condition == "each" and upstream in maps:
                 edges[n].append("kept")
                 if not maps[upstream]:  # The upstream map has no recorded items.
                     chained[n] = {TaskState.SKIPPED: "void", TaskState.UPSTREAM_FAILED: "broken"}.get(need.state)
-                elif (
-                    need.state in FINAL_TASK_STATES - {TaskState.SUCCEEDED, TaskState.SKIPPED}
-                    and run not in self.reopened
-                ):
+                elif need.state in FINAL_TASK_STATES - {TaskState.SUCCEEDED, TaskState.SKIPPED}:
                     chained[n] = "broken"
                 continue
             # A cancellation does not propagate along edges, because each task is cancelled individually. The exceptions
@@ -251,17 +246,8 @@ class InvariantChecker:
             edges[n].append(reference_joins.evaluate_edge(condition, need.state, need.case) if over else None)
             if condition == "each":
                 chained[n] = edges[n][-1]
-        halted = {n for upstream, n, _ in self._needs.get(run, ()) if own[upstream].state is TaskState.CANCELLED}
         for task in own.values():
-            if run in self.reopened and task.n in halted:
-                # For a task that runs again, an earlier cancellation counts but one in progress does not, so this case
-                # cannot be checked.
-                continue
-            # The task's map has a different list of items by now.
-            left_out = task.parent in lists and task.n not in lists[task.parent]
-            is_free = left_out or self._semantics.is_marked_succeeded(task)
-            # The upstream map may have run again since.
-            is_free |= run in self.reopened and task.state is TaskState.UPSTREAM_FAILED and bool(maps.get(task.n))
+            is_free = TaskFlag.OVERRIDDEN & task.flags
             if task.state is not TaskState.CANCELLED and not is_free:
                 self._check_join(task, edges[task.n], chained.get(task.n))
 
@@ -276,9 +262,7 @@ class InvariantChecker:
             own_ends = [task for task in over if task.state is not TaskState.UPSTREAM_FAILED or task.cause == "awaits"]
             bad = [task for task in own_ends if task.state not in (TaskState.SUCCEEDED, TaskState.SKIPPED)]
             name, state = f"{run}/{n}", own[n].state
-            may_need_approval = (
-                '"approve"' in own[n].policy and not own[n].flags & TaskFlag.APPROVED
-            )  # A map that runs again needs a new approval before it gets a new list.
+            may_need_approval = '"approve"' in own[n].policy and not own[n].flags & TaskFlag.PASSED_GATE
             if is_open != (state is TaskState.DEFERRED) and (
                 is_open or not (may_need_approval or own[n].wait_type == "awaits")
             ):
@@ -287,7 +271,7 @@ class InvariantChecker:
                 found = (len(items), len(over), len(bad))
                 self._violate(f"the map {name} counts {(made, ended, failed)} of its items, and has {found}")
             # A map that is chained to a `fail_fast` map gets only as many items as that map has started.
-            is_done = state is TaskState.SUCCEEDED and not self._semantics.is_marked_succeeded(own[n])
+            is_done = state is TaskState.SUCCEEDED and not own[n].flags & TaskFlag.OVERRIDDEN
             if is_done and len(over) != (made if n in chained else size):
                 self._violate(f"the map {name} succeeded with {len(over)} of {size} items")
         return {n: range(first, first + size) for n, first, size, *_ in rows}
@@ -306,8 +290,6 @@ class InvariantChecker:
             return
         if task.state is TaskState.FAILED and task.cause == "error" and not task.attempt:
             return  # The task's row was corrupted while it waited.
-        if task.state is TaskState.SKIPPED and task.cause in ("requested", "removed"):
-            return  # The operator or the task's map has skipped it.
         known = [edge for edge in edges if edge is not None]
         decided_eagerly = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
         if left and not decided_eagerly:
@@ -385,6 +367,11 @@ class InvariantChecker:
     def get_run_state(self, run: str) -> str | None:
         row = self._runs.get(run)
         return None if row is None else row[3]
+
+    def get_latest_run(self, run: str) -> str:
+        """Return the latest run of a run's chain."""
+        row = self._runs.get(run)
+        return run if row is None else row.latest_run or run
 
     def count_leftovers(self) -> dict[str, int]:
         """Return the row count of each table that should be empty at the end but is not."""

@@ -23,20 +23,16 @@ _ATTEMPTS = "SELECT cause, exit_code FROM attempts WHERE run = ? AND n = ? AND a
 class WorkflowSemanticsChecker:
     """Checks each commit, and each dispatch when its execution begins."""
 
-    def __init__(self, connection: sqlite3.Connection, reopened: set[str], violate: Callable[[str], None]) -> None:
-        self._connection, self._reopened, self._violate = connection, reopened, violate
+    def __init__(self, connection: sqlite3.Connection, violate: Callable[[str], None]) -> None:
+        self._connection = connection
+        self._violate = violate
         self._runs: dict[str, RunSnapshot] = {}
         self._tasks: dict[tuple[str, int], TaskSnapshot] = {}
         self._definitions: dict[str, dict[str, Any]] = {}
         self._corrupted: set[str] = set()
         self._last_audit_id = 0
         self._named: dict[str, set[tuple[str, str]]] = defaultdict(set)
-        """For each kind of operator command, the runs and tasks that it has named."""
-
-    def is_marked_succeeded(self, task: TaskSnapshot) -> bool:
-        """Return whether the operator has marked the task as succeeded."""
-        is_named = (task.run, task.name) in self._named["skip"]
-        return is_named and task.state is TaskState.SUCCEEDED
+        """For each kind of operator command, the chains and tasks that it has named."""
 
     def check_commit(
         self, runs: dict[str, RunSnapshot], tasks: dict[tuple[str, int], TaskSnapshot], corrupted: set[str]
@@ -65,8 +61,9 @@ class WorkflowSemanticsChecker:
         for number, run, subject, text in done:
             self._last_audit_id, detail = number, json.loads(text or "{}")
             names = detail.get("tasks", ())
-            self._named[subject] |= {(run, name) for name in names}
-            if subject == "skip" and last[run] == number and run not in self._corrupted:
+            self._named[subject] |= {(self._get_chain(run), name) for name in names}
+            is_applied = subject == "skip" and bool(own[run])  # A new linked run has no tasks yet.
+            if is_applied and last[run] == number and run not in self._corrupted:
                 expected = TaskState.SUCCEEDED if detail["succeeded"] else TaskState.SKIPPED
                 for task in map(own[run].__getitem__, names):
                     if task.state is not expected:
@@ -81,7 +78,7 @@ class WorkflowSemanticsChecker:
             if task.state in IN_FLIGHT_STATES and not task.is_internal:
                 task_spec = self._get_task_spec(task)
                 active["the run", top.get("max_parallel")] += 1
-                if "for_each" in task_spec and run.id not in self._reopened:
+                if "for_each" in task_spec:
                     active[f"its map {task.parent}", task_spec["for_each"]["max_parallel"]] += 1
         for (subject, maximum), number in active.items():
             if maximum is not None and number > maximum:
@@ -95,7 +92,7 @@ class WorkflowSemanticsChecker:
         if (
             needs_approval
             and task.attempt
-            and (task.run, self._get_map_or_task(task).name) not in self._named["approve"]
+            and (self._get_chain(task.run), self._get_map_or_task(task).name) not in self._named["approve"]
         ):
             self._violate(f"the task {name} began, and nobody approved it")
         if "checkpoint" in task_spec and previous != task:
@@ -117,7 +114,7 @@ class WorkflowSemanticsChecker:
             each = task_spec["for_each"]
             over, batch = each["over"] if "over" in each else [*range(int(each["json_lines"]))], each.get("batch")
             expected["item"] = over[index * batch :][:batch] if batch else over[index]
-        if "grow" in task_spec.get("retries", ()) and task.run not in self._reopened:
+        if "grow" in task_spec.get("retries", ()):
             late = [cause for cause, _ in self._list_attempts(task, dispatch.attempt)].count("timeout")
             first_s, max_s = (
                 int(text.removesuffix("s")) for text in (task_spec["timeout"], task_spec["retries"]["grow"]["max"])
@@ -128,6 +125,9 @@ class WorkflowSemanticsChecker:
                 self._violate(f"the order of {dispatch.ref} has the {subject} {actual[subject]}; {value} is right")
 
     # ── Lookups ──────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _get_chain(self, run: str) -> str:
+        return self._runs[run].first_run or run
 
     def _get_definition(self, run: str) -> dict[str, Any]:
         digest = self._runs[run].digest

@@ -58,7 +58,6 @@ from warrener.worker.models import WorkerIdentity
 from warrener.worker.service import WorkerService
 from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.handlers import chunked_writes, run_commands
 from warrener_services.scheduler.lifecycle import expansion
 from warrener_services.scheduler.loop.service import SchedulerService
 
@@ -185,7 +184,7 @@ class Simulator:
             await SqlStore(InlineSqliteDriver(self.database.engine)).transact(
                 lambda tx: producers.set_up(tx, self.shards)
             )
-            self.checks.events = EventInvariantChecker(self.database.connection, self.loop, self.checks.reopened)
+            self.checks.events = EventInvariantChecker(self.database.connection, self.loop)
         for service in self.services:
             self._start(service)
         client = self._admin = self._make_client()
@@ -624,11 +623,8 @@ class Simulator:
 
 @contextmanager
 def _maybe_force_chunking(rng: Random) -> Iterator[None]:
-    """In some seeds, treat every run as large, so that it is expanded or resumed in chunks of one or two tasks."""
+    """In some seeds, treat every run as large, so that it is expanded in chunks of one or two tasks."""
     with contextlib.ExitStack() as patches:
-        if rng.random() < 0.5:
-            patches.enter_context(patch.object(run_commands, "LARGE_RUN_TASKS", 0))
-            patches.enter_context(patch.object(chunked_writes, "CHUNK_TASKS", rng.choice((1, 2))))
         if rng.random() < 0.25:
             patches.enter_context(patch.multiple(expansion, LARGE_RUN_TASKS=0, CHUNK_ROWS=rng.choice((1, 2))))
         yield

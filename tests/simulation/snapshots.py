@@ -28,7 +28,8 @@ class RunSnapshot(NamedTuple):
     params: str
     concurrency: str | None
     max_runs: int | None
-    rerun_pending: bool | None
+    first_run: str | None
+    latest_run: str | None
 
 
 @dataclass(frozen=True, slots=True)

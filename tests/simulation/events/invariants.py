@@ -10,7 +10,7 @@ from typing import Any
 from tests.simulation.events.producers import OUTCOMES, RAW, SUBSCRIPTION_TOPIC
 from tests.simulation.loop import SimLoop
 from tests.simulation.store import START_TIME
-from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
 
 _MAX_CLOCK_SKEW_S = 6
 _MET = {
@@ -37,7 +37,9 @@ _CACHE_LOOKUPS = "SELECT ticket, coalesce(progress ->> '$[0].counted', condition
 _DIRECT_HITS = """SELECT subject || ' ' || at, 'hits' FROM inbox_items WHERE type = 'result_used' AND body ->> '$[6]'"""
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL AND name NOT LIKE '%][]'"""
-_PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
+_PRODUCERS = f"""SELECT run, t.name,
+    t.state = 'succeeded' AND NOT t.flags & {TaskFlag.OVERRIDDEN.value}
+        AND coalesce(t.message, '') NOT LIKE 'reused from%',
     (SELECT count(*) FROM versions v WHERE v.run = t.run AND v.task = t.name) FROM tasks t JOIN runs r ON r.id = t.run
     WHERE json_valid(spec) AND spec -> '$.data.produces' NOT NULL"""
 
@@ -45,8 +47,9 @@ _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
 class EventInvariantChecker:
     """Checks the event processor's invariants after each commit and at the end."""
 
-    def __init__(self, connection: sqlite3.Connection, loop: SimLoop, reopened: set[str]) -> None:
-        self._connection, self._loop, self._reopened = connection, loop, reopened
+    def __init__(self, connection: sqlite3.Connection, loop: SimLoop) -> None:
+        self._connection = connection
+        self._loop = loop
         self._cache_lookups: dict[str, str | None] = {}
         self._ended: set[tuple[str, int | None, str]] = set()
         self._ends = Counter[tuple[str, int | None, str]]()
@@ -60,9 +63,7 @@ class EventInvariantChecker:
                 self._loop.violate(f"the wait {name} sleeps, and its {what} has come")
         self._cache_lookups.update(self._query(f"{_CACHE_LOOKUPS} UNION ALL {_DIRECT_HITS}"))
         before, self._ended = self._ended, {*self._query(_ENDS)}
-        # A large run that was queued to restart has its final state again while it is being reopened.
-        reopening = self._query("SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL AND paused_at NOT NULL")
-        self._ends.update(self._ended - before - {*reopening})
+        self._ends.update(self._ended - before)
 
     def list_violations(self) -> list[str]:
         """Return a description of everything that is wrong or still incomplete."""
@@ -77,7 +78,7 @@ class EventInvariantChecker:
             if has != expected
         ]
         for run, task, has_succeeded, versions in self._query(_PRODUCERS):
-            if versions != has_succeeded and run not in self._reopened:
+            if versions != has_succeeded:
                 found.append(f"{run}/{task} has announced {versions} versions")
         return found + self._check_subscription()
 
@@ -104,8 +105,7 @@ class EventInvariantChecker:
             (event["run"], event.get("n"), event["state"]) for event in events if event["state"] in FINAL_TASK_STATES
         )
         found = [f"the subscription misses {end}" for end in self._ends - reported]
-        # A reopened task may finish again within a single commit.
-        found += [f"the subscription repeats {end}" for end in reported - self._ends if end[0] not in self._reopened]
+        found += [f"the subscription repeats {end}" for end in reported - self._ends]
         versions = sorted(event["offset"] for event in events if event["topic"] == "data")
         if versions != self._query_sorted("SELECT offset FROM versions"):
             found.append(f"the subscription has the versions {versions}, and the store others")

@@ -228,8 +228,8 @@ def _apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> N
     tick.tasks.replace_spec(helper, dump_json({FILES_FIELD: {}}), templated=False)  # It is large, and of no more use.
     for row in waiters:
         answer = answers.get(row.n)
-        if answer is not None and answer.change is not None:
-            tick.update_wait_state(row, input_change=answer.change)
+        if answer is not None and (answer.digest or answer.change is not None):
+            tick.update_wait_state(row, input_change=answer.change or "")
         if answer is not None and answer.missing:
             _record_missing(tick, row, helper, answer.missing, "")
         elif answer is not None and answer.digest:

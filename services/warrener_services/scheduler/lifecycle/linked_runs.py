@@ -124,7 +124,7 @@ def check_selected(tick: Tick, row: TaskRow) -> bool:
     else:
         tick.tasks.set_flag(row, TaskFlag.NOT_REPEATED)
         message = f"it has no result, and was not selected; to run it, use `warrener rerun {row.run}`"
-        tick.fail(row, FailureCause.CANCELLED, message)
+        tick.fail(row, FailureCause.REJECTED, message)
     return False
 
 
