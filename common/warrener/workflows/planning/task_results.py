@@ -102,10 +102,11 @@ def _build_map_result(
     results |= {
         task.n: (task.state, task.output) for task in dirty_tasks.values() if task.run == row.run and task.n in items
     }
-    outputs = [output if state is TaskState.SUCCEEDED and output else "null" for state, output in results.values()]
+    in_order = [results[n] for n in sorted(results)]  # Items that are not stored yet come in the order of their ends.
+    outputs = [output if state is TaskState.SUCCEEDED and output else "null" for state, output in in_order]
     outputs = [dump_json(parse_output(output)) if f'"{PREVIEW}"' in output else output for output in outputs]
     _check_length(name, len(outputs), sum(map(len, outputs)), MAX_SPEC_BYTES)
-    states = [state.value for state, _ in results.values()]
+    states = [state.value for state, _ in in_order]
     return {"state": state.value, "output": json.loads(f"[{','.join(outputs)}]"), "states": states}
 
 
