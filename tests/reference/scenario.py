@@ -425,7 +425,9 @@ class Scenario:
             if event.n is None:
                 self._handle_run_event(event)
             elif event.state == "succeeded" and event.task:
-                self._locate(event.run).reusable.add(event.task)
+                run = self._locate(event.run)
+                run.planned_id = event.run
+                run.reusable.add(event.task)
             elif event.message and not event.message.startswith("injected"):
                 run = self._locate(event.run)
                 self._note(f"    {run.name}/{event.task} is {event.state}: {event.message}")
@@ -435,7 +437,6 @@ class Scenario:
             if dispatch.ref not in self.attempts:
                 self._note(f"    dispatched: {run.name}/{task}")
                 self.attempts[dispatch.ref] = Attempt(dispatch, run, task)
-                run.planned_id = dispatch.run
                 self._expect_repetition_downstream(run, task)
                 # Any cancellation ends the pause of the run that it reaches, so that the run's teardown can proceed.
                 if not (

@@ -51,7 +51,7 @@ class RunRow:
     halted: bool | None = None
     """Whether a failure has halted the run."""
     outcome: str | None = None
-    """`succeeded` or `failed`, if the run's driver has reported a result."""
+    """`succeeded` or `failed`, if the run's driver has reported a result, or a linked run has left out a task."""
     groups: str | None = None
     """The values of `max_parallel` in the workflow, as JSON. The key is `""` for all tasks, and `m[]` for a map."""
     max_parallel: int | None = None

@@ -35,7 +35,7 @@ from warrener.cache.result_cache import CHANGED_OUTPUTS_REASON
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import RerunMode
+from warrener.core.run_states import RerunMode, RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_states import SkipReason, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
@@ -111,21 +111,42 @@ def override_result(tick: Tick, row: TaskRow, output: str | None) -> None:
 
 def check_selected(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task may go on. It fails instead if it has no result, and a user has selected other tasks."""
-    mode = tick.runs.read(row.run).rerun_mode
-    if mode is None or TaskFlag.FORCED in row.flags or row.for_each or row.policy.is_call or not _is_reusable(row):
+    run = tick.runs.read(row.run)
+    if run.rerun_mode is None or TaskFlag.FORCED in row.flags or row.policy.is_call or not _is_reusable(row):
         return True
-    if (history := _find_history(tick, row)) is None or (not history.rows and mode != RerunMode.ONLY):
-        return True  # A new task, such as an item for a new file, is needed like any changed input.
+    if (history := _find_history(tick, row)) is None:
+        return True
     earlier = history.predecessor
-    if earlier is not None and (earlier.state is TaskState.SUCCEEDED or _is_final_failure(tick, earlier)):
+    if earlier is not None and earlier.state is TaskState.SUCCEEDED:
         return True
     if earlier is not None and earlier.has_failed:
+        if row.for_each or _is_final_failure(tick, earlier):
+            return True
         _inherit_failure(tick, row, earlier)
-    else:
-        tick.tasks.set_flag(row, TaskFlag.NOT_REPEATED)
-        message = f"it has no result, and was not selected; to run it, use `warrener rerun {row.run}`"
-        tick.fail(row, FailureCause.REJECTED, message)
+        return False
+    is_new_or_item = not history.rows or row.parent is not None  # An item may be for a new file, for example.
+    if (is_new_or_item and run.rerun_mode != RerunMode.ONLY) or (row.for_each and _may_have_forced_items(tick, row)):
+        return True
+    _leave_out(tick, row)
     return False
+
+
+def _may_have_forced_items(tick: Tick, row: TaskRow) -> bool:
+    run = tick.runs.read(row.run)
+    graph = get_dependency_graph(tick, row.run)
+    selected = {graph.numbers.get(name.partition("[")[0]) for name in run.selected_names}
+    upstream = [] if run.rerun_mode == RerunMode.ONLY else graph.list_upstream(row.n)
+    return row.n in selected or any(task.n in selected for task in upstream)
+
+
+def _leave_out(tick: Tick, row: TaskRow) -> None:
+    """Fail a task that has not run, and its run, even if the task is allowed to fail."""
+    tick.tasks.set_flag(row, TaskFlag.NOT_REPEATED)
+    message = f"it has no result, and was not selected; to run it, use `warrener rerun {row.run}`"
+    tick.fail(row, FailureCause.REJECTED, message)
+    row.excused = None
+    if (run := tick.runs.get_for_update(row.run)) is not None:
+        run.outcome = RunState.FAILED
 
 
 def _has_forced_dependency(tick: Tick, row: TaskRow) -> bool:
