@@ -34,7 +34,8 @@ _FORBIDDEN_ROWS = {
         AND id NOT IN (SELECT run FROM deliveries WHERE run NOT NULL)""",
 }
 _CACHE_LOOKUPS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
-_DIRECT_HITS = """SELECT subject || ' ' || at, 'hits' FROM inbox_items WHERE type = 'result_used' AND body ->> '$[6]'"""
+_DIRECT_HITS = """SELECT i.subject || ' ' || i.at || ' ' || u.key || ' ' || u.value, 'hits'
+    FROM inbox_items i, json_each(i.body, '$[1]') u WHERE i.type = 'results_used' AND u.value ->> '$[3]'"""
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL AND name NOT LIKE '%][]'"""
 _PRODUCERS = f"""SELECT run, t.name,
