@@ -299,6 +299,7 @@ def _get_named_task(tick: Tick, run: RunRow, command: RunCommand) -> TaskRow:
         InvalidStateError: If the run has no such task.
     """
     (name,) = json.loads(command.detail or "{}")["tasks"]
+    name = sanitize_for_storage(name)
     recent = [row for row in tick.tasks.list_changed_in_run(run.id) if row.name == name]
     stored = [TaskRef(run.id, n) for n in tick.tx.tasks.get_numbers_by_name(run.id, [name]).values()]
     for row in (*recent, *map(tick.tasks.get_current, tick.tx.tasks.load(stored).values())):

@@ -59,7 +59,6 @@ _ADVICE: dict[str, str] = {
     RunWindowMemberState.BEFORE_FIRST: "before_first: ignore",
     RunWindowMemberState.SKIPPED: "skipped: ok",
 }
-"""A rejected restart produces no event, so the window is checked again after this interval."""
 _MAX_ROWS = 5 * MAX_WINDOW_MEMBERS
 _Member = tuple[str, RunId | None]
 """The `RunWindowMemberState` or `RunState` of a member, and its run if it has one."""
