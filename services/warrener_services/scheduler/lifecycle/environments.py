@@ -119,10 +119,11 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
 
 def pin_environment(tick: Tick, row: TaskRow, earlier: TaskRow) -> None:
     """Make an unchanged env task of a linked run provide the packages with which the earlier results were computed."""
-    jobs = (job for _, _, job in tick.tx.tasks.list_successors([earlier.ref]))
+    selected = tick.runs.read(row.run).selected_names
+    jobs = (job for _, _, job in tick.tx.tasks.list_successors([earlier.ref]) if job.name not in selected)
     is_unchanged = not row.templated and _build_spec(row, is_pinned=False) == _build_spec(earlier, is_pinned=False)
     was_pinned = "pinned_digest" in earlier.parse_spec()
-    if is_unchanged and (was_pinned or any(map(_may_have_work, jobs))):
+    if is_unchanged and any(was_pinned or _may_have_work(job) for job in jobs):
         tick.tasks.replace_spec(row, dump_json(_build_spec(earlier, is_pinned=True)), templated=False)
 
 

@@ -161,7 +161,7 @@ def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
     if row.cache_miss is not None or TaskFlag.FORCED in row.flags or (history := _find_history(tick, row)) is None:
         return True
     earlier = history.predecessor
-    if row.kind == TaskKind.ENV and earlier is not None and earlier.state is TaskState.SUCCEEDED:
+    if row.kind == TaskKind.ENV and earlier is not None:
         pin_environment(tick, row, earlier)
     try:
         if _is_reusable(row) and earlier is not None and not _check_predecessor(tick, row, earlier):
@@ -177,6 +177,8 @@ def inherit_start_gate(tick: Tick, row: TaskRow) -> None:
     if not row.policy.has_start_gate or TaskFlag.FORCED in row.flags or (history := _find_history(tick, row)) is None:
         return
     for earlier in history.rows:
+        if TaskFlag.FORCED not in earlier.flags and tick.runs.read(earlier.run).rerun_mode == RerunMode.ONLY:
+            continue  # It has passed the gate unchecked, so an older row says what was approved.
         is_used_up = earlier.state is TaskState.SUCCEEDED and not row.for_each and row.kind != TaskKind.SWITCH
         has_same_gate = (earlier.policy.approve, earlier.policy.delay_s) == (row.policy.approve, row.policy.delay_s)
         if TaskFlag.PASSED_GATE in earlier.flags and not is_used_up and has_same_gate:
@@ -214,6 +216,8 @@ def _check_predecessor(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         return False
     body = _render(tick, row)
     if (is_final or body.get("checkpoint") is not None) and _is_same_work(tick, row, earlier):
+        # The check of the inputs would otherwise pin the run to any site.
+        is_at_same_site = earlier.attempt > 0 and pin_like_run(tick, row, tick.runs.read(earlier.run))
         state = row.wait_state
         if row.kind == TaskKind.JOB and earlier.attempt and state.input_change is None and not state.is_uncacheable:
             request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
@@ -223,7 +227,7 @@ def _check_predecessor(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         elif is_final:
             _inherit_failure(tick, row, earlier)
             return False
-        elif earlier.attempt and pin_like_run(tick, row, tick.runs.read(earlier.run)):
+        elif is_at_same_site:
             tick.update_wait_state(row, checkpoint_owner=earlier.wait_state.checkpoint_owner or earlier.ref)
     if TaskFlag.FORCED in earlier.flags:  # The user's request for a new result is still open.
         tick.tasks.set_flag(row, TaskFlag.FORCED)
@@ -275,7 +279,8 @@ def _build_hit(earlier: TaskRow) -> CacheHit:
 
 def _resolve_failure_alert(tick: Tick, history: _History) -> None:
     for earlier in history.rows:
-        if earlier.has_failed and not earlier.excused and (alert := build_rerun_alert(earlier)) is not None:
+        has_alerted = earlier.has_failed and not earlier.excused and TaskFlag.NOT_REPEATED not in earlier.flags
+        if has_alerted and (alert := build_rerun_alert(earlier)) is not None:
             tick.alert(alert)
 
 
@@ -330,7 +335,8 @@ def _is_predecessor(row: TaskRow, run: RunRow) -> bool:
         return False
     if run.rerun_mode == RerunMode.ONLY and TaskFlag.CACHE_HIT in row.flags:
         return False  # It has kept its result unchecked, so its own spec and dependencies say nothing about that.
-    return row.has_executed or row.has_failed or bool(row.flags & (TaskFlag.FORCED | TaskFlag.OVERRIDDEN))
+    has_own_failure = row.has_failed and row.cause != FailureCause.ENV  # A failed build says nothing about the job.
+    return row.has_executed or has_own_failure or bool(row.flags & (TaskFlag.FORCED | TaskFlag.OVERRIDDEN))
 
 
 def _list_earlier_runs(tick: Tick, run: RunRow) -> list[EarlierRun]:
