@@ -53,7 +53,7 @@ from warrener.messages.dispatches import (
     WorkerSlotLimit,
 )
 from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
-from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
+from warrener.messages.files import FILES_FIELD, FilesRequest, InputQuery, TaskFiles
 from warrener.messages.heartbeats import Heartbeat, HeartbeatAttempt, HeartbeatRequest
 from warrener.messages.reports import AttemptClaim, AttemptOutcome, AttemptReport, ClaimBatch, ReportBatch
 from warrener.messages.signing import (
@@ -244,7 +244,13 @@ class FakeWorker:
 def answer_file_request(dispatch: Dispatch) -> Any:
     """Return the output of a helper task, for a worker whose jobs have no inputs."""
     request = FilesRequest.model_validate(dispatch.body[FILES_FIELD])
-    return "f" * 64 if request.merge else [{"n": query.n, "digest": NO_FILES.input_digest} for query in request.queries]
+    return "f" * 64 if request.merge else [*map(_answer_query, request.queries)]
+
+
+def _answer_query(query: InputQuery) -> dict[str, Any]:
+    if query.time_s is not None and not query.is_linked:
+        return {"n": query.n, "change": ""}
+    return {"n": query.n, "digest": NO_FILES.input_digest}
 
 
 def make_job_worker(name: str, *, slots: int = 1, instance_id: str = "b1") -> FakeWorker:

@@ -210,15 +210,13 @@ def test_edit_in_the_run_directory_reaches_no_job(harness: CacheHarness, env: An
 def test_run_directory_of_a_rerun_has_only_the_new_files(harness: CacheHarness) -> None:
     tasks = {"m": step("out/{{ item }}", inputs=["data/{{ item }}"], for_each=["A", "B"])}
     harness.run(tasks)
-    directory = harness.get_output_path(".")
-    old = (directory / "out/A").read_text()
-    harness.write("../site/runs/" + harness.last_run + "/.checkpoints/1/state", "kept")
+    old = harness.get_output_path("out/A").read_text()
     harness.write("data/A", "2")
     (harness.project / "data/B").unlink()
-    harness.send_command(harness.last_run, "rerun", tasks=["m"])
+    harness.last_run = harness.rerun(harness.last_run, "m")
     harness.finish()
     assert harness.get_output_path("out/A").read_text() != old
-    assert [*read_directory(directory, ignored=())] == [".checkpoints/1/state", "out/A"]
+    assert [*read_directory(harness.get_output_path("."), ignored=())] == ["out/A"]
 
 
 def test_hit_keeps_a_result_alive_when_older_runs_are_removed(harness: CacheHarness) -> None:
@@ -301,7 +299,7 @@ def test_forced_tasks_replace_their_results_in_maps(harness: CacheHarness, how: 
     if how == "force":
         ran = harness.run(tasks, force=True)
     else:
-        harness.send_command(harness.last_run, "rerun", tasks=["a", "i"])
+        harness.last_run = harness.rerun(harness.last_run, "a", "i")
         ran = harness.finish()
     assert ran == dict.fromkeys(("a", "m[x]", "i"), FORCED)
     assert harness.dry_run(tasks)["a"].reason == f"computed by {harness.last_run}/a"
@@ -313,7 +311,7 @@ def test_resuming_a_cancelled_run_uses_the_cache(harness: CacheHarness) -> None:
     harness.send_command(run, "cancel")
     harness.advance_and_settle(seconds=60)
     assert harness.get_run(run).state == "cancelled"
-    harness.send_command(run, "rerun")
+    run = harness.rerun(run)
     assert (harness.finish(), harness.get_run(run).state) == ({}, "succeeded")
 
 
@@ -429,7 +427,7 @@ def test_rerun_does_not_read_outputs_of_later_tasks(harness: CacheHarness, later
     first = step("out", "genome", inputs=["data/*", "genome"], argv=["python", "plot.py"])
     harness.run({"a": first, **later})
     files = {name: harness.get_output_path(name).read_text() for name in ("out", "genome")}
-    harness.send_command(harness.last_run, "rerun", tasks=["a"])
+    harness.last_run = harness.rerun(harness.last_run, "a")
     assert "a" in harness.finish()
     assert {name: harness.get_output_path(name).read_text() for name in files} == files
 

@@ -236,7 +236,7 @@ def test_rerun_computes_again_and_stores_the_result_under_its_new_key(events_har
     run = events_harness.start_run({"a": call(), "b": call(cache=True, args={"n": "{{ tasks.a.output }}"})})
     for upstream, result in ((1, "old"), (2, "of 2"), (1, "of 1")):
         if result != "old":
-            events_harness.send_command(run, "rerun", tasks=["a"])
+            run = events_harness.rerun(run, "a")
         events_harness.finish_attempts(output=upstream)
         events_harness.finish_attempts(output=result)
     assert [events_harness.get_task(submit_cached(events_harness, n)).output for n in (1, 2)] == ['"of 1"', '"of 2"']

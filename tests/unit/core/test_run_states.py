@@ -33,12 +33,8 @@ def test_only_run_transitions_in_table_are_allowed(state: RunState, transition: 
             apply_run_transition(state, transition)
 
 
-def test_only_reopen_replan_and_queue_leave_final_state() -> None:
-    assert {transition for (state, transition) in RUN_TRANSITIONS if state in FINAL_RUN_STATES} == {
-        RunTransition.REOPEN,
-        RunTransition.REPLAN,
-        RunTransition.QUEUE,
-    }
+def test_no_transition_leaves_a_final_state() -> None:
+    assert {state for state, _ in RUN_TRANSITIONS} & FINAL_RUN_STATES == set()
 
 
 @given(failed=COUNTS, cancelled=COUNTS, state=st.sampled_from([RunState.RUNNING, RunState.CANCELLING]))

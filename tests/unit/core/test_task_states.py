@@ -27,12 +27,8 @@ def test_only_transitions_in_table_are_allowed(state: TaskState) -> None:
                 apply_transition(state, transition)
 
 
-def test_only_reopening_leaves_a_final_state() -> None:
-    assert {transition for state, transition in TRANSITIONS if state in FINAL_TASK_STATES} == {TaskTransition.REOPEN}
-    assert {state for state, transition in TRANSITIONS if transition is TaskTransition.REOPEN} <= FINAL_TASK_STATES
-    assert {after for (_, transition), after in TRANSITIONS.items() if transition is TaskTransition.REOPEN} == {
-        TaskState.WAITING
-    }
+def test_no_transition_leaves_a_final_state() -> None:
+    assert {state for state, _ in TRANSITIONS} & FINAL_TASK_STATES == set()
 
 
 def test_every_state_can_be_reached_from_waiting() -> None:

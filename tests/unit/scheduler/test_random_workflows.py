@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from contextlib import nullcontext
+from contextlib import suppress
 from random import Random
 from typing import Any
 
@@ -12,8 +12,8 @@ import pytest
 
 from tests.support import random_workflows
 from tests.support.sampling import case_count, sample
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, force_chunking
-from warrener.core.errors import FailureCause
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
+from warrener.core.errors import ConflictError, FailureCause
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import TaskKind
@@ -22,10 +22,11 @@ from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener_services.scheduler.lifecycle import expansion
 
 _SEEDS = range(int(os.environ.get("TEST_WORKFLOWS", "2000")))
 _MAX_STEPS = 400
-_COMMANDS: tuple[CommandAction, ...] = ("cancel", "pause", "resume", "rerun", "rerun", "skip", "change")
+_COMMANDS: tuple[CommandAction, ...] = ("cancel", "pause", "resume", "skip", "change")
 
 
 class RandomRun:
@@ -84,16 +85,28 @@ class RandomRun:
         self._harness.advance(seconds=seconds)
         self._harness.deliver(self._caller.heartbeat(), self._stager.heartbeat())
 
-    def send_random_command(self, run: RunId) -> None:
-        """Send a random command for the run or one of its tasks."""
+    def send_random_command(self, run: RunId) -> RunId:
+        """Send a random command for the run or one of its tasks, and return the latest run of its chain."""
         what = self._rng.choice(_COMMANDS)
-        name = self._rng.choice([*self._harness.get_states(run)])
-        if what == "skip" or (what == "rerun" and self._rng.random() < 0.6):
-            self.send_command(run, what, tasks=[name], cancel=True, succeeded=self._rng.random() < 0.5)
+        names = [name for name in self._harness.get_states(run) if not name.endswith("[]")]
+        tasks = self._rng.sample(names, min(1, len(names)))
+        if self._harness.get_run(run).is_finished:
+            with suppress(ConflictError):
+                return self._continue_randomly(run, tasks)
+        elif what == "skip" and tasks:
+            self.send_command(run, what, tasks=tasks, succeeded=self._rng.random() < 0.5)
         elif what == "change":
             self.send_command(run, what, priority=self._rng.randrange(10))
-        else:
+        elif what != "skip":
             self.send_command(run, what)
+        return run
+
+    def _continue_randomly(self, run: RunId, tasks: list[str]) -> RunId:
+        how = self._rng.choice(["rerun", "from", "only", "skip"]) if tasks else "rerun"
+        self.history.append(f"{how} {tasks} in a linked run")
+        if how == "skip":
+            return self._harness.skip_failed(run, tasks[0], succeeded=self._rng.random() < 0.5)
+        return self._harness.request_rerun(run, *([] if how == "rerun" else tasks), only=how == "only")
 
     def send_command(self, run: RunId, what: CommandAction, **detail: Any) -> None:
         self.history.append(f"{what} {detail}")
@@ -125,29 +138,31 @@ def test_every_run_finishes_and_succeeds_once_nothing_fails(seed: int, monkeypat
     rng = Random(seed)
     harness, caller = SchedulerHarness(seed=seed + 1), FakeWorker("caller", slots=50)
     harness.add_workers(caller)
-    with force_chunking(monkeypatch) if seed % 2 else nullcontext():
-        scenario = RandomRun(harness, caller, rng)
-        run = scenario.begin()
-        if run is None:
-            return
-        for _ in range(rng.randrange(2, 25)):
-            what = rng.random()
-            if what < 0.6:
-                scenario.step()
-            elif what < 0.75:
-                scenario.pass_time()
-            elif what < 0.8:
-                scenario.crash()
-            else:
-                scenario.send_random_command(run)
-        scenario.send_command(run, "resume")
-        state, scenario.failure_rate = scenario.run_to_completion(run), 0
-        # Leave out map items, because a map may have different items by now.
-        written = [name for name in harness.get_states(run) if "[" not in name]
-        # The last rerun names all tasks, to include those that the operator skipped.
-        for detail in ({}, {}, {"tasks": written}):
-            if state != RunState.SUCCEEDED:
-                scenario.send_command(run, "rerun", **detail)
-                state = scenario.run_to_completion(run)
-        assert state == RunState.SUCCEEDED, (scenario.history, harness.get_states(run))
-        harness.check_invariants()
+    if seed % 2:
+        monkeypatch.setattr(expansion, "LARGE_RUN_TASKS", 0)
+        monkeypatch.setattr(expansion, "CHUNK_ROWS", 1)
+    scenario = RandomRun(harness, caller, rng)
+    run = scenario.begin()
+    if run is None:
+        return
+    for _ in range(rng.randrange(2, 50)):
+        what = rng.random()
+        if what < 0.6:
+            scenario.step()
+        elif what < 0.75:
+            scenario.pass_time()
+        elif what < 0.8:
+            scenario.crash()
+        else:
+            run = scenario.send_random_command(run)
+    scenario.send_command(run, "resume")
+    state, scenario.failure_rate = scenario.run_to_completion(run), 0
+    # Leave out map items, because a map may have different items by now.
+    written = [name for name in harness.get_states(harness.get_run(run).chain_id) if "[" not in name]
+    # The last rerun names all tasks, to include those that the operator skipped.
+    for named in ([], [], written):
+        if state != RunState.SUCCEEDED:
+            run = harness.rerun(run, *named)
+            state = scenario.run_to_completion(run)
+    assert state == RunState.SUCCEEDED, (scenario.history, harness.get_states(run))
+    harness.check_invariants()

@@ -5,6 +5,7 @@ The in-memory state must always match the database, and every run must finish.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
@@ -15,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from tests.support.sampling import case_count
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.broker.base import BrokerDelivery
-from warrener.core.errors import FailureCause
+from warrener.core.errors import ConflictError, FailureCause
 from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_kinds import TaskKind
@@ -67,7 +68,6 @@ class SchedulerMachine(RuleBasedStateMachine):
         self.delivered: list[BrokerDelivery] = []
         self.keys = 0
         self.ended: dict[TaskRef, tuple[TaskState, int, str | None]] = {}
-        self.reopened: set[RunId] = set()
         self.harness.add_workers(*self.workers[:4])
 
     def teardown(self) -> None:
@@ -158,16 +158,11 @@ class SchedulerMachine(RuleBasedStateMachine):
             )
 
     @rule(which=PICK)
-    def retry(self, which: int) -> None:
+    def rerun(self, which: int) -> None:
         runs = self.harness.list_runs()
         if runs:
-            run = self._pick(runs, which)
-            self.reopened.add(run)
-            self.harness.transact(
-                lambda tx: tx.write(
-                    ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", self.harness.now)]))
-                )
-            )
+            with suppress(ConflictError):  # The run is active, or has succeeded.
+                self.harness.request_rerun(self._pick(runs, which))
 
     @rule(which=st.lists(PICK, min_size=1, max_size=5))
     @precondition(lambda self: self.delivered)
@@ -224,11 +219,9 @@ class SchedulerMachine(RuleBasedStateMachine):
             for row in self._tasks(run):
                 now = (row.state, row.attempt, row.output)
                 before = self.ended.get(row.ref, now)
-                assert before == now or (run in self.reopened and before[0] is not TaskState.SUCCEEDED)
+                assert before == now
                 if row.state in FINAL_TASK_STATES:
                     self.ended[row.ref] = now
-                else:
-                    self.ended.pop(row.ref, None)
 
     # ── Teardown ──────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -10,8 +10,6 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 
 
@@ -64,10 +62,7 @@ def test_grown_timeout_survives_restart_and_is_reset_by_manual_retry(
     harness.add_workers(worker)
     assert fail_attempt(harness, worker, FailureCause.TIMEOUT) == 300
     assert harness.get_task(run).state is TaskState.FAILED
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=1)
+    run = harness.rerun(run)
     assert fail_attempt(harness, worker, FailureCause.TIMEOUT) == 60
 
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from tests.support.cluster_harness import ClusterHarness, sleep_job, sleep_jobs
 from tests.support.sampling import case_count, sample
+from warrener.core.errors import ConflictError
 from warrener.core.ids import RunId
 from warrener.scheduling.limits import StartRateLimit
 
@@ -159,8 +161,12 @@ class LimitFaultScenario:
             case "worker":
                 cluster.kill(*cluster.workers)
                 cluster.add_worker(f"w{cluster.now_s:.0f}", 9)
-            case what:
-                cluster.send_command(self.rng.choice([*self.runs]), what)
+            case "rerun":
+                run = self.rng.choice([*self.runs])
+                with suppress(ConflictError):  # The run is active, or has succeeded.
+                    self.runs[cluster.first_scheduler.request_rerun(run)] = self.runs[run]
+            case _:
+                cluster.send_command(self.rng.choice([*self.runs]), "cancel")
 
     def check_limits_and_finished(self) -> bool:
         """Assert that no limit is exceeded, and return whether all runs have finished."""

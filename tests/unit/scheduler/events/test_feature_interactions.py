@@ -30,7 +30,7 @@ def test_change_keeps_wait_timeout_running_but_retry_restarts_it(
     events_harness.send_command(run, "change", priority=9)
     events_harness.advance_and_settle(minutes=10)
     assert events_harness.get_run(run).state == "failed"
-    events_harness.send_command(run, "rerun")
+    run = events_harness.rerun(run)
     events_harness.advance_and_settle(minutes=50)
     assert events_harness.get_run(run).state == "running"
 
@@ -38,25 +38,21 @@ def test_change_keeps_wait_timeout_running_but_retry_restarts_it(
 def test_waiting_task_uses_new_output_of_dependency_rerun_alone(events_harness: EventsHarness) -> None:
     run = events_harness.start_run({"a": call(), "b": call(awaits={"dataset": "d/{{ tasks.a.output }}"})})
     events_harness.finish_attempts(output=1)
-    events_harness.send_command(run, "rerun", tasks=["a"], skip_downstream=True)
+    events_harness.send_command(run, "cancel")
+    run = events_harness.rerun(run, "a", only=True)
     events_harness.finish_attempts(output=2)
+    run = events_harness.rerun(run)
     assert "d/2 (not announced)" in events_harness.explain(run, "b")
 
 
-@pytest.mark.parametrize("how", ["rerun", "join"])
-def test_result_is_not_cached_under_key_of_different_work(events_harness: EventsHarness, how: str) -> None:
+def test_result_is_not_cached_under_key_of_different_work(events_harness: EventsHarness) -> None:
     cached = {"cache": True, "argv": ["echo", "{{ tasks.a.output | default('old') }}"]}
     # The only job worker is too small at first, so that `b` stays ready after its lookup.
     events_harness.add_workers(worker := make_job_worker("j"))
     cached["slots"] = 2
-    if how == "rerun":
-        run = events_harness.start_run({"a": call(), "b": cached})
-        events_harness.finish_attempts(output="old")
-        events_harness.send_command(run, "rerun", tasks=["a"], skip_downstream=True)
-    else:
-        events_harness.start_run({"a": call(delay=5), "c": call(), "b": {**cached, "needs": ["a", "c"], "join": "any"}})
-        events_harness.finish_attempts()
-        events_harness.advance_and_settle(seconds=5)
+    events_harness.start_run({"a": call(delay=5), "c": call(), "b": {**cached, "needs": ["a", "c"], "join": "any"}})
+    events_harness.finish_attempts()
+    events_harness.advance_and_settle(seconds=5)
     events_harness.finish_attempts(output="new")
     worker.slots = 2
     events_harness.settle()
@@ -119,8 +115,8 @@ def test_window_without_runs_is_not_satisfied_when_day_ends(events_harness: Even
     run = events_harness.start_run({"a": call(awaits={**TODAY, "timeout": "1d"})})
     events_harness.advance_and_settle(days=1)
     assert events_harness.get_task(run).cause == "timeout"
-    events_harness.send_command(run, "rerun")
-    assert events_harness.get_task(run).state == "deferred"
+    run = events_harness.rerun(run)
+    assert events_harness.get_task(run).state == "upstream_failed"
 
 
 def test_occurrence_dropped_by_redeploy_counts_as_skipped_in_window(

@@ -11,9 +11,7 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, job, run_sync
 from warrener.core.errors import InvalidRequestError
 from warrener.core.timezones import get_timezone
-from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.queries import retention
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.timetables.relative_windows import parse_window
 
@@ -120,10 +118,10 @@ def test_failed_run_fails_waiting_tasks_unless_they_wait_for_rerun(events_harnes
         "deferred",
     )
     assert up in events_harness.get_task(run, 1).message
+    up = events_harness.rerun(up)
+    run = events_harness.rerun(run)
     # This later run is not a member of the windows, which are already resolved.
     events_harness.start_run({"a": call()}, "up")
-    for one in (up, run):
-        events_harness.send_command(one, "rerun")
     events_harness.finish_attempts(up)
     assert (events_harness.get_task(run).state, events_harness.get_task(waiting_for_rerun).state) == (
         "dispatched",
@@ -333,24 +331,20 @@ def test_window_waits_for_retry(events_harness: EventsHarness, runs: str) -> Non
     for report in ({}, {"cause": "error"}):
         events_harness.finish_attempts(up := events_harness.start_run({"a": call()}, "up"), **report)
         events_harness.advance_and_settle()
-    events_harness.send_command(up, "rerun")
+    up = events_harness.rerun(up)
     run = start_waiting_run(events_harness, runs)
     assert events_harness.get_task(run).state == "deferred"
     events_harness.finish_attempts(up, cause="error")
     assert events_harness.get_task(run).state == "upstream_failed"
 
 
-def test_requested_retry_counts_before_scheduler_has_processed_it(events_harness: EventsHarness) -> None:
+def test_linked_run_counts_before_scheduler_has_processed_it(events_harness: EventsHarness) -> None:
     up = events_harness.start_run({"a": call()}, "up")
     run = start_waiting_run(events_harness, "TODAY")
     events_harness.deliver(
-        events_harness.workers[next(iter(events_harness.workers))].report(
-            events_harness.list_in_flight()[0], AttemptOutcome.FAILED, cause="error"
-        )
+        events_harness.worker.report(events_harness.list_in_flight()[0], AttemptOutcome.FAILED, cause="error")
     )
-    events_harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(up, "rerun", events_harness.now)])))
-    )
+    events_harness.request_rerun(up)
     for _ in range(2):
         run_sync(events_harness.event_processor.step())
     events_harness.advance_and_settle()

@@ -46,10 +46,12 @@ def play(seed: int) -> list[Any]:
                 harness.client.signal(rng.choice("xy"), step)
             case "announce":
                 harness.client.announce("d")
+            case "task" | "run" if harness.get_run(run).is_finished:
+                run = harness.rerun(run, rng.choice([*NAMES, "up"]))
             case "task":
-                harness.send_command(run, rng.choice(["skip", "rerun"]), tasks=[rng.choice([*NAMES, "up"])])
+                harness.send_command(run, "skip", tasks=[rng.choice([*NAMES, "up"])])
             case "run":
-                harness.send_command(run, rng.choice(["pause", "resume", "cancel", "rerun"]))
+                harness.send_command(run, rng.choice(["pause", "resume", "cancel"]))
             case "finish":
                 harness.finish_attempts()
             case "crash":

@@ -18,8 +18,6 @@ from tests.support.scheduler_harness import (
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptClaim, AttemptOutcome
 
@@ -63,10 +61,7 @@ def test_manual_retry_of_poison_task_resets_crash_count(harness: SchedulerHarnes
     run = harness.submit({"a": job()})
     for number in (1, 2, 3):
         crash_worker_running(harness, "a", number, alive=other_worker)
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=1)
+    run = harness.rerun(run)
     assert [alert.resolved for alert in harness.alerts if alert.kind == "task-poison"] == [False, True]
     for number in (4, 5):
         crash_worker_running(harness, "a", number, alive=other_worker)

@@ -1,4 +1,4 @@
-"""Tests that concurrency limits hold however a run starts or restarts, and that excess runs are queued."""
+"""Tests that concurrency limits hold however a run starts or continues, and that excess runs are queued."""
 
 from __future__ import annotations
 
@@ -14,16 +14,15 @@ import pytest
 
 from tests.support.cluster_harness import ClusterHarness, sleep_job
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import call, force_chunking
+from tests.support.scheduler_harness import call
 from tests.support.schedules_harness import SCHEDULE_NAME, submit_backfill
-from warrener.api.runs import ChangeRunRequest, RerunRequest
+from warrener.api.runs import ChangeRunRequest
 from warrener.api.schedules import DeployRequest, TriggerRunRequest
-from warrener.core.errors import ConflictError
+from warrener.core.errors import ConflictError, OverloadedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
-from warrener.db.changes import ChangeSet, RunChanges, RunCommandChanges
+from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.rows.configuration import ConfigFileRow
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.schedules import SCHEDULE_ORIGIN
 from warrener_services.gateway import deployments
@@ -93,7 +92,7 @@ def assert_one_at_a_time(events_harness: EventsHarness, expected: list[RunId]) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrency_limits_hold_for_any_mix_of_starts_and_reruns(seed: int) -> None:
     rng, cluster = Random(seed), ClusterHarness(2, seed=seed, step_s=2)
     cluster.add_worker("worker", 50)
     overlap, parallel, key_max = rng.choice([1, 2]), rng.choice([1, 2]), rng.choice([1, 2, 3])
@@ -127,35 +126,28 @@ def test_concurrency_limits_hold_for_any_mix_of_starts_and_restarts(seed: int, m
     workflow = {"workflow": "w", "tasks": tasks, "schedule": {"every": "20s", "overlap": overlap}, **top}
     asyncio.run(deployment_routes.deploy(DeployRequest(workflow=workflow, owner="me"), "default", gateway()))
     submit_backfill(gateway(), "2026-03-01T11:58:00Z", "2026-03-01T11:59:00Z", parallel=parallel)
-    with force_chunking(monkeypatch, max_tasks=seed % 2):
-        for step in range(30):
-            ids = [run.id for run in all_runs()]
-            match rng.choice(["restart"] * 5 + ["submit", "trigger", "cancel", "crash"]):
-                case "restart":
-                    for run in rng.sample(ids, min(len(ids), 3)):
-                        cluster.send_command(run, "rerun")
-                case "submit":
-                    cluster.try_submit(tasks, top=top, logical_time=cluster.first_scheduler.now)
-                case "trigger":
-                    with suppress(ConflictError):
-                        trigger(gateway(), f"by-hand-{step}")
-                case "cancel" if ids:
-                    cluster.send_command(rng.choice(ids), "cancel")
-                case _:
-                    rng.choice(cluster.schedulers).crash()
-            cluster.run_for(2)
-            check_bounds()
-        cluster.first_scheduler.transact(
-            lambda tx: tx.schedules.set_paused(SCHEDULE_NAME, cluster.first_scheduler.now, "")
-        )
-        cluster.run_for(600, lambda: check_bounds() or all(run.is_finished for run in all_runs()))
+    for step in range(30):
+        ids = [run.id for run in all_runs()]
+        match rng.choice(["rerun"] * 5 + ["submit", "trigger", "cancel", "crash"]):
+            case "rerun":
+                for run in rng.sample(ids, min(len(ids), 3)):
+                    with suppress(ConflictError):  # The run is active.
+                        cluster.first_scheduler.request_rerun(run)
+            case "submit":
+                cluster.try_submit(tasks, top=top, logical_time=cluster.first_scheduler.now)
+            case "trigger":
+                with suppress(ConflictError):
+                    trigger(gateway(), f"by-hand-{step}")
+            case "cancel" if ids:
+                cluster.send_command(rng.choice(ids), "cancel")
+            case _:
+                rng.choice(cluster.schedulers).crash()
+        cluster.run_for(2)
+        check_bounds()
+    cluster.first_scheduler.transact(lambda tx: tx.schedules.set_paused(SCHEDULE_NAME, cluster.first_scheduler.now, ""))
+    cluster.run_for(600, lambda: check_bounds() or all(run.is_finished for run in all_runs()))
     assert all(run.is_finished for run in all_runs())
-    assert max(Counter(start.dispatch.run for start in cluster.starts).values()) > 1, "no run has restarted"
-    assert not any(
-        row.deferred
-        for run in all_runs()
-        for row in cluster.first_scheduler.transact(lambda tx, run=run: tx.commands.list_by_run(run.id))
-    )
+    assert any(run.continues and cluster.list_starts(run.id) for run in all_runs()), "no linked run has started"
 
 
 @pytest.mark.sampled
@@ -181,9 +173,10 @@ def test_retried_and_triggered_runs_of_schedule_respect_overlap() -> None:
     for _ in range(3):
         events_harness.advance_and_settle(hours=1)
         events_harness.finish_attempts(cause="exit")
-    failed = [fire.run for fire in events_harness.list_occurrences()]
-    for run in failed:
-        events_harness.send_command(run, "rerun")
+    failed = []
+    for occurrence in events_harness.list_occurrences():
+        failed.append(events_harness.rerun(occurrence.run))
+        events_harness.advance_and_settle()
     events_harness.advance_and_settle()
     manual_run = trigger(events_harness.gateway, "now")
     events_harness.advance_and_settle()
@@ -213,89 +206,47 @@ def test_retry_waits_for_later_run_of_trigger_with_consume_latest() -> None:
     events_harness.client.announce("d")
     events_harness.advance_and_settle(seconds=2)
     failed, later = (run.id for run in events_harness.list_runs_of("w"))
-    events_harness.send_command(failed, "rerun")
-    assert_one_at_a_time(events_harness, [later, failed])
+    assert_one_at_a_time(events_harness, [later, events_harness.rerun(failed)])
 
 
-def test_retry_waits_for_quota() -> None:
+def test_rerun_is_refused_while_the_quota_is_full() -> None:
     events_harness = EventsHarness()
     file = dump_json({"quotas": {"*": {"max_queued": 1}}})
     events_harness.transact(lambda tx: tx.scheduling.add(ConfigFileRow(1, file, "admin", events_harness.now)))
     events_harness.advance_and_settle(seconds=2)
-    failed = failed_runs(events_harness, 2, {})
+    first, second = failed_runs(events_harness, 2, {})
     events_harness.advance_and_settle(seconds=2)
+    linked = events_harness.rerun(first)
+    with pytest.raises(OverloadedError, match="max_queued"):
+        events_harness.rerun(second)
+    assert_one_at_a_time(events_harness, [linked])
+    assert_one_at_a_time(events_harness, [events_harness.rerun(second)])
+
+
+@pytest.mark.parametrize("when_full", ["queue", "reject", "replace_waiting", "cancel_running"])
+def test_linked_runs_wait_for_their_concurrency_key_and_replace_nothing(when_full: str) -> None:
+    events_harness = EventsHarness()
+    top = {"concurrency": {"key": "k", "when_full": when_full}}
+    failed = failed_runs(events_harness, 2, top)
+    queue = [events_harness.start_run({"a": call()}, top=top)]
     for run in failed:
-        events_harness.send_command(run, "rerun")
-    assert "max_queued" in why(events_harness, failed[1])
-    assert_one_at_a_time(events_harness, failed)
+        events_harness.advance_and_settle()
+        queue.append(events_harness.rerun(run))
+    assert_one_at_a_time(events_harness, queue)
 
 
-def test_concurrent_reruns_distinguish_queued_refused_and_restarted_runs() -> None:
+def test_cancelling_queued_linked_run_runs_nothing() -> None:
     events_harness = EventsHarness()
-    failed = failed_runs(events_harness, 3, KEYED)
-    events_harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(failed[0], "rerun", events_harness.now)]))
-        )
-    )  # Another user's retry arrives first.
-
-    async def rerun_all() -> list[Any]:
-        requests = (run_commands.rerun(run, RerunRequest(), events_harness.gateway) for run in failed)
-        return await asyncio.gather(*requests, return_exceptions=True)
-
-    refused, *queued = call_gateway(events_harness, rerun_all())
-    assert "the run has no failed tasks" in str(refused)
-    assert ["is queued" in item.pending for item in queued] == [True] * 2
-    assert_one_at_a_time(events_harness, failed)
-
-
-def test_invalid_restart_is_refused_immediately_instead_of_queued() -> None:
-    events_harness = EventsHarness()
-    done = events_harness.start_run({"a": call()}, top=KEYED)
-    events_harness.finish_attempts()
-    before = events_harness.get_run(done)
-    events_harness.start_run({"a": call()}, top=KEYED)
-    with pytest.raises(ConflictError, match="the run has no failed tasks"):
-        call_gateway(events_harness, run_commands.rerun(done, RerunRequest(), events_harness.gateway))
-    assert (events_harness.get_run(done).state, events_harness.get_run(done).finished_at) == (
-        "succeeded",
-        before.finished_at,
-    )
-
-
-def test_cancelling_queued_restart_restores_final_state_and_runs_nothing() -> None:
-    events_harness = EventsHarness()
-    top = {**KEYED, "finally": ["last"], "notify": {"on": ["ended"]}}
-    done = events_harness.start_run({"a": call(), "last": call()}, top=top)
+    done = events_harness.start_run({"a": call(), "last": call()}, top={**KEYED, "finally": ["last"]})
     events_harness.finish_attempts()
     events_harness.finish_attempts()
     other = events_harness.start_run({"a": call()}, top=KEYED)
-    events_harness.send_command(done, "rerun", tasks=["a"])
-    assert events_harness.get_run(done).state == "accepted"
-    events_harness.send_command(done, "cancel")
+    linked = events_harness.rerun(done, "a")
+    assert events_harness.get_run(linked).state == "accepted"
+    events_harness.send_command(linked, "cancel")
     assert_one_at_a_time(events_harness, [other])
-    assert (
-        events_harness.get_run(done).state,
-        list_active_runs(events_harness),
-        len(events_harness.list_alerts("run-ended")),
-    ) == ("succeeded", [], 1)
-    assert not events_harness.transact(lambda tx: tx.commands.list_by_run(done))
-
-
-def test_run_holds_concurrency_key_while_being_reopened_in_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    events_harness = EventsHarness()
-    large = events_harness.start_run({name: call(retries=0) for name in "abcd"}, top=KEYED)
-    events_harness.finish_attempts(cause="exit")
-    with force_chunking(monkeypatch):
-        events_harness.transact(
-            lambda tx: tx.write(
-                ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(large, "rerun", events_harness.now)]))
-            )
-        )
-        events_harness.advance(seconds=1)
-        assert events_harness.get_run(large).is_reopening
-        new = events_harness.start_run({"a": call()}, top=KEYED)
-        assert_one_at_a_time(events_harness, [large, new])
+    assert [events_harness.get_run(run).state for run in (done, linked)] == ["succeeded", "cancelled"]
+    assert list_active_runs(events_harness) == []
 
 
 @pytest.mark.sampled
@@ -317,7 +268,7 @@ def test_run_that_only_waits_for_retried_run_does_not_block_it(top: dict[str, An
     events_harness.finish_attempts(cause="exit")
     events_harness.advance_and_settle(days=1)
     first, second = (fire.run for fire in events_harness.list_occurrences())
-    events_harness.send_command(first, "rerun")
+    first = events_harness.rerun(first)
     events_harness.advance_and_settle(seconds=2)
     assert list_active_runs(events_harness) == [second], "the second run still has other work"
     events_harness.finish_attempts()
@@ -331,7 +282,7 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
     first, second, third = (
         events_harness.start_run({"a": call(args={"p": "{{ params.p }}"})}, top=top) for _ in range(3)
     )
-    events_harness.send_command(retried, "rerun")
+    retried = events_harness.rerun(retried)
     for run, change in (
         (third, ChangeRunRequest(priority=9, params={"p": 1})),
         (retried, ChangeRunRequest(priority=1)),
@@ -361,7 +312,8 @@ def test_retry_starts_on_any_scheduler_if_workflow_is_not_deployed() -> None:
     cluster.first_scheduler.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(updated=imported))))
 
     for run in imported:
-        cluster.send_command(run.id, "rerun")
+        cluster.first_scheduler.request_rerun(run.id)
     cluster.run_for(20)
 
-    assert Counter(start.dispatch.run for start in cluster.starts) == {run.id: 2 for run in imported}
+    chains = Counter(cluster.first_scheduler.get_run(start.dispatch.run).chain_id for start in cluster.starts)
+    assert chains == {run.id: 2 for run in imported}

@@ -8,8 +8,6 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.errors import FailureCause
 from warrener.core.run_states import RunState
 from warrener.core.task_states import SkipReason, TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
 
@@ -165,7 +163,7 @@ def test_join_any_task_starts_once_even_if_more_dependencies_finish(
     assert harness.get_task(run, 2).attempt == 2
 
 
-def test_retry_reopens_and_rerenders_tasks_downstream_of_failure(
+def test_rerun_repeats_and_rerenders_tasks_downstream_of_failure(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     run = harness.submit({
@@ -179,10 +177,7 @@ def test_retry_reopens_and_rerenders_tasks_downstream_of_failure(
     succeed(harness, call_worker, "after")
     succeed(harness, call_worker, "repair")
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
+    run = harness.rerun(run)
     assert harness.get_states(run) == {
         "a": TaskState.DISPATCHED, "b": TaskState.SUCCEEDED, "after": TaskState.WAITING, "repair": TaskState.WAITING,
     }  # fmt: skip

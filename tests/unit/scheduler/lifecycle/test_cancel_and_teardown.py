@@ -48,22 +48,11 @@ def test_second_operator_cancel_stops_teardown(form: str) -> None:
     assert (driver.finish(), driver.state) == ([], RunState.CANCELLED)
 
 
-@pytest.mark.parametrize("form", ["map"])
-def test_rerun_with_cancel_waits_for_running_teardown_even_when_paused(form: str) -> None:
-    driver = RunDriver(**with_teardown(form))
-    driver.succeed("up")
-    driver.command("pause")
-    driver.command("rerun", tasks=["up"], cancel=True)
-    driver.command("resume")
-    steps = TEARDOWN_SHAPES[form][1]
-    assert (driver.finish(), driver.state) == ([*steps, "up", *steps], RunState.SUCCEEDED)
-
-
 def test_retry_resets_count_of_operator_cancels() -> None:
     driver = RunDriver(**with_teardown("task"))
     driver.cancel()
     driver.finish()
-    driver.command("rerun")
+    driver.rerun()
     driver.succeed("up")
     driver.cancel()
     assert driver.finish() == ["down"]

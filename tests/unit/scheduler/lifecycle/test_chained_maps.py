@@ -58,10 +58,7 @@ def test_failed_item_fails_its_successors_and_retry_runs_only_those(
     assert {states[name] for name in ("cut[0]", "put[0]", "cut", "put", "all")} == {TaskState.UPSTREAM_FAILED}
     assert harness.get_task(run, 3).message == "it needs get, which has failed"
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
+    run = harness.rerun(run)
     dispatches = len(harness.dispatches)
     for name in ("get[0]", "cut[0]", "put[0]"):
         finish_call(harness, call_worker, name, output=name)
@@ -126,14 +123,7 @@ def test_merge_runs_after_operator_skips_failed_item(harness: SchedulerHarness, 
     finish_call(harness, call_worker, "get[0]", code=1)
     for name in ("get[1]", "cut[1]", "put[1]"):
         finish_call(harness, call_worker, name, output=1)
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                commands=RunCommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get[0]"]}')])
-            )
-        )
-    )
-    harness.advance(seconds=2)
+    harness.skip_failed(run, "get[0]")
     assert harness.last_dispatch("all").body["args"] == {"them": [None, 1]}
     harness.check_invariants()
 
@@ -184,38 +174,14 @@ def test_chain_waits_for_approval_of_its_first_map(harness: SchedulerHarness, ca
     run = submit_run(harness, tasks)
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "a")
-    for what, name in (("rerun", "a"), ("approve", "get")):
-        harness.transact(
-            lambda tx, what=what, name=name: tx.write(  # type: ignore[misc]
-                ChangeSet(
-                    commands=RunCommandChanges(
-                        new=[NewRunCommand(run, what, harness.now, None, f'{{"tasks": ["{name}"]}}')]
-                    )
-                )
-            )
-        )
-        harness.advance(seconds=1)
-    for name in ("a", "get[0]", "cut[0]"):
+    assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "get": TaskState.DEFERRED, "cut": TaskState.WAITING}
+    command = NewRunCommand(run, "approve", harness.now, None, '{"tasks": ["get"]}')
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
+    harness.advance(seconds=1)
+    for name in ("get[0]", "cut[0]"):
         finish_call(harness, call_worker, name)
         harness.advance(seconds=1)
     assert harness.get_run(run).state == RunState.SUCCEEDED
-
-
-def test_retry_continues_chain_after_map_failed_fast(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    get = call(for_each={"over": [1, 2, 3], "max_parallel": 1, "on_failure": "fail_fast"})
-    run = submit_run(harness, {"get": get, "cut": call(needs=[{"task": "get", "each": True}])})
-    harness.advance(seconds=1)
-    finish_call(harness, call_worker, "get[0]", code=1)
-    assert (harness.get_states(run)["cut"], harness.get_run(run).state) == (TaskState.UPSTREAM_FAILED, RunState.FAILED)
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=1)
-    for n in range(3):
-        finish_call(harness, call_worker, f"get[{n}]")
-        finish_call(harness, call_worker, f"cut[{n}]")
-    assert harness.get_run(run).state == RunState.SUCCEEDED
-    harness.check_invariants()
 
 
 def test_successor_of_item_cancelled_by_fail_fast_is_upstream_failed(
@@ -334,14 +300,7 @@ def test_old_items_have_no_effect_when_rerun_map_has_no_items(
     for name in ("get[0]", "cut[0]", "all"):
         finish_call(harness, call_worker, name, output=1)
     assert harness.get_run(run).state == RunState.SUCCEEDED
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["a"]}')])
-            )
-        )
-    )
-    harness.advance(seconds=1)
+    run = harness.rerun(run, "a")
     finish_call(harness, call_worker, "a", output=found)
     assert harness.last_dispatch("all").body["args"] == {"them": found if found == [] else "none"}
     assert (harness.get_states(run)["get"], harness.get_states(run)["cut"]) == (state, chained_state)
@@ -357,14 +316,7 @@ def test_chain_is_skipped_when_operator_skips_its_first_map(harness: SchedulerHa
     )
     harness.advance(seconds=1)
     finish_call(harness, call_worker, "get[0]", code=1)
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                commands=RunCommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, '{"tasks":["get"]}')])
-            )
-        )
-    )
-    harness.advance(seconds=1)
+    run = harness.skip_failed(run, "get")
     states = harness.get_states(run)
     assert [states[name] for name in ("get", "cut", "put")] == [TaskState.SKIPPED] * 3
     assert harness.get_run(run).state == RunState.SUCCEEDED

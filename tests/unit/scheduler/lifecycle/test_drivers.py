@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.run_driver import RunDriver
-from warrener.core.errors import InvalidWorkflowError
+from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import dump_json
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
@@ -112,14 +112,21 @@ def test_batch_with_a_dependent_task_is_rejected_whole(fields: dict[str, Any]) -
     assert "b: a driver's task cannot have" in list_problems(run)[0]
 
 
-@pytest.mark.parametrize("action", ["rerun", "skip", "change"])
-def test_only_the_program_restarts_tasks(action: Any) -> None:
+@pytest.mark.parametrize("action", ["skip", "change"])
+def test_only_the_program_changes_tasks(action: Any) -> None:
     run = RunDriver(DRIVER)
     run.command("drive", definition=batch("a"))
     run.fail("a")
     run.command(action, tasks=["a"])
     assert run.harness.get_states(run.run)["a"] == "failed"
     assert "start that program again" in list_problems(run)[0]
+
+
+def test_only_the_program_continues_its_run() -> None:
+    run = RunDriver(DRIVER)
+    run.cancel()
+    with pytest.raises(ConflictError, match="start that program again"):
+        run.rerun()
 
 
 def test_ordinary_run_cannot_be_driven() -> None:

@@ -88,14 +88,14 @@ def test_failed_build_fails_only_the_jobs_that_would_run(harness: EventsHarness)
 
 
 def test_resumed_run_rebuilds_the_same_packages_and_keeps_its_results(harness: EventsHarness) -> None:
-    run = harness.start_run({"done": JOB, "each": JOB | {"for_each": [0, 1]}, "other": JOB | {"pip": []}})
+    run = harness.start_run({"done": JOB, "each": JOB | {"for_each": [0, 1]}})
     finish(harness, "env", output=BUILT)
     finish(harness, "job", "each[1]", cause="exit", exit_code=1)
     finish(harness, "job")
     for report in ({"cause": "env", "message": "no network"}, {"output": BUILT | {"path": "/second"}}):
         assert list_active(harness, "job") == []
         assert harness.get_run(run).state == "failed"
-        harness.send_command(run, "rerun")
+        run = harness.rerun(run)
         assert list_active(harness, "job") == []
         (build,) = finish(harness, "env", **report)
         assert build.body["pinned"] == BUILT["packages"]
@@ -116,16 +116,6 @@ def test_linked_run_keeps_the_packages_and_the_results_of_jobs_and_calls(harness
     assert build.body["pinned"] == BUILT["packages"]
     assert [job.task_name for job in finish(harness, "job")] == ["bad"]
     assert (harness.get_run(linked).state, harness.client.get_output(linked, "first")) == ("succeeded", 7)
-
-
-def test_second_build_in_an_active_run_does_not_release_other_jobs_early(harness: EventsHarness) -> None:
-    run = harness.start_run({"a": JOB, "slow": call(), "later": JOB | {"needs": ["slow"]}})
-    finish(harness, "env", cause="env")
-    harness.send_command(run, "rerun", tasks=["a"])
-    finish(harness, "env", output=BUILT)
-    assert [job.task_name for job in finish(harness, "job")] == ["a"]
-    finish(harness, "call")
-    assert [job.task_name for job in finish(harness, "job")] == ["later"]
 
 
 def test_finally_jobs_get_their_environment_after_a_cancellation(harness: EventsHarness) -> None:
@@ -164,7 +154,7 @@ def test_environment_that_disappears_during_a_run_is_rebuilt_once(
     jobs = finish(harness, "job", "each[0]") + finish(harness, "job", cause="env")
     assert [job.body["environment"]["path"] for job in jobs] == ["/second"] * 2
     assert harness.get_run(run).state == "failed"
-    harness.send_command(run, "rerun")
+    run = harness.rerun(run)
     finish(harness, "env", output=BUILT)
     assert {job.body["environment"]["path"] for job in finish(harness, "job")} == {"/first"}
     assert harness.get_run(run).state == "succeeded"
@@ -195,11 +185,11 @@ def test_cancelled_rebuild_does_not_discard_finished_jobs(harness: EventsHarness
     finish(harness, "env", output=BUILT)
     finish(harness, "job", "each[1]", cause="exit", exit_code=1)
     finish(harness, "job")
-    harness.send_command(run, "rerun")
+    run = harness.rerun(run)
     harness.send_command(run, "cancel")
     finish(harness, "env", cause="cancelled")
     assert harness.get_run(run).state == "cancelled"
-    harness.client.rerun(run)
+    run = harness.rerun(run)
     assert finish_all(harness) == ["each[1]"]
     assert harness.get_run(run).state == "succeeded"
 
@@ -210,22 +200,22 @@ def test_software_is_pinned_only_while_the_run_keeps_results_of_it(harness: Even
     (builder,) = finish(harness, "env", output=BUILT)
     finish(harness, "job", cause="exit", exit_code=1)
     for named, digest in [([], None), ([], "d"), ([builder.task_name], None), (["b"], "d"), (["a", "b"], None)]:
-        harness.send_command(run, "rerun", tasks=named)
+        run = harness.rerun(run, *named)
         (build,) = finish(harness, "env", output=BUILT)
         assert (build.body.get("pinned_digest"), "pinned" in build.body) == (digest, bool(digest))
         finish(harness, "job", "a")
         finish(harness, "job", cause="exit", exit_code=1)
 
 
-def test_job_can_be_rerun_in_an_active_run_after_a_failed_rebuild(harness: EventsHarness) -> None:
-    run = harness.start_run({"a": JOB, "slow": call()})
+def test_job_can_be_rerun_after_a_failed_rebuild(harness: EventsHarness) -> None:
+    run = harness.start_run({"a": JOB})
     finish(harness, "env", output=BUILT)
     finish(harness, "job", cause="env")
     finish(harness, "env", cause="env")
     assert list_active(harness, "job") == []
-    harness.send_command(run, "rerun", tasks=["a"])
-    finish(harness, "job", cause="env")
+    run = harness.rerun(run, "a")
     assert finish_all(harness) == ["a"]
+    assert harness.get_run(run).state == "succeeded"
 
 
 def test_environment_is_rebuilt_for_a_job_whose_memory_has_grown(harness: EventsHarness) -> None:
@@ -257,7 +247,7 @@ def test_run_does_not_wait_for_a_build_that_no_job_needs(
     finish(harness, "call", **report)
     assert (harness.get_run(run).state, len(builder.stops)) == (state, len(grants))
     harness.add_workers(builder)
-    harness.send_command(run, "rerun", tasks=["first"])
+    run = harness.rerun(run, "first")
     finish(harness, "call", **({"output": True} if report else {"cause": "error"}))
     assert len(finish_all(harness)) == 1
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 from pathlib import Path
 from typing import Any
@@ -17,8 +16,6 @@ from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
@@ -77,9 +74,8 @@ class Pipeline:
             self.harness.deliver(self.worker.report(grant, outcome, **more))
         self.harness.check_invariants()
 
-    def rerun(self, **detail: Any) -> None:
-        command = NewRunCommand(self.run, "rerun", self.harness.now, None, json.dumps(detail))
-        self.harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[command]))))
+    def rerun(self, *tasks: str) -> None:
+        self.run = self.harness.rerun(self.run, *tasks)
         self.harness.add_workers(self.worker, self.stager)
         self.harness.advance(seconds=2)
 
@@ -124,7 +120,7 @@ def test_items_that_also_read_the_whole_map_wait_for_it_and_all_run_again(pipeli
     pipeline.finish("a[A]")
     assert pipeline.dispatched == {"a[B]"}
     pipeline.finish("a[B]", "b[A]", "b[B]")
-    pipeline.rerun(tasks=["a[A]"])
+    pipeline.rerun("a[A]")
     pipeline.finish("a[A]")
     pipeline.harness.advance(seconds=1)
     pipeline.finish("b[A]", "b[B]")

@@ -131,7 +131,7 @@ def test_failure_stops_exactly_the_jobs_that_need_it(case: int, monkeypatch: pyt
     driver, bad = PipelineDriver(project, rng, tasks=TASKS), rng.choice([*project.needs][:15])
     stopped = {name for name, needs in project.needs.items() if bad in {name, *needs}}
     assert (driver.work(bad), driver.state) == (project.needs.keys() - stopped, RunState.FAILED)
-    driver.command("rerun")
+    driver.rerun()
     assert (driver.work() >= stopped, driver.state) == (True, RunState.SUCCEEDED)
 
 

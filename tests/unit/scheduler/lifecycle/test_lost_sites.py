@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+import pytest
+
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, job
-from warrener.core.errors import FailureCause
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
+from warrener.messages.submissions import CancelRunsMessage
 
 
 def test_run_stays_at_its_site(harness: SchedulerHarness) -> None:
@@ -54,41 +56,33 @@ def test_run_with_finished_tasks_waits_for_lost_site(harness: SchedulerHarness) 
     assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
-def test_run_leaves_lost_site_when_rerun_from_start(harness: SchedulerHarness) -> None:
-    north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
+@pytest.mark.parametrize("named", [[], ["a"]])
+def test_linked_run_repeats_the_work_of_a_lost_site_elsewhere(harness: SchedulerHarness, named: list[str]) -> None:
+    north = FakeWorker("job-n", TaskKind.JOB, site="north")
+    south = FakeWorker("job-s", TaskKind.JOB, site="south")
     harness.add_workers(north, south)
     run = harness.submit({"a": job(), "b": job(needs=["a"])})
     harness.deliver(north.report(harness.grant(north, harness.last_dispatch("a"))))
     harness.grant(north, harness.last_dispatch("b"))
     harness.expire_other_workers(south)
-    for task_name, site in (("b", "north"), ("a", None)):
-        harness.transact(
-            lambda tx, task_name=task_name: tx.write(
-                ChangeSet(
-                    commands=RunCommandChanges(
-                        new=[NewRunCommand(run, "rerun", harness.now, None, f'{{"tasks":["{task_name}"]}}')]
-                    )
-                )
-            )
-        )
-        harness.advance(seconds=2)
-        assert harness.get_run(run).site == site
-    harness.deliver(south.heartbeat())
+    del harness.workers["job-n"]
+    harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
+    run = harness.rerun(run, *named)
     for task in ("a", "b"):
+        assert harness.last_dispatch(task).run == run
         harness.deliver(south.report(harness.grant(south, harness.last_dispatch(task))))
-    assert harness.get_run(run).state == RunState.SUCCEEDED
+    assert (harness.get_run(run).state, harness.get_run(run).site) == (RunState.SUCCEEDED, "south")
 
 
-def test_retried_run_returns_to_its_site(harness: SchedulerHarness) -> None:
-    north, south = FakeWorker("job-n", TaskKind.JOB, site="north"), FakeWorker("job-s", TaskKind.JOB, site="south")
-    harness.add_workers(north, south)
-    run = harness.submit({"a": job()})
-    harness.deliver(
-        north.report(harness.grant(north, harness.last_dispatch()), AttemptOutcome.FAILED, cause=FailureCause.EXIT)
-    )
+@pytest.mark.parametrize("tasks", [{"a": job(), "b": job(needs=["a"])}, {"b": job(checkpoint={"signal": "USR1"})}])
+def test_linked_run_returns_to_the_site_of_its_files(harness: SchedulerHarness, tasks: dict[str, Any]) -> None:
+    north = FakeWorker("job-n", TaskKind.JOB, site="north")
+    south = FakeWorker("job-s", TaskKind.JOB, site="south")
+    harness.add_workers(south, north)
+    run = harness.submit(tasks)
+    for name in tasks:
+        outcome = AttemptOutcome.FAILED if name == "b" else AttemptOutcome.SUCCEEDED
+        harness.deliver(north.report(harness.grant(north, harness.last_dispatch(name)), outcome))
     assert harness.engine.state.runs.sites == {}
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
-    assert harness.routes[-1] == ("worker.job-n", ["a"], True)
+    run = harness.rerun(run)
+    assert (harness.last_dispatch().run, harness.routes[-1]) == (run, ("worker.job-n", ["b"], True))

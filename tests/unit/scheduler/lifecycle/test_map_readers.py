@@ -84,6 +84,10 @@ class MapReaderRun:
             self.harness.advance(seconds=1)
         return self.harness.transact(lambda tx: tx.commands.list_audit_entries(self.run))[-1].problem
 
+    def rerun(self, *tasks: str) -> None:
+        self.harness.add_workers(self.call_worker, self.stager)
+        self.run = self.harness.rerun(self.run, *tasks)
+
     def list_stored_items(self, n: int = 1) -> list[Any]:
         chunks = self.harness.transact(lambda tx: tx.maps.list_chunks(TaskRef(self.run, n)))
         return [item.variables["item"] for chunk in chunks for item in parse_item_chunk(chunk.items)]
@@ -162,7 +166,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
     reading.file.write_text("c")
     reading.read_all_pages()
     reading.assert_failed("names changed while it was being read")
-    reading.send_command("rerun")
+    reading.rerun()
     reading.read_all_pages()
     assert (reading.list_stored_items(), reading.list_stored_items(2)) == (["c"], [])
     reading.finish_and_assert_succeeded("each[c]")
@@ -240,7 +244,7 @@ def test_map_cancelled_while_reading_has_one_reader_after_retry(reading: MapRead
     reading.harness.deliver(report)
     reading.harness.advance(seconds=1)
     assert reading.harness.get_run(reading.run).state == RunState.CANCELLED
-    reading.send_command("rerun")
+    reading.rerun()
     reading.read_all_pages()
     reading.finish_and_assert_succeeded("each[0]", "each[1]")
 
@@ -271,45 +275,28 @@ def test_invalid_item_source_is_rejected_at_submission(each: dict[str, Any], des
         WorkflowDefinition.parse({"workflow": "w", "tasks": {"list": call(), "each": call(for_each=each)}})
 
 
-def test_rerun_keeps_item_list_unless_fresh_items_are_requested(
+def test_rerun_reads_the_list_again_and_keeps_the_succeeded_items(
     reading: MapReaderRun, harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:
     reading.begin("a\nb", next=call(needs=[{"task": "each", "each": True}], **ITEM), last=call(needs=["each", "next"]))
     reading.read_all_pages()
     for name, code in (("each[a]", 0), ("next[a]", 0), ("each[b]", 1)):
         finish_call(harness, call_worker, name, code=code)
-    reading.file.write_text("c")
-    assert reading.send_command("rerun") is None
-    assert (harness.last_dispatch().attempt, harness.last_dispatch().body["args"]) == (2, {"x": "b"})
-    finish_call(harness, call_worker, "each[b]", code=1)
-    assert reading.send_command("rerun", fresh_items=True) is None
+    reading.file.write_text("c\na")
+    reading.rerun()
     reading.read_all_pages()
     reading.finish_and_assert_succeeded("each[c]", "next[c]", "last")
     assert [harness.last_dispatch(name).body["args"]["x"] for name in ("each[c]", "next[c]")] == ["c", "c"]
-
-
-@pytest.mark.parametrize("over", [["na"], "[tasks.list.output]"])
-def test_fresh_items_apply_only_to_whole_maps_of_any_source(
-    reading: MapReaderRun, harness: SchedulerHarness, over: Any
-) -> None:
-    reading.begin("", {"over": over})
-    reading.finish_and_assert_succeeded("each[na]")
-    assert "name its map, each" in str(reading.send_command("rerun", tasks=["each[na]"], fresh_items=True))
-    assert "no map would be rerun" in str(
-        reading.send_command("rerun", tasks=["list"], skip_downstream=True, fresh_items=True)
-    )
-    assert reading.send_command("rerun", tasks=["each"], fresh_items=True) is None
-    assert (harness.last_dispatch().n, harness.last_dispatch().body["args"]) == (3, {"x": "na"})
-    reading.finish_and_assert_succeeded("each[na]")
 
 
 def test_reader_remains_staging_task_when_run_is_changed(reading: MapReaderRun) -> None:
     reading.begin(TWO_PAGES)
     reading.send_command("cancel")
     reading.harness.drain("worker", "stager")
-    reading.send_command("rerun")
+    reading.harness.advance(seconds=2)
+    reading.rerun()
     assert reading.send_command("change", priority=7) is None
-    reader = reading.harness.get_task(reading.run, 3)
+    reader = reading.harness.get_task(reading.run, 2)
     assert (reader.name, reader.state, reader.task_queue) == ("each[]", TaskState.READY, "stage")
 
 
@@ -324,7 +311,7 @@ def test_finally_map_rereads_file_after_its_writer_is_rerun(reading: MapReaderRu
     reading.read_all_pages()
     reading.finish_and_assert_succeeded("each[a]")
     reading.file.write_text("b")
-    assert reading.send_command("rerun", tasks=["list"]) is None
+    reading.rerun("list")
     finish_call(reading.harness, reading.call_worker, "list")
     reading.harness.advance(seconds=1)
     reading.read_all_pages()

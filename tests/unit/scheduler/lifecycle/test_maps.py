@@ -248,61 +248,15 @@ def test_retry_reruns_only_items_that_did_not_succeed(harness: SchedulerHarness,
     for n, succeeds in enumerate([True, False, True]):
         finish_task(harness, call_worker, f"each[{n}]", output=n, succeeds=succeeds)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
+    run = harness.rerun(run)
     assert harness.get_states(run) == {
         "each": TaskState.DEFERRED,
         "all": TaskState.WAITING,
         "each[0]": TaskState.SUCCEEDED,
         "each[1]": TaskState.DISPATCHED,
-        "each[2]": TaskState.SUCCEEDED,
     }
     finish_task(harness, call_worker, "each[1]", output=1)
     assert harness.last_dispatch("all").body["args"] == {"them": [0, 1, 2]}
-
-
-@pytest.mark.parametrize("what", ["skip", "rerun"])
-def test_map_waits_for_all_items_after_operator_skips_or_reruns_one(
-    harness: SchedulerHarness, call_worker: FakeWorker, what: Any
-) -> None:
-    run = start_run(harness, {"each": call(for_each=[1, 2], **ITEM)})
-    finish_task(harness, call_worker, "each[0]", succeeds=False)
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, '{"tasks":["each[0]"]}')])
-            )
-        )
-    )
-    harness.advance(seconds=2)
-    assert harness.get_states(run)["each"] is TaskState.DEFERRED
-    if what == "rerun":
-        finish_task(harness, call_worker, "each[0]")
-    finish_task(harness, call_worker, "each[1]")
-    assert harness.get_run(run).state == RunState.SUCCEEDED
-
-
-def test_retry_ignores_items_of_earlier_list(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = start_run(harness, {"a": call(), "each": call(for_each="tasks.a.output", **ITEM)})
-    for failing in (0, 1):
-        finish_task(harness, call_worker, "a", output=[1, 2])
-        for n in (0, 1):
-            finish_task(harness, call_worker, f"each[{n}]", succeeds=n != failing)
-        harness.dispatches.clear()
-        command = ("rerun", '{"tasks":["a"]}') if failing == 0 else ("rerun", None)
-        harness.transact(
-            lambda tx, command=command: tx.write(
-                ChangeSet(
-                    commands=RunCommandChanges(new=[NewRunCommand(run, command[0], harness.now, None, command[1])])
-                )
-            )
-        )
-        harness.advance(seconds=2)
-    assert [dispatch.task_name for dispatch in harness.dispatches] == ["each[1]"]
-    finish_task(harness, call_worker, "each[1]")
-    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_retry_rerenders_item_whose_templates_failed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -310,35 +264,12 @@ def test_retry_rerenders_item_whose_templates_failed(harness: SchedulerHarness, 
     finish_task(harness, call_worker, "each[0]")
     description = harness.get_task(run, 2).message
     harness.dispatches.clear()
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
+    run = harness.rerun(run)
     assert (harness.get_run(run).state, harness.get_task(run, 2).message, harness.dispatches) == (
         RunState.FAILED,
         description,
         [],
     )
-
-
-def test_rerun_of_succeeded_map_runs_all_items_again(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = start_run(harness, {"each": call(for_each=[1, 2, 3], when="item != 2", **ITEM)})
-    for _ in range(2):
-        finish_task(harness, call_worker, "each[0]")
-        finish_task(harness, call_worker, "each[2]")
-        assert harness.get_run(run).state == RunState.SUCCEEDED
-        harness.dispatches.clear()
-        harness.transact(
-            lambda tx: tx.write(
-                ChangeSet(
-                    commands=RunCommandChanges(
-                        new=[NewRunCommand(run, "rerun", harness.now, None, '{"tasks":["each"]}')]
-                    )
-                )
-            )
-        )
-        harness.advance(seconds=2)
-    assert [dispatch.task_name for dispatch in harness.dispatches] == ["each[0]", "each[2]"]
 
 
 def test_skipping_failed_map_also_covers_its_items(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -347,13 +278,7 @@ def test_skipping_failed_map_also_covers_its_items(harness: SchedulerHarness, ca
     )
     finish_task(harness, call_worker, "each[0]")
     finish_task(harness, call_worker, "each[1]", succeeds=False)
-    detail = '{"tasks":["each"],"succeeded":true,"output":[9]}'
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "skip", harness.now, None, detail)]))
-        )
-    )
-    harness.advance(seconds=2)
+    run = harness.skip_failed(run, "each", succeeded=True, output=[9])
     assert harness.last_dispatch("all").body["args"] == {"them": [9]}
     finish_task(harness, call_worker, "all")
     assert harness.get_run(run).state == RunState.SUCCEEDED

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import SchedulerHarness, call, force_chunking
+from tests.support.scheduler_harness import SchedulerHarness, call
+from warrener.core.errors import InvalidWorkflowError, OverloadedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import dump_json
 from warrener.db.base import Transaction
@@ -15,6 +15,7 @@ from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.users import ProjectMemberRow, ProjectRow, UserRow
 from warrener.messages.submissions import RunSubmission, SubmitMessage
+from warrener_services.scheduler.lifecycle import expansion
 
 SOURCES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "run": (call(), {"priority": 9}),
@@ -62,11 +63,12 @@ def test_only_maintainers_exceed_the_maximum_priority(
 ) -> None:
     set_limits(harness, max_priority=7)
     (task, fields), found = SOURCES[source], []
-    with force_chunking(monkeypatch) if source == "large run" else nullcontext():
-        for owner in ("submitter", "submitter--maintainer", "maintainer"):
-            submit(harness, task, owner, **fields)
-            settle(harness)
-            found.append(harness.get_task(harness.last_dispatch().run, harness.last_dispatch().n).priority)
+    if source == "large run":
+        monkeypatch.setattr(expansion, "LARGE_RUN_TASKS", 0)
+    for owner in ("submitter", "submitter--maintainer", "maintainer"):
+        submit(harness, task, owner, **fields)
+        settle(harness)
+        found.append(harness.get_task(harness.last_dispatch().run, harness.last_dispatch().n).priority)
     assert found == [7, 7, 9]
 
 
@@ -86,18 +88,17 @@ def test_change_is_limited_by_its_actor_and_rerun_by_the_owner(harness: Schedule
     send(harness, run, "change", "maintainer", priority=9)
     assert harness.get_task(run).priority == 9
     send(harness, run, "cancel")
-    send(harness, run, "rerun")
-    assert harness.get_task(run).priority == 7
+    assert harness.get_task(harness.rerun(run)).priority == 7
 
 
 @pytest.mark.parametrize("full", [{"max_active_runs": 1}, {"max_stored_bytes": 5, "stored_bytes": 6}])
-def test_full_quota_refuses_new_runs_and_delays_reruns(harness: SchedulerHarness, full: dict[str, int]) -> None:
+def test_full_quota_refuses_new_runs_and_reruns(harness: SchedulerHarness, full: dict[str, int]) -> None:
     run = submit(harness, call()).run
     send(harness, run, "cancel")
     submit(harness, call(), "ada")
     set_limits(harness, **full)
     assert "the project default" in str(submit(harness, call(), "bob"))
-    send(harness, run, "rerun")
-    assert harness.get_run(run).waits_for == "quota"
+    with pytest.raises((OverloadedError, InvalidWorkflowError), match="the project default"):
+        harness.rerun(run)
     set_limits(harness, max_active_runs=2, max_stored_bytes=6, stored_bytes=6)
-    assert harness.get_run(run).state == "running"
+    assert harness.get_run(harness.rerun(run)).state == "running"

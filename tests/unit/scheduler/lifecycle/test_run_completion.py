@@ -80,10 +80,7 @@ def test_repaired_finally_task_can_be_retried(
             write("{")
         finish_call(harness, call_worker, name)
     write(valid_value)
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
+    run = harness.rerun(run)
     finish_call(harness, call_worker, "last")
     assert harness.get_states(run)["last"] is TaskState.SUCCEEDED
     assert harness.get_run(run).state == RunState.SUCCEEDED
@@ -102,39 +99,6 @@ def test_finally_tasks_run_after_first_cancel_and_stop_on_second(
     assert harness.get_run(run).state == RunState.CANCELLED
     assert harness.get_task(run, 2).attempt == 1
     assert harness.get_task(run, 3).attempt == 0
-
-
-@pytest.mark.parametrize("what", ["rerun", "skip"])
-def test_finally_tasks_run_again_when_run_is_reopened(
-    harness: SchedulerHarness, call_worker: FakeWorker, what: Any
-) -> None:
-    run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
-    for name, code in {"first": 3, "other": 0, "tidy": 0, "tell": 3}.items():
-        finish_call(harness, call_worker, name, code=code)
-    assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, '{"tasks":["first"]}')])
-            )
-        )
-    )
-    harness.advance(seconds=2)
-    if what == "rerun":
-        assert harness.get_states(run) == {
-            "first": TaskState.DISPATCHED,
-            "other": TaskState.SUCCEEDED,
-            "tidy": TaskState.WAITING,
-            "tell": TaskState.WAITING,
-        }
-        finish_call(harness, call_worker, "first")
-    assert (harness.get_states(run)["tidy"], harness.get_states(run)["tell"]) == (
-        TaskState.DISPATCHED,
-        TaskState.WAITING,
-    )
-    finish_call(harness, call_worker, "tidy")
-    finish_call(harness, call_worker, "tell")
-    assert harness.get_run(run).state == RunState.SUCCEEDED
 
 
 def test_finally_tasks_run_after_paused_run_is_cancelled(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
@@ -230,18 +194,6 @@ def test_failure_does_not_stop_run_until_its_handler_has_finished(
     else:
         assert harness.get_states(run)["then"] is TaskState.CANCELLED
     harness.check_invariants()
-
-
-def test_failure_stops_run_again_after_retry(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit_run(harness, {"a": call(), "b": call(delay="1h")}, on_failure="stop")
-    for _ in range(2):
-        finish_call(harness, call_worker, "a", code=1)
-        harness.advance(seconds=1)
-        assert harness.get_states(run) == {"a": TaskState.FAILED, "b": TaskState.CANCELLED}
-        harness.transact(
-            lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-        )
-        harness.advance(seconds=2)
 
 
 @pytest.mark.slow

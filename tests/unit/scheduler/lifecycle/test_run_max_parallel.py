@@ -25,9 +25,9 @@ def test_limit_covers_all_tasks_and_can_be_changed(shape: str, is_cancelled: boo
     if is_cancelled:
         driver.cancel()
         driver.finish()
-    driver.command("throttle", max_parallel=3)
-    if is_cancelled:
-        driver.command("rerun")
+        driver.rerun(max_parallel=3)
+    else:
+        driver.command("throttle", max_parallel=3)
     assert len(driver.running) == 3
     driver.command("throttle", max_parallel=1)
     driver.succeed(*driver.running)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, force_chunking, submit_run
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, finish_call, submit_run
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.db.changes import ChangeSet, RunCommandChanges
@@ -41,19 +41,11 @@ def send_command(harness: SchedulerHarness, run: RunId, what: Any, **detail: Any
     harness.advance(seconds=1)
 
 
-@pytest.mark.parametrize("maximum", [0, 100])
-def test_finally_task_reads_updated_result_after_retry(
-    harness: SchedulerHarness, call_worker: FakeWorker, monkeypatch: pytest.MonkeyPatch, maximum: int
-) -> None:
+def test_finally_task_reads_updated_result_after_rerun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = submit_run(harness, {"a": call(), "last": call(args=RESULT_ARGS)}, **LAST)
     finish_call(harness, call_worker, "a", code=3)
     assert finish_and_get_args(harness, call_worker) == FAILED_RESULT
-    with force_chunking(monkeypatch, maximum):
-        send_command(harness, run, "rerun")
-        if not maximum:
-            harness.expand_run(run)
-        for _ in range(5):
-            harness.advance(seconds=1)
+    harness.rerun(run)
     finish_call(harness, call_worker, "a")
     assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
     harness.check_invariants()
@@ -65,10 +57,10 @@ def test_finally_task_reads_current_states_after_single_task_rerun(
     run = submit_run(harness, {"a": call(), "last": call(args=RESULT_ARGS)}, **LAST)
     finish_call(harness, call_worker, "a", code=3)
     finish_call(harness, call_worker, "last", code=1)
-    send_command(harness, run, "rerun", tasks=["a"], skip_downstream=True)
+    run = harness.rerun(run, "a", only=True)
     finish_call(harness, call_worker, "a")
     assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
-    send_command(harness, run, "rerun", tasks=["last"])
+    harness.rerun(run, "last")
     assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
 
 
@@ -86,7 +78,8 @@ def test_failure_of_finally_task_is_excluded_from_result_it_reads(
     finish_call(harness, call_worker, "a")
     finish_call(harness, call_worker, "tidy", code=1)
     assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
-    send_command(harness, run, "rerun", tasks=["last"])
+    harness.rerun(run, "last")
+    finish_call(harness, call_worker, "tidy", code=1)
     assert finish_and_get_args(harness, call_worker) == SUCCEEDED_RESULT
 
 
@@ -97,7 +90,7 @@ def test_finally_map_recomputes_items_from_run_result(harness: SchedulerHarness,
         finish_call(harness, call_worker, "a", code=code)
         harness.advance(seconds=1)
         assert finish_and_get_args(harness, call_worker, f"last[ada: {state}]") == f"ada: {state}"
-        send_command(harness, run, "rerun")
+        run = harness.rerun(run, "a")
 
 
 @pytest.mark.parametrize(

@@ -62,8 +62,7 @@ def test_task_rerun_after_change_gets_new_priority(harness: SchedulerHarness, ca
     run = start(harness, {"a": call()})
     assert not send_command(harness, run, priority=9)
     finish_call(harness, call_worker, "a", code=1)
-    assert not send_command(harness, run, "rerun")
-    assert harness.get_task(run).priority == 9
+    assert harness.get_task(harness.rerun(run)).priority == 9
 
 
 def test_task_waiting_for_retry_gets_new_priority_and_keeps_retry_count(

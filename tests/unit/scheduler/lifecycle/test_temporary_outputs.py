@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.cache_harness import CacheHarness
 from tests.support.sampling import SEED, case_count
-from tests.support.scheduler_harness import FakeWorker, force_chunking
+from tests.support.scheduler_harness import FakeWorker
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.task_kinds import TaskKind
@@ -82,8 +82,8 @@ class Pipelines(CacheHarness):
         self.last_run = self.start(tasks)
         return self
 
-    def rerun(self, *tasks: str) -> Pipelines:
-        self.send_command(self.last_run, "rerun", tasks=[*tasks])
+    def begin_rerun(self, *tasks: str) -> Pipelines:
+        self.last_run = self.rerun(self.last_run, *tasks)
         return self
 
     def list_outputs(self) -> dict[str, Path]:
@@ -186,9 +186,8 @@ def test_rerunning_a_reader_recreates_its_input(
     harness: Pipelines, monkeypatch: pytest.MonkeyPatch, is_large: bool
 ) -> None:
     harness.begin(chain()).complete()
-    with force_chunking(monkeypatch, 0 if is_large else 1_000):
-        harness.rerun("sort[B]")
-        assert harness.complete() == ["align[B]", "sort[B]", "trim[B]"]
+    monkeypatch.setattr(expansion, "LARGE_RUN_TASKS", 0 if is_large else 1_000)
+    assert harness.begin_rerun("sort[B]").complete() == ["align[B]", "sort[B]", "trim[B]"]
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
@@ -211,7 +210,7 @@ def test_a_failed_reader_keeps_its_input_for_a_rerun(harness: Pipelines) -> None
     harness.begin(chain()).complete()
     assert "mapped/B" in harness.list_files()
     harness.failing = set()
-    assert harness.rerun().complete() == ["sort[B]"]
+    assert harness.begin_rerun().complete() == ["sort[B]"]
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
@@ -222,7 +221,7 @@ def test_the_next_run_takes_a_kept_file_and_deletes_it(harness: Pipelines) -> No
     failed, harness.failing = harness.last_run, set()
     assert (harness.begin(chain()).complete(), harness.list_files()) == (["sort[B]"], RESULTS)
     harness.last_run = failed
-    harness.rerun("sort[B]").complete()
+    harness.begin_rerun("sort[B]").complete()
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
@@ -301,7 +300,7 @@ def test_lost_output_of_an_uncached_task_fails_its_reader_with_what_to_rerun(har
         "a of make is missing or damaged, and that task is not cached; "
         f"to create it again, use `warrener rerun {harness.last_run} --from 'make'`"
     )
-    assert (harness.rerun("make").complete(), harness.state) == (["make", "use"], "succeeded")
+    assert (harness.begin_rerun("make").complete(), harness.state) == (["make", "use"], "succeeded")
 
 
 @pytest.mark.slow
@@ -312,7 +311,7 @@ def test_a_failure_to_recreate_fails_the_reader_until_the_run_is_retried(harness
     assert harness.state == "failed"
     assert "align[A][recreate] failed" in harness.list_views(harness.last_run)["sort[A]"].message
     harness.failing = set()
-    assert harness.rerun().complete() == ["align[A]", "sort[A]", "trim[A]"]
+    assert harness.begin_rerun().complete() == ["align[A]", "sort[A]", "trim[A]"]
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
@@ -325,7 +324,7 @@ def test_a_run_that_is_cancelled_while_it_recreates_a_file_can_be_resumed(harnes
     harness.send_command(harness.last_run, "cancel")
     harness.complete()
     assert harness.state == "cancelled"
-    harness.rerun().complete()
+    harness.begin_rerun().complete()
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
@@ -448,9 +447,9 @@ def test_random_pipelines_and_edits_give_the_results_of_a_fresh_run(index: int, 
             harness.failing = {name, f"{name}[A]"}
             harness.begin(tasks).complete(rng)
             harness.failing = set()
-            (harness.rerun() if rng.random() < 0.5 else harness.begin(tasks)).complete(rng)
+            (harness.begin_rerun() if rng.random() < 0.5 else harness.begin(tasks)).complete(rng)
         else:
-            executed = (harness.rerun(name) if edit == "rerun" else harness.begin(tasks)).complete(rng)
+            executed = (harness.begin_rerun(name) if edit == "rerun" else harness.begin(tasks)).complete(rng)
             if not harness.random:
                 assert len(executed) == len({*executed})
                 assert edit == "rerun" or executed == sorted(n for n, task in predicted.items() if task.action == "run")
@@ -468,23 +467,29 @@ def test_commands_and_faults_at_any_moment_leave_no_task_waiting_for_a_helper(in
     harness.random = {name for name in tasks if rng.random() < 0.15}
     harness.begin(tasks).complete(rng)
     tasks["d"]["argv"] = ["step", "2"]
-    run = harness.begin(tasks).last_run
+    harness.begin(tasks)
     for _ in range(4):
         harness.complete(rng, until=lambda: rng.random() < 0.2)
+        run = harness.last_run
         match rng.choice(["cancel", "halt", "pause", "rerun", "lose"]):
             case "pause":
                 harness.send_command(run, "pause")
                 harness.finish_attempts(cause="lost")
                 harness.send_command(run, "resume")
             case "rerun":
-                harness.send_command(run, "rerun", tasks=[rng.choice("abcd")], cancel=True)
+                harness.send_command(run, "cancel")
+                harness.complete(rng)
+                harness.begin_rerun(rng.choice("abcd"))
             case "lose":
                 harness.finish_attempts(cause="lost")
             case action:
                 harness.send_command(run, action)
                 harness.complete(rng)
-                harness.rerun()
+                if harness.state != "succeeded":
+                    harness.begin_rerun()
     harness.complete(rng)
+    if harness.state != "succeeded":  # `--from` leaves the other cancelled tasks.
+        harness.begin_rerun().complete(rng)
     harness.check_invariants()
     assert_fresh(harness, tasks)
 
@@ -506,5 +511,5 @@ def test_recreating_job_rebuilds_a_purged_environment(harness: Pipelines, monkey
 
     monkeypatch.setattr(harness, "execute", execute_or_build)
     harness.begin({"make": step(["data/A"], "t", temporary=True, pip=["six"]), "use": step(["t"], "out")}).complete()
-    assert harness.rerun("use").complete() == ["make", "use"]
+    assert harness.begin_rerun("use").complete() == ["make", "use"]
     assert (harness.state, [*paths]) == ("succeeded", [])

@@ -122,8 +122,6 @@ def test_max_parallel_of_each_map_also_limits_retried_items(
 
     finish_items(AttemptOutcome.FAILED, cause=FailureCause.ERROR)
     assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
+    run = harness.rerun(run)
     finish_items(AttemptOutcome.SUCCEEDED)
     assert harness.get_run(run).state == RunState.SUCCEEDED

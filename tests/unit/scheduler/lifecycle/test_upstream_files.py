@@ -119,19 +119,9 @@ def test_task_that_a_rerun_skips_passes_no_files_on() -> None:
     driver = FileDriver({"ask": job(), "get": job(when="tasks.ask.output"), "use": job(needs=["get"], join="all_done")})
     driver.perform("ask", True)
     driver.perform_all()
-    driver.command("rerun", tasks=["ask"])
+    driver.rerun("ask")
     driver.perform_all()
     assert driver.seen["use"] == ["ask"]
-
-
-def test_task_is_not_rerun_alone_if_a_job_could_start_without_its_files() -> None:
-    driver = FileDriver({"a": job(), "b": job(needs=["a"]), "other": job(), "c": job(needs=["b", "other"])})
-    driver.perform("a")
-    driver.perform("b")
-    driver.command("rerun", tasks=["a"], skip_downstream=True)
-    driver.perform("other")
-    driver.perform("c")
-    assert sorted(driver.seen["c"]) == ["a", "b", "other"]
 
 
 @pytest.mark.slow
@@ -179,8 +169,8 @@ def test_merge_that_is_lost_repeatedly_does_not_wait_for_itself() -> None:
 @pytest.mark.usefixtures("always_merge")
 def test_merge_from_before_a_rerun_is_not_used() -> None:
     driver = gather()
-    driver.command("rerun", tasks=["a[1]"])
-    driver.perform("b[merge][]")
+    driver.perform_all()
+    driver.rerun("a[1]")
     driver.succeed("a[1]")  # This time, it has no outputs.
     driver.perform_all()
     assert driver.seen["b"] == ["a[0]", "a[2]"]
@@ -214,13 +204,6 @@ def test_jobs_share_a_query_only_if_the_same_workers_can_take_them_equally_soon(
 def test_explicit_key_is_looked_up_without_a_worker() -> None:
     driver = FileDriver({"a": CACHED | {"cache": {"key": "k"}}})
     assert (driver.running, driver.harness.get_task(driver.run).wait_type) == ([], "cache")
-
-
-def test_rerun_does_not_wait_for_a_query() -> None:
-    driver = FileDriver({"a": job(), "b": CACHED | {"needs": ["a"]}})
-    driver.perform("a")
-    driver.command("rerun", tasks=["a"], cancel=True)
-    assert driver.running == ["a", "b[inputs][]"]
 
 
 def test_start_timeout_of_a_cached_job_applies_while_no_worker_examines_its_inputs() -> None:

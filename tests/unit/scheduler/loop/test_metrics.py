@@ -139,7 +139,7 @@ def test_rerun_counts_the_run_again_but_not_its_earlier_attempt(
     run = harness.submit({"a": call()})
     finish_call(harness, call_worker, "a", code=1)
     harness.advance(seconds=10)
-    send_command(harness, run, "rerun")
+    harness.rerun(run)
     harness.advance(seconds=2)
     finish_call(harness, call_worker, "a")
 

@@ -64,7 +64,7 @@ def test_unstarted_run_expires_and_retry_starts_it(times: dict[str, Any]) -> Non
     harness.add_workers(FakeWorker("hand"))
     assert (harness.get_run(run).state, harness.dispatches) == ("cancelled", [])
     assert "expired" in harness.transact(lambda tx: tx.commands.list_audit_entries(run))[0].reason
-    send_command(harness, run, "rerun")
+    harness.rerun(run)
     assert len(harness.dispatches) == 1
 
 
@@ -115,7 +115,7 @@ def test_task_expires_and_names_upstream_task_that_finished_too_late(origin: str
     assert schedules_harness.get_states(run)["child"] == state
     if state == "expired":
         assert schedules_harness.get_task(run, 1).message == "parent finished too late for its start timeout of 25 s"
-        send_command(schedules_harness, run, "rerun")
+        run = schedules_harness.rerun(run)
         assert schedules_harness.get_states(run)["child"] == "dispatched"
 
 

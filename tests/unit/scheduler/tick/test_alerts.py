@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.errors import FailureCause
-from warrener.core.ids import RunId
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.reports import AttemptOutcome
@@ -42,22 +41,15 @@ def test_permanently_failed_task_raises_one_alert_that_retry_resolves(
     assert row.alert.owner == harness.get_run(run).owner
     assert row.alert.excerpt == "second line\npassword=***"
     assert row.alert.suggested_command == f"warrener status {run}/a"
-    retry(harness, run)
+    harness.rerun(run)
     assert list_alerts(harness)[1:] == [(AlertKind.TASK_FAILED, f"{run}/a", True)]
-
-
-def retry(harness: SchedulerHarness, run: RunId) -> None:
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
 
 
 def test_missed_start_timeout_raises_alert(harness: SchedulerHarness) -> None:
     run = harness.submit({"a": call(start_timeout="10s"), "b": call(needs=["a"])})
     harness.advance(seconds=11)
     assert list_alerts(harness) == [(AlertKind.START_TIMEOUT, f"{run}/a", False)]
-    retry(harness, run)
+    harness.rerun(run)
     assert list_alerts(harness)[1] == (AlertKind.START_TIMEOUT, f"{run}/a", True)
 
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
@@ -91,20 +91,15 @@ def test_run_whose_target_was_removed_fails_with_reason(harness: SchedulerHarnes
     assert any("there is no target 'hpc'" in str(alert) for alert in harness.alerts)
 
 
-def test_rerun_task_fails_with_reason_if_its_application_was_removed(
-    harness: SchedulerHarness, worker: FakeWorker
-) -> None:
+def test_rerun_is_refused_if_an_application_was_removed(harness: SchedulerHarness, worker: FakeWorker) -> None:
     apply(harness, 1, targets={"local": HPC}, applications={"sim": {"local": {"argv": ["sim"]}}})
     run = harness.submit({"a": job(), "b": {"application": "sim", "args": ["{{ tasks.a.output.n }}"], "needs": ["a"]}})
     complete_job(harness, worker, "a", {"n": 1})
     assert harness.last_dispatch("b").body["argv"] == ["sim", "1"]
     complete_job(harness, worker, "b")
     apply(harness, 2, targets={"local": HPC})
-    assert send_command(harness, run, "rerun", tasks=["a"]) is None
-    complete_job(harness, worker, "a", {"n": 2})
-    harness.advance(seconds=1)
-    assert harness.get_task(run, 1).state == TaskState.FAILED
-    assert "there is no application 'sim'" in (harness.get_task(run, 1).message or "")
+    with pytest.raises(InvalidWorkflowError, match="there is no application 'sim'"):
+        harness.rerun(run, "a")
 
 
 def test_runs_wait_while_targets_file_is_from_newer_release(harness: SchedulerHarness) -> None:

@@ -1,4 +1,4 @@
-"""Tests for the commands that cancel and retry runs."""
+"""Tests for the command that cancels runs."""
 
 from __future__ import annotations
 
@@ -26,14 +26,10 @@ def test_run_cancelled_before_expansion_finishes_as_cancelled(
     assert harness.list_published_states(run) == ["cancelled"]
 
 
-def test_run_cancelled_before_expansion_can_be_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
+def test_run_cancelled_before_expansion_can_be_rerun(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     run = insert_run(harness, {"a": call()})
     harness.deliver(CancelRunsMessage(owner="me", runs=[run]))
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
-    harness.advance(seconds=2)
+    run = harness.rerun(run)
     assert harness.last_dispatch().run == run
 
 
@@ -169,31 +165,3 @@ def test_task_waiting_for_retry_is_cancelled(harness: SchedulerHarness, worker: 
     assert harness.get_run(run).state == RunState.CANCELLED
     harness.advance(hours=1)
     assert harness.get_run(run).state == RunState.CANCELLED
-
-
-def test_retry_reruns_only_tasks_that_did_not_succeed(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call(), "b": call(), "c": call(needs=["b"], args={"x": "{{ tasks.a.output }}"})})
-    harness.deliver(call_worker.report(harness.last_dispatch("a"), output=7))
-    harness.deliver(call_worker.report(harness.last_dispatch("b"), AttemptOutcome.FAILED, cause=FailureCause.ERROR))
-    assert harness.get_run(run).state == RunState.FAILED
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
-    assert harness.get_states(run) == {"a": TaskState.SUCCEEDED, "b": TaskState.DISPATCHED, "c": TaskState.WAITING}
-    second_dispatch = harness.last_dispatch("b")
-    assert second_dispatch.attempt == 2
-    harness.deliver(call_worker.report(second_dispatch))
-    assert harness.last_dispatch("c").body["args"] == {"x": 7}
-    harness.deliver(call_worker.report(harness.last_dispatch("c")))
-    assert harness.get_run(run).state == RunState.SUCCEEDED
-    assert harness.list_published_states(run) == ["running", "failed", "running", "succeeded"]
-
-
-def test_running_run_is_not_retried(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit({"a": call()})
-    harness.transact(
-        lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[NewRunCommand(run, "rerun", harness.now)])))
-    )
-    harness.advance(seconds=2)
-    assert harness.get_task(run).attempt == 1
