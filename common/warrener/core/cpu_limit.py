@@ -1,8 +1,8 @@
-"""Limits on measured CPU time, for work whose cost depends on a user's input.
+"""The limit on measured CPU time, for work whose cost depends on a user's input.
 
-Like `asyncio.timeout`, it applies to everything that
-runs inside its `with` block, so it also covers code that forgets to count its cost. The code that parses and evaluates
-templates polls `get_cpu_limit_error`.
+Like `asyncio.timeout`, a `CpuTimeLimit` applies to everything that runs inside its `with` block. The code that parses,
+plans and evaluates polls `get_cpu_limit_error` in its loops. Each block holds one piece of work, such as one task's
+templates or one plan, so that the outcome does not depend on what else a server is doing.
 """
 
 from __future__ import annotations
@@ -18,7 +18,13 @@ CpuClock = Callable[[], float]
 """Returns the CPU seconds that the calling thread has used. Tests and the simulation inject their own."""
 
 MAX_STEP_S = 1.0
-"""The default CPU time after which a piece of work is interrupted, because other users' work is waiting behind it."""
+"""The limit for one task's templates, one scheduled run or one event. Other users' work is waiting behind it."""
+
+MAX_LONG_STEP_S = 10.0
+"""The limit for the few kinds of work on a whole workflow that a server does in its own process."""
+
+MAX_PLANNING_S = 600.0
+"""The limit for validating a submission or planning a run in a subprocess. It must suffice for the largest workflow."""
 
 LONG_S = 0.35
 """If one owner's work uses this much CPU time without a break, it is paused equally long so that others can run."""
@@ -26,10 +32,6 @@ LONG_S = 0.35
 _POLLS_PER_READING = 8
 """The number of limit checks per reading of the CPU clock. A reading costs as much as evaluating a simple template."""
 _OLDEST_GENERATION = 2
-_MESSAGE = (
-    f"stopped at the CPU time limit of {MAX_STEP_S:g} s so that other runs are not delayed; "
-    "simplify the templates, move the computation into a task, or split the workflow"
-)
 
 
 class _FullGcTimer(threading.local):
@@ -79,7 +81,7 @@ class CpuTimeLimit:
 
     def __init__(self, clock: CpuClock, limit_s: float = MAX_STEP_S) -> None:
         self._clock, self.limit_s = clock, limit_s
-        self._started_s, self._polls, self.exceeded = 0.0, 0, limit_s <= 0
+        self._started_s, self._polls, self.exceeded = 0.0, 0, False
 
     def __enter__(self) -> Self:
         self._started_s, self._token = self._clock(), _current.set(self)
@@ -102,7 +104,12 @@ class CpuTimeLimit:
         self._polls += 1
         if not self.exceeded and not self._polls % _POLLS_PER_READING:
             self.exceeded = self.used_s > self.limit_s
-        return _MESSAGE if self.exceeded else None
+        if not self.exceeded:
+            return None
+        return (
+            f"stopped at the CPU time limit of {self.limit_s:g} s so that other runs are not delayed; "
+            "simplify the templates, move the computation into a task, or split the workflow"
+        )
 
 
 _current: ContextVar[CpuTimeLimit | None] = ContextVar("cpu_limit", default=None)

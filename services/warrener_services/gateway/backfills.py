@@ -19,6 +19,7 @@ from itertools import islice
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.schedules import MAX_UNCONFIRMED_RUNS, BackfillRequest, BackfillResponse, ManualRunView
+from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit, get_thread_cpu_s
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.ids import RunId, RunIdempotencyKey, choose_shard, new_run_id, new_token
 from warrener.core.json_utils import Json, dump_json
@@ -148,16 +149,17 @@ async def _validate_runs(
     key_suffix = f"/{request.key or new_token(gateway.rng)}"[:32] if is_repetition else ""
 
     def build_body(page: Sequence[datetime]) -> bytes:
-        runs = [
-            {
-                "key": f"backfill {deployed.workflow}@{format_timestamp(logical_time)}{key_suffix}",
-                "logical_time": logical_time.isoformat(),
-                "params": _render_params(schedules, logical_time),
-                "task_class": request.task_class,
-                "priority": None if request.task_class else _PRIORITY,
-            }
-            for logical_time in page
-        ]
+        with CpuTimeLimit(gateway.cpu_clock, MAX_LONG_STEP_S):
+            runs = [
+                {
+                    "key": f"backfill {deployed.workflow}@{format_timestamp(logical_time)}{key_suffix}",
+                    "logical_time": logical_time.isoformat(),
+                    "params": _render_params(schedules, logical_time),
+                    "task_class": request.task_class,
+                    "priority": None if request.task_class else _PRIORITY,
+                }
+                for logical_time in page
+            ]
         return json.dumps({"workflow": definition, "owner": deployed.owner, "runs": runs}).encode()
 
     parts = []
@@ -276,8 +278,9 @@ def _match_manual_runs(
     for run, logical_time, params in manual:
         with suppress(InvalidWorkflowError, ValueError):  # The run may have used another version's parameters.
             runs[identify(logical_time, json.loads(params))] = run
-    for moment in times:
-        with suppress(InvalidWorkflowError):
-            if found := runs.get(identify(moment, render_schedule_params(schedule, moment))):
-                matches.append(ManualRunView(logical_time=moment, run=found))
+    with CpuTimeLimit(get_thread_cpu_s, MAX_LONG_STEP_S):
+        for moment in times:
+            with suppress(InvalidWorkflowError):
+                if found := runs.get(identify(moment, render_schedule_params(schedule, moment))):
+                    matches.append(ManualRunView(logical_time=moment, run=found))
     return matches

@@ -26,7 +26,7 @@ from warrener.api.schedules import (
     UpcomingOccurrenceView,
     WorkflowVersionView,
 )
-from warrener.core.cpu_limit import CpuClock, CpuTimeLimit
+from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuClock, CpuTimeLimit
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError, StoreRejectedError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
@@ -63,7 +63,6 @@ from warrener.workflows.spec.schedule import (
     try_load_schedule,
 )
 from warrener.workflows.targets_config import diff_configs
-from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory, list_directory_needs
 from warrener_services.gateway.notify_checks import check_recipients
@@ -172,12 +171,11 @@ async def _validate_run(
     keeps_owner: bool,
     **extra: Any,
 ) -> ValidatedSubmission:
-    rule = deployed.rule
-    schedule_params = (
-        {}
-        if rule is None
-        else await asyncio.to_thread(lambda: render_schedule_params(load_schedule(rule), logical_time))
-    )
+    def render_params(rule: str) -> dict[str, Json]:
+        with CpuTimeLimit(gateway.cpu_clock):
+            return render_schedule_params(load_schedule(rule), logical_time)
+
+    schedule_params = {} if deployed.rule is None else await asyncio.to_thread(render_params, deployed.rule)
     run = {"owner": deployed.owner if keeps_owner else None, "logical_time": logical_time.isoformat()}
     return await validate_submission(
         gateway,
@@ -259,8 +257,8 @@ def build_occurrence_page(tx: Transaction, name: str, before: datetime, limit: i
 _MAX_DEFINITION_CHARS = 256 * 1024
 """The maximum length of a deployed workflow as JSON. A scheduler does nothing else while it parses one."""
 _TOO_LARGE = (
-    f"workflow: too large to deploy (limit: {_MAX_DEFINITION_CHARS:,} characters of JSON and a few "
-    "thousand templates); use `for_each` to generate many tasks from a short definition"
+    f"workflow: too large to deploy (limit: {_MAX_DEFINITION_CHARS:,} characters of JSON); "
+    "use `for_each` to generate many tasks from a short definition"
 )
 _MAX_LISTED_CHANGES = 200
 _get_content = attrgetter("digest", "owner", "rule")
@@ -334,7 +332,7 @@ def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
 
 
 def _parse_with_cpu_limit(workflow: dict[str, Json] | str, cpu_clock: CpuClock) -> WorkflowDefinition:
-    with CpuTimeLimit(cpu_clock):
+    with CpuTimeLimit(cpu_clock, MAX_LONG_STEP_S):
         return _parse_definition(workflow)
 
 
@@ -344,7 +342,7 @@ def _parse_definition(workflow: dict[str, Json] | str) -> WorkflowDefinition:
     value = parse_yaml(workflow, "workflow")[0] if isinstance(workflow, str) else workflow
     if problems := format_problems(find_non_json(value)):
         raise InvalidWorkflowError(problems)
-    if len(text := dump_json(value)) > _MAX_DEFINITION_CHARS or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
+    if len(dump_json(value)) > _MAX_DEFINITION_CHARS:
         raise InvalidWorkflowError([_TOO_LARGE])
     return load_workflow(workflow) if isinstance(workflow, str) else WorkflowDefinition.parse(workflow)
 

@@ -31,6 +31,7 @@ from warrener.cache.cache_keys import (
     render_cached_spec,
 )
 from warrener.cache.result_cache import FORCED_REASON, find_miss_reason
+from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
@@ -376,7 +377,9 @@ class _RunPredictor:
             return _TaskOutcome([await self._predict_one(task, name, spec)])
         results, pending = self._get_results(spec)
         try:
-            found = _check_when(name, spec, results, pending) or await self._list_items(task, name, results, pending)
+            with CpuTimeLimit(self._gateway.cpu_clock):
+                skipped = _check_when(name, spec, results, pending)
+            found = skipped or await self._list_items(task, name, results, pending)
             if isinstance(found, _Prediction):
                 return _TaskOutcome([self._add(found)])
         except (TaskFailedError, TemplateError) as error:
@@ -482,12 +485,18 @@ class _RunPredictor:
         if "size" in fields:
             listed = (item for _, chunk in task.items for item in parse_item_chunk(chunk))
         elif "source" in fields:
-            listed = await self._read_listing(
-                task, name, build_listing(task.spec, context, task.scheduling_key.task_queue)
-            )
+            with CpuTimeLimit(self._gateway.cpu_clock):
+                listing = build_listing(task.spec, context, task.scheduling_key.task_queue)
+            listed = await self._read_listing(task, name, listing)
         if isinstance(listed, _Prediction):
             return listed
-        return await asyncio.to_thread(finish, build_items(task.spec, context, linked, listed=listed))
+        steps = build_items(task.spec, context, linked, listed=listed)
+
+        def build() -> list[MapItem]:
+            with CpuTimeLimit(self._gateway.cpu_clock, MAX_LONG_STEP_S):
+                return finish(steps)
+
+        return await asyncio.to_thread(build)
 
     async def _read_listing(self, task: TaskPlan, name: str, listing: ListingSpec) -> Sequence[Json] | _Prediction:
         """Let a worker list the matches of a map's glob, or read its files."""
@@ -526,14 +535,15 @@ class _RunPredictor:
         edges = [(item, link.get_condition(is_first=not n)) for link, items in needed for n, item in enumerate(items)]
         results, pending = self._get_results(spec, {link.task: of[0] for link, of in needed if link.is_followed and of})
         try:
-            found = _check_edges(name, JoinMode.ALL_SUCCEEDED, edges) or self._gather(task, name, spec)
-            if isinstance(found, _Prediction):
-                return self._add(found)
-            if blocked := _check_when(name, spec := found, results, pending):
-                return self._add(blocked)
-            if task.kind is TaskKind.SWITCH:
-                return _predict_switch(name, spec, results, pending)
-            body = _render(task, spec, results, pending)
+            with CpuTimeLimit(self._gateway.cpu_clock):
+                found = _check_edges(name, JoinMode.ALL_SUCCEEDED, edges) or self._gather(task, name, spec)
+                if isinstance(found, _Prediction):
+                    return self._add(found)
+                if blocked := _check_when(name, spec := found, results, pending):
+                    return self._add(blocked)
+                if task.kind is TaskKind.SWITCH:
+                    return _predict_switch(name, spec, results, pending)
+                body = _render(task, spec, results, pending)
             if "cache" not in spec.get("data", ()):
                 prediction = _Prediction(name, "run", f"not cacheable: {_explain_uncached(task, spec)}")
             else:
@@ -653,10 +663,11 @@ class _RunPredictor:
                 _predict_failure(name, inputs.problem) if is_certain else _Prediction(name, "unknown", inputs.problem)
             )
         try:
-            return compute_cache_key(
-                lookup.spec, lookup.body, lookup.results, self._run, upstream=lookup.tickets,
-                input_digest=inputs.digest, input_parts=inputs.parts,
-            )  # fmt: skip
+            with CpuTimeLimit(self._gateway.cpu_clock):
+                return compute_cache_key(
+                    lookup.spec, lookup.body, lookup.results, self._run, upstream=lookup.tickets,
+                    input_digest=inputs.digest, input_parts=inputs.parts,
+                )  # fmt: skip
         except TaskFailedError as error:
             return _predict_failure(name, error)
 

@@ -20,7 +20,6 @@ from warrener.runtime.subprocesses import kill_and_wait
 from warrener.scheduling.limits import check_limit_uses
 from warrener.workflows.planning.run_admission import get_concurrency_rejection
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, describe_max_priority
-from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
 from warrener.workflows.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.callers import BUILT_IN_ADMIN
@@ -246,7 +245,7 @@ def _validate_in_thread(
     body: bytes, run_check: Callable[[], ValidatedSubmission], cpu_clock: CpuClock
 ) -> ValidatedSubmission | None:
     """Validate a submission, or return `None` if that would hold the interpreter lock (GIL) for too long."""
-    if len(body) > _MAX_THREAD_BYTES or estimate_parse_time_s(body.decode(errors="replace")) > MAX_INLINE_PARSE_S:
+    if len(body) > _MAX_THREAD_BYTES:
         return None
     return _validate_with_cpu_limit(run_check, CpuTimeLimit(cpu_clock))
 

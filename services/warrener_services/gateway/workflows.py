@@ -26,6 +26,7 @@ from warrener.api.workflows import (
     WorkflowPage,
     WorkflowView,
 )
+from warrener.core.cpu_limit import CpuTimeLimit, get_thread_cpu_s
 from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
 from warrener.core.json_utils import Json, parse_json_object
 from warrener.core.validation_messages import format_name, format_path, suggest_name
@@ -239,7 +240,8 @@ def _render_scheduled_params(source: _WorkflowSource, now: datetime) -> Mapping[
     if schedule is None:
         return {}
     try:
-        return render_schedule_params(schedule, now.replace(microsecond=0))
+        with CpuTimeLimit(get_thread_cpu_s):
+            return render_schedule_params(schedule, now.replace(microsecond=0))
     except InvalidWorkflowError:  # Starting the run reports the problem.
         return schedule.params
 

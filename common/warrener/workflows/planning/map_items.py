@@ -21,7 +21,7 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.validation_messages import ValidationProblem, describe_value, format_path
 from warrener.scheduling.joins import ON_NOT_FAILED, EdgeCondition
-from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
+from warrener.scheduling.maps import DEFAULT_MAX_ITEMS, MAX_MAP_ITEMS
 from warrener.workflows.spec.control_flow import get_item_file_error
 from warrener.workflows.spec.globs import get_glob_error, list_wildcards
 from warrener.workflows.spec.task_kinds import TaskKindSpec, WorkflowDirectorySpec
@@ -29,6 +29,7 @@ from warrener.workflows.templates.compiler import compile_expression, compile_te
 from warrener.workflows.templates.filters import (
     TemplateError,
     TemplateOutputBudget,
+    check_cpu_limit,
     to_text,
 )
 
@@ -203,8 +204,14 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
     excluded = fields.get("exclude", ())
     longest = sum(max((len(dump_json(entry)) for entry in axis), default=0) for axis in values.values())
     budget.consume(size * longest)
-    combined = (dict(zip(values, axis, strict=True)) for axis in itertools.product(*values.values()))
-    included = [item for item in combined if not any(_matches_subset(item, entry) for entry in excluded)]
+    included: list[Json] = []
+    for combination in itertools.product(*values.values()):
+        check_cpu_limit()
+        item = dict(zip(values, combination, strict=True))
+        if not any(_matches_subset(item, entry) for entry in excluded):
+            included.append(item)
+        if len(included) > MAX_MAP_ITEMS:
+            raise TemplateError(f"a matrix can have at most {MAX_MAP_ITEMS:,} combinations that are not excluded")
     return [*included, *fields.get("include", ())]
 
 

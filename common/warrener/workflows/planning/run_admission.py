@@ -9,11 +9,13 @@ This module also implements admission control, which rejects new runs that excee
 from __future__ import annotations
 
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import datetime, timedelta
 from random import Random
 from typing import TYPE_CHECKING
 
+from warrener.core.cpu_limit import MAX_STEP_S, CpuClock, CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT, RunIdempotencyKey, choose_shard, new_run_id
 from warrener.core.json_utils import Json, dump_json
@@ -28,6 +30,20 @@ from warrener.workflows.spec.notify import get_notify_spec
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
+
+
+@contextmanager
+def defer_if_slow(clock: CpuClock, limit_s: float = MAX_STEP_S) -> Iterator[None]:
+    """Leave a block without an error if the planning in it reaches a CPU limit.
+
+    A slow plan does not make a run invalid. The planning subprocess repeats it, and fails the run if it finds problems.
+    """
+    with CpuTimeLimit(clock, limit_s) as limit:
+        try:
+            yield
+        except InvalidWorkflowError:
+            if not limit.exceeded:
+                raise
 
 
 class SubmissionPlanner:

@@ -1,15 +1,15 @@
 """Compiles and renders templates, such as `{{ params.year }}` in the strings of a task spec.
 
 Templates use Jinja's grammar. Jinja parses them but does not run them: `evaluator.py` evaluates a small set of node
-types. There are no calls, classes or loops, so there is no sandbox to escape from. Every cost is limited: the length
+types. There are no calls, classes or loops, so there is no sandbox to escape from. Sizes are limited: the length
 and depth of a template at compile time, and the total number of characters that one task spec renders to. Jinja's
 syntax errors are reworded for workflow authors.
 
 A template that makes up a whole value keeps its type, so `"{{ params.year }}"` is a number if the parameter is one. In
 a string that contains templates, every line ending is normalized to a line feed.
 
-A short definition can contain templates that take many seconds to parse. Services that must stay responsive therefore
-call `estimate_parse_time_s` before they parse a definition.
+A short definition can contain templates that take many seconds to parse. Servers therefore parse and render under a
+`CpuTimeLimit`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
-from itertools import islice
 from typing import Any
 
 from jinja2 import Environment, TemplateSyntaxError, nodes
@@ -412,47 +411,3 @@ def render_value(
             for n, item in enumerate(value)
         ]
     return value
-
-
-MAX_INLINE_PARSE_S = 0.3
-"""A definition whose estimated parse time exceeds this is parsed in a separate process."""
-
-_EXPRESSION_PARSE_S, _TOKEN_PARSE_S = 50e-6, 10e-6
-_MIN_ESTIMATED_LENGTH = 4096
-_MAX_ESTIMATE_S = 2.0
-"""The maximum estimated parse time. Callers do not need to know how much longer parsing would take."""
-_JSON_STRING_PATTERN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?', re.DOTALL)
-"""Matches a JSON string, even an unterminated one. Otherwise the search would restart at each quote inside it."""
-_TOKEN_PATTERN = re.compile(r"\w+|[^\w\s]")
-
-
-def estimate_parse_time_s(definition: str) -> float:
-    """Estimate how long it takes to parse the templates in a JSON text. Identical strings count only once."""
-    return 0.0 if len(definition) <= _MIN_ESTIMATED_LENGTH or "{{" not in definition else _estimate_cached(definition)
-
-
-def _estimate_uncached(definition: str) -> float:
-    """Estimate the seconds needed to parse the templates in a JSON text, without using the cache.
-
-    The text is scanned one string at a time, so that this function does not block other threads for long.
-    """
-    seen: set[str] = set()
-    seconds = 0.0
-    for match in _JSON_STRING_PATTERN.finditer(definition):
-        text = match[0]
-        if "{{" in text and text not in seen:
-            seen.add(text)
-            for part in text.split("{{")[1:]:
-                seconds += _EXPRESSION_PARSE_S + _TOKEN_PARSE_S * _count_tokens(part.partition("}}")[0])
-                if seconds > _MAX_ESTIMATE_S:
-                    return seconds
-    return seconds
-
-
-def _count_tokens(expression: str) -> int:
-    """Count the tokens in an expression, stopping when the estimate would exceed its maximum."""
-    return sum(1 for _ in islice(_TOKEN_PATTERN.finditer(expression), int(_MAX_ESTIMATE_S / _TOKEN_PARSE_S)))
-
-
-_estimate_cached = cache_by_text(_estimate_uncached, capacity_chars=4 * 1024 * 1024)
-"""The cache of estimates. A scheduler may process thousands of runs with the same definition."""

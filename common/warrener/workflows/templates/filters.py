@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 import math
 import re
@@ -117,6 +118,7 @@ class TemplateOutputBudget:
             )
 
     def consume_text(self, text: str) -> str:
+        check_cpu_limit()  # The filters that loop over a list call this for each item.
         self.consume(len(text))
         return text
 
@@ -187,10 +189,23 @@ def _filter_prefix(budget: TemplateOutputBudget, value: Json, option: Json) -> F
     return words
 
 
+class _InterruptibleText(io.StringIO):
+    """The input of a lexer, which reads one character at a time and is slow on long words."""
+
+    def read(self, size: int | None = -1, /) -> str:
+        check_cpu_limit()
+        return super().read(size)
+
+
 def _filter_split(budget: TemplateOutputBudget, value: Json) -> list[str]:
     text = budget.consume_text(_require_string(value, "split"))
+    lexer = shlex.shlex(_InterruptibleText(text), posix=True)
+    lexer.whitespace_split = True
+    lexer.commenters = ""
     try:
-        return shlex.split(text)
+        return list(lexer)
+    except TemplateError:
+        raise
     except ValueError as error:
         raise TemplateError(f"the filter 'split' cannot split {describe_value(text)}: {str(error).lower()}") from None
 

@@ -11,6 +11,7 @@ from datetime import datetime
 
 from warrener.api.run_files import JsonTextPage, TaskInputsView
 from warrener.api.tasks import TaskDependenciesView, TaskPage, TaskSortOrder, TaskView
+from warrener.core.cpu_limit import CpuTimeLimit, get_thread_cpu_s
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
@@ -127,7 +128,8 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     def render(granted: dict[str, Json] | None = None) -> dict[str, Json]:
         try:
             ends = load_task_results(tx, task.run, spec)
-            return resolve_spec(spec, ends, attempt=attempt, granted=granted)
+            with CpuTimeLimit(get_thread_cpu_s):
+                return resolve_spec(spec, ends, attempt=attempt, granted=granted)
         except TaskFailedError as error:  # The upstream outputs have changed since then.
             raise NotFoundError(
                 f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"
@@ -152,7 +154,8 @@ def render_task_spec(tx: Transaction, task: TaskRow) -> dict[str, Json]:
     if not (spec := parse_unresolved_spec(task)):
         return task.parse_spec()
     results = load_task_results(tx, task.run, spec)
-    return resolve_spec(spec, results, attempt=max(1, task.attempt))
+    with CpuTimeLimit(get_thread_cpu_s):
+        return resolve_spec(spec, results, attempt=max(1, task.attempt))
 
 
 def list_task_layers(tx: Transaction, task: TaskRow) -> list[Layer]:

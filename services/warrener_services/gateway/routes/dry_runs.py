@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from warrener.api.runs import DryRunCall, DryRunRequest, DryRunView
+from warrener.core.cpu_limit import MAX_LONG_STEP_S
 from warrener.core.errors import ConflictError, InvalidRequestError
 from warrener.core.json_utils import dump_json
 from warrener.core.validation_messages import format_path
@@ -15,10 +16,9 @@ from warrener.messages.turns import SHARED_FIELDS
 from warrener.workflows import targets_config
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
-from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
 from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
-from warrener.workflows.templates.compiler import estimate_parse_time_s
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.dry_run import predict_tasks
 from warrener_services.gateway.permissions import current_access
@@ -29,6 +29,7 @@ from warrener_services.gateway.submissions.validation import ValidatedSubmission
 router = create_router()
 
 _MAX_PLAN_CHARS = 2 * 1024 * 1024
+_TOO_LARGE_MESSAGE = "the workflow would be accepted, but it is too large to predict its execution"
 
 
 @router.post("/dry-runs", tags=["runs"], summary="Predict which tasks would run")
@@ -50,17 +51,21 @@ async def _plan_submission(
     submission = await validate_submission(gateway, project, body)
     await enforce_policies(gateway, submission)
     text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()
-    if len(text) > _MAX_PLAN_CHARS or estimate_parse_time_s(text) > 1:
-        raise ConflictError("the workflow would be accepted, but it is too large to predict its execution")
-    definition = await asyncio.to_thread(WorkflowDefinition.load_stored, text)
+    if len(text) > _MAX_PLAN_CHARS:
+        raise ConflictError(_TOO_LARGE_MESSAGE)
 
-    def plan() -> RunPlan:
-        planned = definition.plan(json.loads(run.params), run=get_run_context(run))
-        if any(task.policy.is_driver for task in planned.tasks):
-            planned = _plan_calls(definition, planned, request.calls)
-        return targets_config.apply_targets(apply_task_classes(planned, files.scheduling), files.targets)
+    def plan() -> tuple[WorkflowDefinition, RunPlan]:
+        with defer_if_slow(gateway.cpu_clock, MAX_LONG_STEP_S):
+            definition = WorkflowDefinition.load_stored(text)
+            planned = definition.plan(json.loads(run.params), run=get_run_context(run))
+            if any(task.policy.is_driver for task in planned.tasks):
+                planned = _plan_calls(definition, planned, request.calls)
+            planned = apply_task_classes(planned, files.scheduling)
+            return definition, targets_config.apply_targets(planned, files.targets)
+        raise ConflictError(f"{_TOO_LARGE_MESSAGE} (limit: {MAX_LONG_STEP_S:g} s of CPU time)")
 
-    return submission, definition, await asyncio.to_thread(plan)
+    definition, planned = await asyncio.to_thread(plan)
+    return submission, definition, planned
 
 
 def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[DryRunCall]) -> RunPlan:

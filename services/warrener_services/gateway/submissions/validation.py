@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from warrener.api.runs import RunRequest, SubmitRequest
 from warrener.core.caches import TextCache
+from warrener.core.cpu_limit import MAX_PLANNING_S, CpuTimeLimit, get_cpu_limit_error, get_thread_cpu_s
 from warrener.core.errors import ForbiddenError, InvalidWorkflowError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
@@ -132,7 +133,7 @@ def parse_submission(
                 ]
         except InvalidWorkflowError as error:
             problems += [prefix + problem for problem in error.problems]
-            if len(problems) > MAX_PROBLEMS:
+            if len(problems) > MAX_PROBLEMS or get_cpu_limit_error():
                 break
     if problems:
         raise InvalidWorkflowError(problems + violations)
@@ -239,7 +240,8 @@ def main() -> None:
     found: ValidatedSubmission | ForbiddenError | SerializedError
     try:
         run_check = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway wrote this data
-        found = run_check()
+        with CpuTimeLimit(get_thread_cpu_s, MAX_PLANNING_S):
+            found = run_check()
     except ForbiddenError as error:
         found = error
     except (InvalidWorkflowError, MalformedRequestError) as error:

@@ -42,7 +42,7 @@ from warrener.external.registry import call_with_timeout, get_adapter, wrap_plug
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.dataset_partitions import matches_partition
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.planning.run_admission import SubmissionPlanner, get_owner_rejection
+from warrener.workflows.planning.run_admission import SubmissionPlanner, defer_if_slow, get_owner_rejection
 from warrener.workflows.quotas import RunQuotaTracker
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.spec.secrets import validate_secret_params
@@ -316,7 +316,8 @@ class EventConsumerActions:
             rng=run_factory.rng,
             project=self._consumer.project,
         )
-        planner.plan(run, request.params)
+        with defer_if_slow(journal.cpu_clock):
+            planner.plan(run, request.params)
         if self._is_latest:  # Admission enforces the limit, because an earlier run may restart at the same time.
             run.origin, run.origin_max, run.waits_for = RunOrigin("trigger", self._consumer.name), 1, "origin"
         run.trigger_chain, run.target = self._extend_chain(entries), run_factory.default_target

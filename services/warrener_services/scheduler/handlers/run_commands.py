@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from warrener.core.cpu_limit import MAX_LONG_STEP_S
 from warrener.core.errors import InvalidStateError, InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import RunId, TaskRef
@@ -32,7 +33,7 @@ from warrener.db.rows.run_commands import (
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import CancelRunsMessage
-from warrener.workflows.planning.run_admission import get_run_context
+from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
 from warrener.workflows.scheduling_policy import describe_max_priority
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
@@ -236,8 +237,10 @@ def _change_queued_run(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> No
     params = {**json.loads(run.params), **detail.get("params", {})}
     changed = replace(run, params=dump_json(params), priority=detail.get("priority", run.priority))
     try:
-        definition = tick.runs.load_definition(run.digest, text)
-        tick.prepare_plan(definition.plan(json.loads(changed.params), run=get_run_context(changed)))
+        with tick.cpu.step(run, MAX_LONG_STEP_S):
+            definition = tick.runs.load_definition(run.digest, text)
+        with defer_if_slow(tick.config.cpu_clock):
+            tick.prepare_plan(definition.plan(json.loads(changed.params), run=get_run_context(changed)))
         if run.concurrency is not None and "params" in detail:
             key = definition.get_concurrency_key(params, get_run_context(run))
             if f"{run.project}/{key}" != run.concurrency:

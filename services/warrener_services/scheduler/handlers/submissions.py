@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -18,7 +18,6 @@ import structlog
 from pydantic_core import to_json
 
 from warrener.broker.base import BrokerDelivery
-from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import InvalidMessageError, InvalidWorkflowError
 from warrener.core.ids import RunIdempotencyKey
 from warrener.core.run_states import RunState, RunTransition
@@ -27,8 +26,7 @@ from warrener.db.rows.runs import RunRow, build_annotations
 from warrener.messages.submissions import MAX_RUNS_PER_MESSAGE, RunSubmission, SubmissionResult, SubmitMessage
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan
-from warrener.workflows.planning.run_admission import SubmissionPlanner, get_run_context
-from warrener.workflows.templates.compiler import MAX_INLINE_PARSE_S, estimate_parse_time_s
+from warrener.workflows.planning.run_admission import SubmissionPlanner, defer_if_slow, get_run_context
 from warrener_services.scheduler.lifecycle.admission import (
     cancel_waiting_run,
     check_admission,
@@ -41,19 +39,15 @@ from warrener_services.scheduler.lifecycle.expansion import (
 )
 from warrener_services.scheduler.state.runs import RejectedRunPlan, RunPlanChunk
 from warrener_services.scheduler.tick.alerts import build_run_rejected_alert
-from warrener_services.scheduler.tick.cpu_budget import TIER_SHARE_S
+from warrener_services.scheduler.tick.cpu_budget import SHARE_S
 from warrener_services.scheduler.tick.tick import Tick
 
 log = structlog.get_logger(__name__)
 
 _REPLY_QUEUE_PATTERN = re.compile(r"(?:replies|amq\.rabbitmq\.reply-to)\.[!-~]{1,230}")
 _MAX_KEY_LENGTH, _MAX_NAME_LENGTH = 200, 64
-_MAX_PARSE_S = 1.0
-"""The maximum estimated time for parsing a definition inside a tick, during which all other runs wait."""
-_TOO_COSTLY_MESSAGE = (
-    "workflow: its templates take too long to parse for a submission over the broker; "
-    "submit it through the gateway, or use fewer distinct templates"
-)
+_MAX_INLINE_PLANNING_S = 0.3
+"""The CPU time after which the planning of a run is interrupted, and repeated in the planning subprocess."""
 
 
 def check_reply_to(delivery: BrokerDelivery) -> None:
@@ -95,7 +89,7 @@ def handle_submit(
     if not tick.cpu.allows(sender):
         return [*earlier]
     with tick.cpu.step(sender):
-        return [*earlier, *_accept_runs(tick, message, message.runs[len(earlier) :])]
+        return [*earlier, *_accept_runs(tick, sender, message, message.runs[len(earlier) :])]
 
 
 class _SubmitterIdentity(NamedTuple):
@@ -104,10 +98,10 @@ class _SubmitterIdentity(NamedTuple):
     project: str
 
 
-def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmission]) -> list[SubmissionResult]:
+def _accept_runs(
+    tick: Tick, sender: _SubmitterIdentity, message: SubmitMessage, requests: Sequence[RunSubmission]
+) -> list[SubmissionResult]:
     text = to_json(message.workflow, inf_nan_mode="constants").decode()
-    if estimate_parse_time_s(text) > _MAX_PARSE_S:
-        return [SubmissionResult(key=run.key, problems=[_TOO_COSTLY_MESSAGE]) for run in requests]
     try:
         definition = WorkflowDefinition.parse_json(text)
         problems = check_limits(tick, definition)
@@ -121,9 +115,10 @@ def _accept_runs(tick: Tick, message: SubmitMessage, requests: Sequence[RunSubmi
     results: list[SubmissionResult] = []
     parsed_s = tick.config.cpu_clock()
     for request in requests:
-        results.append(_accept_run(tick, message, planner, request, problems))
+        with tick.cpu.step(sender):
+            results.append(_accept_run(tick, message, planner, request, problems))
         # Allow twice the usual share, because the next tick has to parse the message again.
-        if tick.config.cpu_clock() - parsed_s > 2 * TIER_SHARE_S:
+        if tick.config.cpu_clock() - parsed_s > 2 * SHARE_S:
             break
     if any(result.new and result.run for result in results):
         tick.runs.save_definition(definition)
@@ -162,7 +157,7 @@ def _accept_run(
             message.owner, request, now=tick.now, shards=config.shards, rng=config.rng, project=project
         )
         run.target = config.default_target
-        plan = tick.prepare_plan(planner.plan(run, request.params))
+        plan = _plan_inline(tick, lambda: planner.plan(run, request.params))
     except InvalidWorkflowError as error:
         return SubmissionResult(key=request.key, problems=list(error.problems))
     if reason := check_admission(tick, run):
@@ -190,25 +185,30 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
         return
     if run.paused_at is not None:
         tick.state.runs.paused.add(run.id)
-    if text is None or run.tasks or estimate_parse_time_s(text) > MAX_INLINE_PARSE_S:
+    if text is None or run.tasks:
         tick.runs.expand_in_chunks(run)
         return
     try:
-        with CpuTimeLimit(tick.config.cpu_clock, MAX_INLINE_PARSE_S) as limit:
-            plan = tick.prepare_plan(
-                tick.runs.load_definition(run.digest, text).plan(json.loads(run.params), run=get_run_context(run))
-            )
+        plan = _plan_inline(
+            tick,
+            lambda: tick.runs.load_definition(run.digest, text).plan(json.loads(run.params), run=get_run_context(run)),
+        )
     except InvalidWorkflowError as error:
-        if limit.exceeded:
-            tick.runs.expand_in_chunks(run)  # The planning subprocess can take as long as it needs.
-        else:  # The run was accepted by a different software version, or under a different targets file.
-            _fail_unplannable_run(tick, run, str(error))
+        # The run was accepted by a different software version, or under a different targets file.
+        _fail_unplannable_run(tick, run, str(error))
         return
     _start_expansion(tick, run, plan)
 
 
-def _start_expansion(tick: Tick, run: RunRow, plan: RunPlan) -> None:
-    if is_large_plan(plan):
+def _plan_inline(tick: Tick, plan: Callable[[], RunPlan]) -> RunPlan | None:
+    """Plan a run, or return None if that takes too long for a tick. Raise `InvalidWorkflowError` if it is invalid."""
+    with defer_if_slow(tick.config.cpu_clock, _MAX_INLINE_PLANNING_S):
+        return tick.prepare_plan(plan())
+    return None
+
+
+def _start_expansion(tick: Tick, run: RunRow, plan: RunPlan | None) -> None:
+    if plan is None or is_large_plan(plan):
         tick.runs.expand_in_chunks(run)
     else:
         expand_run(tick, run, plan)

@@ -55,7 +55,8 @@ class CallAppender:
 
     def check(self, name: str, fields: Mapping[str, Json]) -> None:
         """Raise now what `add` would raise for a task."""
-        self._plans[name] = self._plan(name, fields)
+        with self._tick.cpu.step(self._run):
+            self._plans[name] = self._plan(name, fields)
 
     def add(
         self, name: str, fields: Mapping[str, Json], *,
@@ -76,7 +77,8 @@ class CallAppender:
         Raises:
             InvalidWorkflowError: If the task is invalid, or the installation cannot run it. Nothing is added then.
         """
-        *builders, task = self._plans.pop(name, None) or self._plan(name, fields)
+        with self._tick.cpu.step(self._run):
+            *builders, task = self._plans.pop(name, None) or self._plan(name, fields)
         spec = {**task.spec, "task": name} if task.is_unresolved else task.spec
         for builder in builders:
             row = self._get_builder(builder, is_cleanup=is_cleanup)

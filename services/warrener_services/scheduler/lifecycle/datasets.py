@@ -64,7 +64,8 @@ def succeed_task(
     if row.policy.uses_events and not is_announced:
         try:
             unresolved_spec = parse_unresolved_spec(row)
-            _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
+            with tick.cpu.step(row):
+                _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
             if "defer" in unresolved_spec.get("data", ()) and transition is TaskTransition.SUCCEED:
                 fields["message"] = (
                     "note: the task has `defer`, but finished without deferring (see `warrener tasks defer`)"

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
+from warrener.core.cpu_limit import MAX_PLANNING_S, CpuTimeLimit, get_thread_cpu_s
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId, qualify_workflow
 from warrener.core.run_states import RunState, RunTransition
@@ -126,8 +127,9 @@ def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
         InvalidWorkflowError: If the run cannot be planned.
     """
     run = inputs.run
-    definition = WorkflowDefinition.load_stored(inputs.definition, lambda: inputs.stored_plan)
-    plan = definition.plan(json.loads(run.params), run=get_run_context(run))
+    with CpuTimeLimit(get_thread_cpu_s, MAX_PLANNING_S):
+        definition = WorkflowDefinition.load_stored(inputs.definition, lambda: inputs.stored_plan)
+        plan = definition.plan(json.loads(run.params), run=get_run_context(run))
     plan = apply_targets(apply_task_classes(plan, inputs.scheduling), inputs.targets)
     plan = limit_priorities(plan, inputs.max_priority)
     needs = [task.needs for task in plan.tasks]
@@ -223,7 +225,7 @@ def build_item_rows(run: RunRow, task: TaskPlan) -> list[MapItemChunkRow]:
 def _plan_or_reject(inputs: RunExpansionInput) -> Iterable[RunPlanChunk | RejectedRunPlan]:
     try:
         yield from plan_in_chunks(inputs)
-    except InvalidWorkflowError as error:  # The run was accepted by a different software version.
+    except InvalidWorkflowError as error:  # The run was accepted without a plan, or by another software version.
         yield RejectedRunPlan(str(error))
 
 

@@ -383,7 +383,8 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
         policy = policy.model_copy(update={"auto_memory": None})
     elif producer.templated:
         results = tick.get_upstream_results(producer.run, spec)
-        spec = resolve_spec(spec, results, attempt=max(1, producer.attempt))
+        with tick.cpu.step(producer):
+            spec = resolve_spec(spec, results, attempt=max(1, producer.attempt))
     helper = add_helper(tick, producer, RECREATE_SUFFIX, spec or producer.parse_spec(), policy, key=key)
     helper.kind, helper.slots, helper.due_at = TaskKind.JOB, producer.slots, tick.now
     helper.cache_miss = f"{reader.name.removesuffix(RECREATE_SUFFIX)} needs its output, which is no longer stored"

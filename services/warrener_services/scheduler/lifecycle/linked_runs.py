@@ -405,7 +405,8 @@ def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
 def _render(tick: Tick, row: TaskRow) -> dict[str, Json]:
     if not (spec := parse_unresolved_spec(row)):
         return row.parse_spec()
-    return render_cached_spec(spec, tick.get_upstream_results(row.run, spec))
+    with tick.cpu.step(row):
+        return render_cached_spec(spec, tick.get_upstream_results(row.run, spec))
 
 
 def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | None = None) -> CacheKey:

@@ -75,6 +75,8 @@ Storing the templates and their parameters for each of many skipped items would 
 """
 _BUILD_STEPS = 500
 """The number of steps of `build_items` between two checks of the tick's CPU budget."""
+_MAX_BUILD_STEPS = 100_000
+"""The maximum number of those steps for one map in one tick."""
 _LOOKUP_WINDOW = 200
 """When only this many items of a throttled, cached map are unfinished, as many more are looked up together."""
 _CANCEL_BATCH_SIZE = 2_000
@@ -115,7 +117,7 @@ def _build_and_open(
     try:
         for step in itertools.count(1):
             next(active_map.builder)
-            if step % _BUILD_STEPS == 0 and not tick.cpu.allows(row):
+            if step % _BUILD_STEPS == 0 and (step >= _MAX_BUILD_STEPS or not tick.cpu.allows(row)):
                 return False
     except StopIteration as stop:
         size, chunks = stop.value
@@ -337,7 +339,8 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
         if tick.is_full or (started and not tick.cpu.allows(run)):
             tick.maps.postponed.add(row.ref)
             break
-        _start_item(tick, active_map, template, items[0])
+        with tick.cpu.step(run):
+            _start_item(tick, active_map, template, items[0])
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
@@ -398,7 +401,7 @@ def _start_linked_item(
         for link, is_first, upstream in upstream_items
         if link.is_followed and is_first and template.may_read(link.task)
     }
-    _set_unresolved_spec(row, build_item_spec(template.unresolved_spec, item, upstream_items=numbers))
+    _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_items=numbers))
     row.unmet_needs = len(upstream_items)
     active_map.row.created += 1
     tick.tasks.insert(row)
@@ -477,15 +480,13 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             )
             return
         if "item_data" in unresolved_spec:
-            _set_unresolved_spec(row, build_item_spec(unresolved_spec, item))
+            _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
             tick.maps.unstarted_items.append(row)
             return
-        row.spec = serialize_spec(
-            row,
-            resolve_spec(unresolved_spec, template.upstream_results, named),
-        )
+        row.spec = serialize_spec(row, resolve_spec(unresolved_spec, template.upstream_results, named))
+        tick.maps.spec_bytes += len(row.spec)
         if unresolved_spec.get("attempt"):  # The spec is rendered again for each attempt.
-            _set_unresolved_spec(row, build_item_spec(unresolved_spec, item))
+            _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
     except (TaskFailedError, TemplateError) as error:
         row.spec, row.templated = EMPTY_SPEC, False
         tick.fail(row, FailureCause.TEMPLATE, str(error))
@@ -496,9 +497,10 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
         tick.maps.unstarted_items.append(row)
 
 
-def _set_unresolved_spec(row: TaskRow, spec: dict[str, Json]) -> None:
+def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
     """Give a new map item a spec with unrendered templates."""
     row.spec, row.templated = dump_json(spec), True
+    tick.maps.spec_bytes += len(row.spec)
 
 
 def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:

@@ -55,7 +55,8 @@ def _parse_cached_spec(row: TaskRow) -> dict[str, Json] | None:
 
 
 def _look_up(tick: Tick, row: TaskRow, spec: Mapping[str, Json]) -> CacheLookup:
-    body, key = compute_task_key(tick, row, spec)
+    with tick.cpu.step(row):
+        body, key = compute_task_key(tick, row, spec)
     return body, key, None if key is None else tick.tx.events.results.get_one(key.digest)
 
 

@@ -9,6 +9,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
+from warrener.core.cpu_limit import MAX_LONG_STEP_S
+from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_kinds import DELETE_SUFFIX, RECREATE_SUFFIX
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
@@ -188,8 +190,13 @@ def _load_graph(tick: Tick, run: RunRow) -> TemporaryFileGraph:
     known = tick.state.runs.temporary_graphs
     if (graph := known.get(run.id)) is not None and graph.source == (run.digest, run.params):
         return graph
-    definition = tick.runs.load_definition(run.digest, tick.runs.get_definition(run.digest) or "{}")
-    plan = definition.plan(json.loads(run.params), run=get_run_context(run))
+    try:
+        with tick.cpu.step(run, MAX_LONG_STEP_S):
+            definition = tick.runs.load_definition(run.digest, tick.runs.get_definition(run.digest) or "{}")
+            plan = definition.plan(json.loads(run.params), run=get_run_context(run))
+    except InvalidWorkflowError:  # The step has raised an alert about the CPU limit. Keeping the files is safe.
+        known[run.id] = TemporaryFileGraph((run.digest, run.params), {}, {}, {}, {})
+        return known[run.id]
     writers = {task.name: task.temporary_needs for task in plan.tasks if task.temporary_needs}
     readers: dict[str, dict[str, bool]] = {task.name: {} for task in plan.tasks if task.policy.has_temporary_outputs}
     for reader, needs in writers.items():

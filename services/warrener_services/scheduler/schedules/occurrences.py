@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from datetime import datetime, timedelta
 
+from warrener.core.cpu_limit import MAX_LONG_STEP_S
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import qualify_workflow
@@ -58,10 +59,7 @@ class ScheduleOccurrenceBatch:
 
     @property
     def is_full(self) -> bool:
-        """Whether further occurrences must wait for the next tick.
-
-        Submissions do not count, so they cannot starve schedules.
-        """
+        """Whether further occurrences must wait for the next tick."""
         return len(self.occurrences) >= _MAX_OCCURRENCES
 
     def must_wait(self, deployed: WorkflowDeploymentRow) -> bool:
@@ -99,13 +97,16 @@ class ScheduleOccurrenceBatch:
         if rejection := self._owner_rejections[key]:
             return self.skip(occurrence, OccurrenceSkipReason.REJECTED, rejection)
         try:
-            definition = WorkflowDefinition.load_stored(text, lambda: plan)
-            run = self._build_run(occurrence, deployed, schedule, definition)
+            with self.tick.cpu.step(deployed, MAX_LONG_STEP_S):
+                definition = WorkflowDefinition.load_stored(text, lambda: plan)
+            with self.tick.cpu.step(deployed):
+                run = self._build_run(occurrence, deployed, schedule, definition)
         except InvalidWorkflowError as error:
             return self.skip(
                 occurrence, OccurrenceSkipReason.REJECTED, sanitize_for_storage(error.problems[0][:_MAX_DETAIL_LENGTH])
             )
-        accept_generated_run(self.tick, run, text)
+        with self.tick.cpu.step(deployed):
+            accept_generated_run(self.tick, run, text)
         self.slots.assign_slot(run)
         return self.save(
             occurrence._replace(

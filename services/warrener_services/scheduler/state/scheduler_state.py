@@ -15,6 +15,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import NamedTuple
 
 import structlog
 
@@ -45,6 +46,13 @@ from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
 
 
+class CpuShare(NamedTuple):
+    """The work that shares a part of a tick's CPU time: an owner's busy workflows, or the owner's other workflows."""
+
+    owner: str
+    is_busy: bool
+
+
 @dataclass(slots=True)
 class SchedulerCpuUsage:
     """The owners and workflows that recently used much of the scheduler's CPU time, each with an expiry time.
@@ -55,16 +63,16 @@ class SchedulerCpuUsage:
     busy_owners: dict[str, datetime] = field(default_factory=dict)
     busy_workflows: dict[tuple[str, str], datetime] = field(default_factory=dict)
     """Keyed by owner and workflow name."""
-    paused_owners: dict[str, datetime] = field(default_factory=dict)
+    paused_shares: dict[CpuShare, datetime] = field(default_factory=dict)
     next_search_at: dict[str, datetime] = field(default_factory=dict)
     """When each table may next be searched for work that is queued behind the backlog of a busy workflow."""
 
     def expire(self, now: datetime) -> None:
         """Remove the entries that have expired."""
-        if self.busy_owners or self.busy_workflows or self.paused_owners:
+        if self.busy_owners or self.busy_workflows or self.paused_shares:
             self.busy_owners = {key: until for key, until in self.busy_owners.items() if now < until}
             self.busy_workflows = {key: until for key, until in self.busy_workflows.items() if now < until}
-            self.paused_owners = {key: until for key, until in self.paused_owners.items() if now < until}
+            self.paused_shares = {key: until for key, until in self.paused_shares.items() if now < until}
 
 
 log = structlog.get_logger(__name__)

@@ -27,6 +27,8 @@ class TickMaps:
         self.changed: dict[TaskRef, MapTaskRow] = {}
         self.opened: list[TaskRow] = []
         """The newly opened maps with successors, some of which may follow them item by item."""
+        self.spec_bytes = 0
+        """The total size of the specs of the new items. Each may hold a copy of a large parameter."""
         self.postponed: set[TaskRef] = set()
         """The maps whose next items must wait for the next tick."""
         self.unstarted_items: list[TaskRow] = []

@@ -59,6 +59,8 @@ from warrener_services.scheduler.tick.throttles import TickThrottles
 
 MAX_CHANGED_TASKS = 5_000
 """A tick that has created or changed this many tasks postpones further work, because all other runs wait for it."""
+_MAX_ITEM_SPEC_BYTES = 10_000_000
+"""A tick also postpones further work when the specs of its new map items reach this total size."""
 BUILD_REVIEW_DELAY = timedelta(seconds=1)
 """How long a generated env task is ready before the jobs that wait for it are checked."""
 ATTEMPT_FIELDS = dict.fromkeys(
@@ -348,7 +350,8 @@ class Tick:
     @property
     def is_full(self) -> bool:
         """Whether further runs and commands must wait for the next tick."""
-        return len(self.tasks.new) + len(self.tasks.changed) >= MAX_CHANGED_TASKS
+        changed = len(self.tasks.new) + len(self.tasks.changed)
+        return changed >= MAX_CHANGED_TASKS or self.maps.spec_bytes >= _MAX_ITEM_SPEC_BYTES
 
     # ── Commands, alerts, inbox items and dead letters ───────────────────────────────────────────────────────
 
