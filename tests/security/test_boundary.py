@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 
+from tests.support.cpu_clock import create_counting_clock
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, insert_run, job
-from warrener.core.errors import FailureCause
+from warrener.core.cpu_limit import MAX_PLANNING_S, CpuTimeLimit
+from warrener.core.errors import FailureCause, InvalidWorkflowError
+from warrener.core.json_utils import dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
@@ -19,13 +22,12 @@ from warrener.messages.events import AlertMessage
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission, SubmitMessage
 from warrener.scheduling.alerts import AlertKind
-from warrener.workflows.planning import run_admission as submission_rules
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import SubmissionPlanner, build_run_row
-from warrener_services.scheduler import engine
+from warrener_services.gateway.callers import BUILT_IN_ADMIN
+from warrener_services.gateway.submissions.validation import TargetsAndSchedulingPolicy, parse_submission
 from warrener_services.scheduler.handlers import database_polling
 from warrener_services.scheduler.state.attempts import MAX_STALE_REPORTS
-from warrener_services.scheduler.tick import tick
 
 WORKFLOW = {"workflow": "w", "tasks": {"a": {"call": {"function": "demo.f"}}}}
 
@@ -286,26 +288,21 @@ COSTLY: dict[str, dict[str, Any]] = {
         "params": {"a": "x" * 250_000, "b": "y" * 200_000},
         "tasks": {"t": {"argv": [SEARCHED]}},
     },
-    "misspelt parameters": {"params": {f"p{n}ab": "" for n in range(300)}, "tasks": {"t": job()}},
 }
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("costly", COSTLY)
-def test_planning_cost_of_one_submission_is_limited(
-    harness: SchedulerHarness, call_worker: FakeWorker, costly: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(submission_rules, "_MAX_SUBMISSION_COST", 300_000_000)
-    params = {f"p{n}ba": 1 for n in range(9)} if costly.startswith("misspelt") else {}
-    runs = [RunSubmission(key=f"{n}", params=params) for n in range(1_000)]
-    results = harness.submit_and_get_reply(
-        SubmitMessage(owner="ada", workflow={"workflow": "w", **COSTLY[costly]}, runs=runs)
-    ).results
-    too_many = ["the earlier runs in this submission used up its planning budget; submit this run separately"]
-    assert 1 <= [result.problems == too_many for result in results].index(True) <= 20
-    assert results[-1].problems == too_many
-    harness.advance(seconds=1)
-    assert_other_run_finishes(harness, call_worker)
+def test_validation_of_one_submission_is_limited(harness: SchedulerHarness, costly: str) -> None:
+    workflow = {"workflow": "w", **COSTLY[costly]}
+    WorkflowDefinition.parse_json(dump_json(workflow))
+    body = dump_json({"workflow": workflow, "runs": [{}] * 1_000}).encode()
+    with (
+        CpuTimeLimit(create_counting_clock(10), MAX_PLANNING_S),
+        pytest.raises(InvalidWorkflowError, match="CPU time limit of 600 s") as raised,
+    ):
+        parse_submission(body, harness.now, 1, "default", TargetsAndSchedulingPolicy(), caller=BUILT_IN_ADMIN)
+    assert len(raised.value.problems) == 1
 
 
 @pytest.mark.slow
@@ -318,10 +315,8 @@ def test_ten_thousand_ordinary_runs_are_planned_together(harness: SchedulerHarne
         planner.plan(run, {"x": "y"})
 
 
-def test_expensive_runs_are_planned_over_several_ticks(
-    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(tick, "MAX_PLANNING_COST", 10_000)
+def test_expensive_runs_are_planned_over_several_ticks() -> None:
+    harness = SchedulerHarness(cpu_clock=create_counting_clock(0.05))
     runs = [insert_run(harness, {"a": call(args={"x": "{{ run.id }}"})}, f"{n}") for n in range(3)]
     taken = []
     for _ in range(3):
@@ -330,10 +325,8 @@ def test_expensive_runs_are_planned_over_several_ticks(
     assert taken == [1, 2, 3]
 
 
-def test_expensive_submissions_are_handled_one_per_tick(
-    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(engine, "MAX_PLANNING_COST", 1_000_000)
+def test_expensive_submissions_are_handled_one_per_tick(monkeypatch: pytest.MonkeyPatch) -> None:
+    harness = SchedulerHarness(cpu_clock=create_counting_clock(0.003))
     tasks = {f"t{n}": {"argv": ["true", "{{ run.id }}"]} for n in range(100)}
     submissions = [
         SubmitMessage(owner="ada", workflow={"workflow": "w", "tasks": tasks}, runs=[RunSubmission(key=k)])

@@ -8,16 +8,18 @@ from typing import Any
 
 import pytest
 
+from tests.support.cpu_clock import create_counting_clock
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, run_sync
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError, TaskFailedError
+from warrener.events.journal import EventJournal
 from warrener.files.transfers.http import RestrictedHttpClient
 from warrener_services.gateway.events import ingestion
 
 
-def with_source(**rule: Any) -> EventsHarness:
-    events_harness = EventsHarness()
+def with_source(reading_s: float = 0, **rule: Any) -> EventsHarness:
+    events_harness = EventsHarness(cpu_clock=create_counting_clock(reading_s))
     events_harness.client.apply({"sources": {"s": {"map": {"signal": "x"}, **rule}}})
     return events_harness
 
@@ -32,21 +34,27 @@ def count_left_after_one_step(events_harness: EventsHarness, event: Any, number:
 @pytest.mark.parametrize(
     ("rule", "event", "number"),
     [
-        ({"key": "event.observed_at"}, {f"observed_{n}": 0 for n in range(300)}, 40),
         ({"filter": f"[{'event|string,' * 140}] == 1"}, {"a": [None] * 300}, 40),
-        ({"map": {"run": "w", "params": {"a": "{{ [" + "event," * 1_000 + "] }}"}}}, [0] * 300, 6),
+        ({"map": {"run": "w", "params": {"a": "{{ [" + "event," * 1_000 + "] }}"}}}, [0] * 300, 12),
     ],
-    ids=["hints", "filter", "params"],
+    ids=["filter", "params"],
 )
 def test_expensive_events_are_spread_over_several_steps(rule: dict[str, Any], event: Any, number: int) -> None:
-    assert 0 < count_left_after_one_step(with_source(**rule), event, number) < number
-    assert count_left_after_one_step(with_source(), event, number) == 0
+    assert 0 < count_left_after_one_step(with_source(0.0005, **rule), event, number) < number
+    assert count_left_after_one_step(with_source(0.0005), event, number) == 0
 
 
-def test_announcements_to_many_subscribers_are_spread_over_several_steps() -> None:
+def test_announcements_to_many_subscribers_are_spread_over_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     events_harness = with_source(map={"announce": {"dataset": "a", "uri": "é" * 1_900}})
     for n in range(20):
         events_harness.client.apply({"subscriptions": {f"s{n}": {}}})
+    append = EventJournal.append
+
+    def append_slowly(journal: EventJournal, topic: str, key: str, body: str, **options: Any) -> int:
+        journal.add_time(len(body) * 1e-7)
+        return append(journal, topic, key, body, **options)
+
+    monkeypatch.setattr(EventJournal, "append", append_slowly)
     assert 0 < count_left_after_one_step(events_harness, 1, 100) < 100
 
 
@@ -76,11 +84,13 @@ def test_wait_collects_no_more_events_than_task_can_receive() -> None:
 
 
 def test_expensive_template_over_long_window_is_rejected() -> None:
-    events_harness, paths = EventsHarness(), ("a/{{ [" + "1+1," * 480 + "] | length }}", "a/{{ day | date('%Y/%j') }}")
+    events_harness = EventsHarness(cpu_clock=create_counting_clock(0.0002))
+    paths = ("a/{{ [" + "1==1," * 48 + "] | length }}", "a/{{ day | date('%Y/%j') }}")
     wide, plain = (
-        events_harness.start_run({"a": call(awaits={"dataset": path, "days": "TODAY-1999..TODAY"})}) for path in paths
+        events_harness.start_run({"a": call(awaits={"dataset": path, "days": "TODAY-1999..TODAY"})}, owner=owner)
+        for owner, path in zip(("hostile", "other"), paths, strict=True)
     )
-    assert "use a shorter template" in str(events_harness.get_task(wide).message)
+    assert "CPU time limit of 1 s" in str(events_harness.get_task(wide).message)
     assert events_harness.get_task(plain).state == "deferred"
 
 

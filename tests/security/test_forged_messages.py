@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.complexity import is_superlinear
+from tests.support.cpu_clock import create_counting_clock
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job
 from warrener.core.errors import InvalidMessageError
 from warrener.core.task_kinds import TaskKind
@@ -389,10 +390,10 @@ COSTLY = (
 
 @pytest.mark.parametrize("value", COSTLY, ids=("many", "long sums", "long lists"))
 def test_templates_too_expensive_to_parse_are_rejected(value: list[str]) -> None:
-    harness = SchedulerHarness()
+    harness = SchedulerHarness(cpu_clock=create_counting_clock(0.4))
     tasks = {"a": {"call": {"function": "app.f", "args": {"value": value}}}}
     request = harness.make_delivery(harness.make_submission(tasks), reply_to="replies.client", correlation_id="c")
     harness.deliver(request)
     [result] = harness._replies.pop("c").results
     assert result.run is None
-    assert "take too long to parse" in result.problems[0]
+    assert "CPU time limit of 1 s" in result.problems[0]

@@ -99,10 +99,10 @@ class CpuTimeLimit:
         """Exclude time that was spent inside the block on unrelated work from the measured CPU time."""
         self._started_s += seconds
 
-    def poll(self) -> str | None:
-        """Return an error message if the limit is exceeded, and None otherwise."""
+    def poll(self, *, is_exact: bool = False) -> str | None:
+        """Return an error message if the limit is exceeded. Without `is_exact`, it may be noticed a few polls late."""
         self._polls += 1
-        if not self.exceeded and not self._polls % _POLLS_PER_READING:
+        if not self.exceeded and (is_exact or not self._polls % _POLLS_PER_READING):
             self.exceeded = self.used_s > self.limit_s
         if not self.exceeded:
             return None
@@ -115,7 +115,7 @@ class CpuTimeLimit:
 _current: ContextVar[CpuTimeLimit | None] = ContextVar("cpu_limit", default=None)
 
 
-def get_cpu_limit_error() -> str | None:
+def get_cpu_limit_error(*, is_exact: bool = False) -> str | None:
     """Return an error message if the enclosing `CpuTimeLimit` is exceeded; None if it is not, or if there is none."""
     limit = _current.get()
-    return None if limit is None else limit.poll()
+    return None if limit is None else limit.poll(is_exact=is_exact)

@@ -1,4 +1,4 @@
-"""Tests that no workflow can stall a scheduler, even if no estimate predicts its cost.
+"""Tests that no workflow can stall a scheduler.
 
 In these tests, only the template filter `upper` consumes CPU time, which is measured by an injected clock.
 """
@@ -16,6 +16,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from tests.support.cpu_clock import create_counting_clock
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call, insert_run, run_sync
 from warrener.core.cpu_limit import CpuTimeLimit
@@ -32,7 +33,9 @@ from warrener.workflows.templates.filters import FILTERS, TemplateError, Templat
 from warrener_services.gateway import submission_admission
 from warrener_services.scheduler.events import wait_changes
 from warrener_services.scheduler.handlers import database_polling, event_processor_bridge
+from warrener_services.scheduler.lifecycle import expansion
 from warrener_services.scheduler.state import schedule_poll_timer
+from warrener_services.scheduler.tick import cpu_budget
 
 SLOW = "{{ 'x' | upper }}"
 SWITCH = {"switch": {"on": "1", "cases": {"1": "a"}}}
@@ -178,11 +181,16 @@ def test_too_expensive_step_fails_its_task_and_pauses_its_owner(harness: Harness
     assert harness.get_run(run).failed == 2
 
 
-@pytest.mark.parametrize("expression", ["[params.l, params.l]", "params.l == params.l"])
+@pytest.mark.parametrize(
+    "expression",
+    ["[params.l, params.l]", "params.l == params.l", "params.text | split", "params.paths | stem | length"],
+)
 def test_traversal_of_one_large_value_is_interrupted(expression: str) -> None:
     readings = count()
     with CpuTimeLimit(lambda: next(readings) / 2), pytest.raises(TemplateError, match="CPU time limit"):
-        compile_expression(expression).render({"params": {"l": [1] * 100_000}}, TemplateOutputBudget())
+        compile_expression(expression).render(
+            {"params": {"l": [1] * 100_000, "text": "x" * 100_000, "paths": ["a"] * 100_000}}, TemplateOutputBudget()
+        )
 
 
 def test_run_that_is_expensive_to_plan_is_planned_outside_tick(harness: Harness) -> None:
@@ -358,11 +366,39 @@ def test_gateway_moves_expensive_validation_off_its_event_loop(
     assert subprocess_validator.called == needs_a_process
 
 
-def test_constant_templates_of_definition_share_one_budget() -> None:
-    # Each evaluation reads 4 million characters, and the budget is 33 million.
-    text = "{{ ('" + "x" * 1_000 + "' | replace('x', '" + "y" * 200 + "'))" + " | string" * 19 + " | length }}"
-    tasks = {f"t{n}": call(args={"x": text}) for n in range(5)}
-    WorkflowDefinition.parse({"workflow": "w", "tasks": tasks})
-    more = {f"u{n}": call(args={"x": text}) for n in range(5)}
-    with pytest.raises(InvalidWorkflowError, match="may scan at most"):
-        WorkflowDefinition.parse({"workflow": "w", "tasks": tasks | more})
+def test_constant_templates_of_definition_share_one_limit(harness: Harness) -> None:
+    tasks = {f"t{n}": call(args={"x": SLOW}) for n in MANY}
+    harness.cost_s = 0.01
+    with CpuTimeLimit(lambda: harness.cpu_s), pytest.raises(InvalidWorkflowError, match="CPU time limit of 1 s"):
+        WorkflowDefinition.parse({"workflow": "constants", "tasks": tasks})
+
+
+@pytest.mark.parametrize("start", [_tasks(SLOW_SWITCH), _map(call(args={"x": SLOW}))], ids=["tasks", "items"])
+def test_tasks_in_one_tick_do_not_share_a_limit(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, start: Callable[[Harness], RunId]
+) -> None:
+    monkeypatch.setattr(cpu_budget, "SHARE_S", 1_000)
+    monkeypatch.setattr(cpu_budget, "LONG_S", 1_000)
+    run = start(harness)
+    harness.cost_s = 0.1
+    harness.cpu_until_end(run)
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+
+
+def test_submitted_run_that_is_slow_to_plan_is_accepted(harness: Harness) -> None:
+    workflow = {"workflow": "w", "tasks": {f"t{n}": call(args={"x": "{{ run.id | upper }}"}) for n in MANY}}
+    harness.cost_s = 0.01
+    submission = SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k")])
+    (result,) = harness.submit_and_get_reply(submission).results
+    assert result.run is not None
+    harness.cpu_until_end(result.run)
+    assert harness.get_run(result.run).state == RunState.SUCCEEDED
+
+
+def test_planning_subprocess_fails_run_at_its_limit(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(expansion, "get_thread_cpu_s", create_counting_clock(100))
+    run = insert_run(harness, {f"t{n}": call(args={"x": "{{ run.id | upper }}"}) for n in MANY})
+    harness.cost_s = 0.01
+    harness.cpu_until_end(run)
+    assert harness.get_run(run).state == RunState.FAILED
+    assert any("CPU time limit of 600 s" in alert.text for alert in harness.alerts)

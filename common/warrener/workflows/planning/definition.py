@@ -354,9 +354,9 @@ def _parse_definition(
                 problems.extend(find_unretried_defaults(task))
         validate_constant_templates(tasks, problems)
         _validate_schedule_and_trigger(definition, workflow, problems)
+    check_cpu_limit()  # Some steps tolerate templates that fail. Their result is incomplete if they were interrupted.
     if problems or workflow is None:
         raise InvalidWorkflowError(format_problems(sort_problems(problems, definition), locate))
-    check_cpu_limit()  # Some steps tolerate templates that fail. Their result is incomplete if they were interrupted.
     policies = [task.plan.policy for task in tasks]
     return WorkflowDefinition(
         name=workflow.name,

@@ -219,7 +219,7 @@ def _compile(text: str) -> Template:
         raise TemplateError(
             f"text with templates can have at most {MAX_TEMPLATE_LENGTH} characters, and this has {len(text)}"
         )
-    check_cpu_limit()
+    check_cpu_limit(is_exact=True)  # Parsing one long template can take a tenth of a second.
     pieces = tuple(_split_pieces(parse_template(text)))
     try:
         references = _collect_references(pieces)

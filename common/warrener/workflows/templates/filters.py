@@ -78,9 +78,9 @@ def reject_file_patterns(value: Json) -> None:
             raise item.build_error()
 
 
-def check_cpu_limit() -> None:
+def check_cpu_limit(*, is_exact: bool = False) -> None:
     """Raise `TemplateError` if the caller is running inside a `CpuTimeLimit` that has been exceeded."""
-    if (error := get_cpu_limit_error()) is not None:
+    if (error := get_cpu_limit_error(is_exact=is_exact)) is not None:
         raise TemplateError(error)
 
 
@@ -107,15 +107,14 @@ class TemplateOutputBudget:
     """Limits how many characters the templates of one task spec may produce."""
 
     def __init__(self, characters: int = MAX_RENDERED_CHARS) -> None:
+        self._max_chars = characters
         self._remaining_chars = characters
 
     def consume(self, characters: int) -> None:
         """Deduct a number of output characters from the remaining budget. Raise `TemplateError` if it is exceeded."""
         self._remaining_chars -= characters
         if self._remaining_chars < 0:
-            raise TemplateError(
-                f"the templates of one task may produce at most {MAX_RENDERED_CHARS} characters in total"
-            )
+            raise TemplateError(f"the templates of one task may produce at most {self._max_chars} characters in total")
 
     def consume_text(self, text: str) -> str:
         check_cpu_limit()  # The filters that loop over a list call this for each item.

@@ -147,17 +147,13 @@ def poll_database(tick: Tick) -> None:
 
 
 def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limit: int) -> None:
-    """Create the tasks of newly accepted runs, starting with workflows that have used little scheduler CPU time.
-
-    Runs of those workflows are included even if they are not in `page`.
-    """
+    """Create the tasks of newly accepted runs: those in `page`, and those that wait behind a busy workflow's."""
     found = {run.id: (run, definition) for run, definition in page}
     # A page of large definitions is truncated, so its length does not show whether there are more runs.
     for exclusion in tick.cpu.get_exclusions("runs") if page else ():
         found |= {entry[0].id: entry for entry in tick.tx.runs.list_accepted(tick.state.epochs, limit, exclusion)}
     tick.cpu.next_phase()
-    by_tier = sorted(found.values(), key=lambda entry: tick.cpu.get_tier(entry[0]))
-    for run, definition in _iter_unquarantined(tick, by_tier, lambda entry: entry[0].id):
+    for run, definition in _iter_unquarantined(tick, found.values(), lambda entry: entry[0].id):
         if not tick.is_full and tick.cpu.allows(run):
             with tick.cpu.step(run):
                 expand_accepted_run(tick, run, definition)
@@ -184,15 +180,12 @@ def _run_command(tick: Tick, command: RunCommand) -> bool:
 
 
 def _handle_due(tick: Tick, page: Sequence[TaskRow], limit: int) -> None:
-    """Handle the tasks whose timer has expired, starting with workflows that have used little scheduler CPU time.
-
-    Tasks of those workflows are included even if they are not in `page`.
-    """
+    """Handle the tasks whose timer has expired: those in `page`, and those that wait behind a busy workflow's."""
     found = {row.ref: row for row in page}
     for exclusion in tick.cpu.get_exclusions("tasks") if len(page) == limit else ():
         found |= {row.ref: row for row in tick.tx.tasks.list_due(tick.state.epochs, tick.now, limit, exclusion)}
     tick.cpu.next_phase()
-    for row in _iter_valid_tasks(tick, sorted(found.values(), key=tick.cpu.get_tier)):
+    for row in _iter_valid_tasks(tick, [*found.values()]):
         # A postponed task is left unchanged, so it keeps its position and costs no write.
         if row.state is not TaskState.WAITING or not row.templated or tick.cpu.allows(row):
             handle_due_task(tick, row)

@@ -67,8 +67,7 @@ def _apply_wakeups(tick: Tick, wakeups: Sequence[TaskWakeupRow]) -> bool:
     The tasks are read in small batches, because a page of shared waits has far more tasks than one tick can wake.
     """
     runs = tick.runs.read_many({wakeup.run for wakeup in wakeups})
-    tiers = {run.id: tick.cpu.get_tier(run) for run in runs.values()}
-    pending = deque(sorted(wakeups, key=lambda wakeup: tiers.get(wakeup.run, 0)))
+    pending = deque(wakeups)
     is_postponed, read_count = False, 0
     while pending and read_count < _MAX_TASKS_PER_TICK:
         batch, refs = list[TaskWakeupRow](), list[TaskRef]()

@@ -202,9 +202,10 @@ def expand_accepted_run(tick: Tick, loaded: RunRow, text: str | None) -> None:
 
 def _plan_inline(tick: Tick, plan: Callable[[], RunPlan]) -> RunPlan | None:
     """Plan a run, or return None if that takes too long for a tick. Raise `InvalidWorkflowError` if it is invalid."""
+    prepared = None
     with defer_if_slow(tick.config.cpu_clock, _MAX_INLINE_PLANNING_S):
-        return tick.prepare_plan(plan())
-    return None
+        prepared = tick.prepare_plan(plan())
+    return prepared  # noqa: RET504 - the block above can be left early
 
 
 def _start_expansion(tick: Tick, run: RunRow, plan: RunPlan | None) -> None:

@@ -37,7 +37,7 @@ def iter_with_lookups(tick: Tick, rows: Sequence[TaskRow]) -> Iterator[TaskRow]:
         batch, keys = rows[start : start + _LOOKUPS_PER_QUERY], dict[TaskRow, tuple[dict[str, Json], CacheKey]]()
         for row in batch:
             if row.wait_state.input_digest and tick.cpu.allows(row):
-                with tick.cpu.step(row), suppress(TaskFailedError):  # `check_cache` reports it.
+                with suppress(TaskFailedError):  # `check_cache` reports it.
                     if (spec := _parse_cached_spec(row)) and (found := compute_task_key(tick, row, spec))[1]:
                         keys[row] = found[0], found[1]
         entries = tick.tx.events.results.get(key.digest for _, key in keys.values())
@@ -55,8 +55,7 @@ def _parse_cached_spec(row: TaskRow) -> dict[str, Json] | None:
 
 
 def _look_up(tick: Tick, row: TaskRow, spec: Mapping[str, Json]) -> CacheLookup:
-    with tick.cpu.step(row):
-        body, key = compute_task_key(tick, row, spec)
+    body, key = compute_task_key(tick, row, spec)
     return body, key, None if key is None else tick.tx.events.results.get_one(key.digest)
 
 

@@ -194,7 +194,7 @@ def _load_graph(tick: Tick, run: RunRow) -> TemporaryFileGraph:
         with tick.cpu.step(run, MAX_LONG_STEP_S):
             definition = tick.runs.load_definition(run.digest, tick.runs.get_definition(run.digest) or "{}")
             plan = definition.plan(json.loads(run.params), run=get_run_context(run))
-    except InvalidWorkflowError:  # The step has raised an alert about the CPU limit. Keeping the files is safe.
+    except InvalidWorkflowError:  # The step has raised an alert about the CPU limit. An empty graph deletes nothing.
         known[run.id] = TemporaryFileGraph((run.digest, run.params), {}, {}, {}, {})
         return known[run.id]
     writers = {task.name: task.temporary_needs for task in plan.tasks if task.temporary_needs}

@@ -120,18 +120,19 @@ def compute_task_key(
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
     results, state = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state
-    body = render_cached_spec(unresolved_spec, results)
-    if state.input_digest is None and needs_input_digests(unresolved_spec, body):
-        return body, None
-    return body, compute_cache_key(
-        unresolved_spec,
-        body,
-        results,
-        tick.runs.read(row.run),
-        input_digest=state.input_digest or "",
-        input_parts=state.input_parts or {},
-        upstream=_load_upstream_tickets(tick, row, unresolved_spec),
-    )
+    with tick.cpu.step(row):
+        body = render_cached_spec(unresolved_spec, results)
+        if state.input_digest is None and needs_input_digests(unresolved_spec, body):
+            return body, None
+        return body, compute_cache_key(
+            unresolved_spec,
+            body,
+            results,
+            tick.runs.read(row.run),
+            input_digest=state.input_digest or "",
+            input_parts=state.input_parts or {},
+            upstream=_load_upstream_tickets(tick, row, unresolved_spec),
+        )
 
 
 def _load_upstream_tickets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any]) -> dict[str, list[str]]:

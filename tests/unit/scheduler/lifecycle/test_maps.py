@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.cpu_clock import create_counting_clock
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, submit_run
 from warrener.core.errors import FailureCause, InvalidWorkflowError
 from warrener.core.ids import RunId
@@ -285,16 +286,15 @@ def test_skipping_failed_map_also_covers_its_items(harness: SchedulerHarness, ca
 
 
 @pytest.mark.slow
-def test_items_with_expensive_conditions_start_over_several_ticks(
-    harness: SchedulerHarness, call_worker: FakeWorker
-) -> None:
-    costly = f"[{', '.join(['item.same == item.same'] * 200)}] == [] or item.n >= 0"
+def test_items_with_expensive_conditions_start_over_several_ticks() -> None:
+    harness = SchedulerHarness(cpu_clock=create_counting_clock(0.002))
+    costly = f"[{', '.join(['item.same == item.same'] * 10)}] == [] or item.n >= 0"
     items = [{"n": n, "same": [1] * 1_500} for n in range(20)]
     each = call(for_each={"over": items}, when=costly, args={"x": "{{ item.n }}"})
     run = start_run(harness, {"each": each})
     first = len(harness.get_states(run)) - 1
     assert 0 < first < 20
-    for _ in range(20 // first):
+    for _ in range(20):
         harness.advance(seconds=1)
     assert len(harness.get_states(run)) - 1 == 20
     harness.check_invariants()

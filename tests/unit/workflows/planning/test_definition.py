@@ -14,7 +14,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.support.complexity import is_superlinear
+from tests.support.cpu_clock import create_counting_clock
 from warrener.client import requests
+from warrener.core.cpu_limit import CpuTimeLimit
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.task_policy import TaskPolicy
@@ -408,8 +410,9 @@ def test_template_comparison_work_is_limited(comparison, p, q):
     template = f"{{{{ [{', '.join([comparison] * 60)}] | length }}}}"
     definition = workflow({"t": {"call": {"function": "a.b", "args": {"x": template}}}}, params={"p": p, "q": q})
 
-    with pytest.raises(InvalidWorkflowError, match="may scan at most"):
-        WorkflowDefinition.parse(definition).plan({}, run=RUN)
+    parsed = WorkflowDefinition.parse(definition)
+    with CpuTimeLimit(create_counting_clock(0.2)), pytest.raises(InvalidWorkflowError, match="CPU time limit of 1 s"):
+        parsed.plan({}, run=RUN)
 
 
 @pytest.mark.slow
