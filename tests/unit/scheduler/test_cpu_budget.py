@@ -48,12 +48,14 @@ class Harness(EventsHarness):
 
     def __init__(self) -> None:
         self.cpu_s, self.cost_s = 0.0, 0.0
+        self.slowdown = 1
+        """The elapsed seconds per CPU second."""
         super().__init__(cpu_clock=lambda: self.cpu_s)
         self.answered: set[object] = set()
 
     def upper(self, _: object, value: str) -> str:
         self.cpu_s += self.cost_s
-        self.now += timedelta(seconds=self.cost_s)
+        self.now += timedelta(seconds=self.cost_s * self.slowdown)
         return value.upper()
 
     def expand_run(self, run: RunId) -> None:
@@ -179,6 +181,18 @@ def test_too_expensive_step_fails_its_task_and_pauses_its_owner(harness: Harness
     assert harness.cpu_until_end(insert_run(harness, {"s": SWITCH}, "quick", owner="other")) == 0
     harness.cpu_until_end(run)
     assert harness.get_run(run).failed == 2
+
+
+def test_pause_on_busy_host_lets_other_workflow_of_same_owner_finish(harness: Harness) -> None:
+    insert_run(harness, {f"t{n}": SLOW_SWITCH for n in range(10)})
+    harness.slowdown = 5
+    harness.cost_s = 0.9
+    for _ in range(400):
+        harness.round()
+        if harness.cpu_s > 1:
+            break
+    tasks = {"a": call(), "b": {**SWITCH, "needs": ["a"]}, "c": call(needs=["b"])}
+    assert harness.cpu_until_end(insert_run(harness, tasks, "quick", workflow="quick")) == 0
 
 
 @pytest.mark.parametrize(

@@ -370,7 +370,8 @@ class EventProcessor:
         Other owners' runs need several transactions, and then wait for at most one long one.
         """
         if used_s >= LONG_S:
-            self._paused_owners[owner] = started_at + timedelta(seconds=2 * used_s)
+            now = self._now()  # On a busy host, the pass took much longer than its CPU time.
+            self._paused_owners[owner] = now + (now - started_at)
 
     async def _isolate_failure(self, table: str, error: Exception) -> None:
         """Find the row that made a transaction fail: shrink the batch size, and at size 1 quarantine that row."""

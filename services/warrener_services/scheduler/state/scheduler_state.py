@@ -64,6 +64,8 @@ class SchedulerCpuUsage:
     busy_workflows: dict[tuple[str, str], datetime] = field(default_factory=dict)
     """Keyed by owner and workflow name."""
     paused_shares: dict[CpuShare, datetime] = field(default_factory=dict)
+    overruns: dict[tuple[CpuShare, str], datetime] = field(default_factory=dict)
+    """The shares and workflow names that took very long in the latest tick, with the start of that tick."""
     next_search_at: dict[str, datetime] = field(default_factory=dict)
     """When each table may next be searched for work that is queued behind the backlog of a busy workflow."""
 

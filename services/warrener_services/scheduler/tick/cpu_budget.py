@@ -8,8 +8,8 @@ The rule is that an owner who has used `SHARE_S` in a phase of a tick waits for 
 
 - An owner's *busy* workflows, which have recently used much CPU time, have a separate share. One expensive workflow
   therefore cannot stop the other workflows of its owner, who is the only owner on a personal server.
-- Steps can overrun the share. After `LONG_S`, their share is paused for as long as they took, because other runs need
-  several ticks to finish, and would otherwise wait for a long step in each of them.
+- Steps can overrun the share. After `LONG_S`, their share is paused for as long as the tick took, because other runs
+  need several ticks to finish, and would otherwise wait for a long step in each of them.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ _RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
 _SEARCH_INTERVAL = timedelta(seconds=0.2)
 """The minimum time between searches for other work behind a backlog, because each search scans the whole backlog."""
 _MAX_EXCLUDED = 200
+_MAX_PAUSE = timedelta(seconds=10)
 
 
 class CpuChargeable(Protocol):
@@ -52,6 +53,7 @@ class TickCpuBudget:
     """Measures and limits the CPU time that each owner uses in one tick, so that none delays the others."""
 
     def __init__(self, usage: SchedulerCpuUsage, clock: CpuClock, now: datetime, changes: ChangeSet) -> None:
+        _pause_after_long_tick(usage, now)
         usage.expire(now)
         self._usage = usage
         self._clock = clock
@@ -127,14 +129,24 @@ class TickCpuBudget:
         workflow_s = self._by_workflow[workflow]
         if max(self._by_share[share], workflow_s) < _BUSY_THRESHOLD_S:
             return
-        # `now` is the start of the tick, so add the time used plus a pause of equal length.
-        ends_at = self._now + timedelta(seconds=2 * workflow_s)
-        self._usage.busy_owners[share.owner] = ends_at + _BUSY_PERIOD
+        self._usage.busy_owners[share.owner] = self._now + _BUSY_PERIOD
         if workflow_s >= _BUSY_THRESHOLD_S:
-            self._usage.busy_workflows[workflow] = ends_at + _BUSY_PERIOD
+            self._usage.busy_workflows[workflow] = self._now + _BUSY_PERIOD
         if workflow_s >= LONG_S:
-            self._usage.paused_shares[share] = ends_at
-            self._usage.paused_shares[share._replace(is_busy=True)] = ends_at  # The workflow now belongs to this one.
+            self._usage.overruns[share, work.workflow] = self._now
+            self._usage.paused_shares[share] = self._now  # The next tick sets the end of the pause.
+            self.retry_at = self._now
+
+
+def _pause_after_long_tick(usage: SchedulerCpuUsage, now: datetime) -> None:
+    """Pause the shares that overran in the previous tick. On a busy host, it took much longer than its CPU time."""
+    for (share, workflow), started_at in usage.overruns.items():
+        ends_at = now + min(now - started_at, _MAX_PAUSE)
+        usage.paused_shares[share] = ends_at
+        usage.paused_shares[share._replace(is_busy=True)] = ends_at  # The workflow now belongs to this share.
+        usage.busy_owners[share.owner] = ends_at + _BUSY_PERIOD
+        usage.busy_workflows[share.owner, workflow] = ends_at + _BUSY_PERIOD
+    usage.overruns.clear()
 
 
 def _build_alert(work: CpuChargeable, limit_s: float) -> Alert:
