@@ -103,7 +103,7 @@ async def crash_during_large_rerun(scenario: CrashScenario) -> None:
 
 async def crash_during_large_cancellation(scenario: CrashScenario) -> None:
     workflow = workflows.large("")
-    held = {**workflow, "tasks": {**workflow["tasks"], "first": {"approve": True}}}
+    held = {**workflow, "tasks": {**workflow["tasks"], "first": {"shell": "true", "approve": True}}}
     run = RunId((await scenario.client.submit(held)).id)
     await scenario.wait_for_state(run, "running")
     async with scenario.crashing():
