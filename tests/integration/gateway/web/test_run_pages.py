@@ -285,6 +285,7 @@ async def test_waiting_runs_and_maps(ui_server: UiServer):
     client, fetch = ui_server.client, ui_server.fetch
     tasks = {**GATED["tasks"], "each": {"for_each": ["a/b", "c?d"], "argv": ["true"]}}
     run = (await client.submit({"workflow": "release", "tasks": tasks})).id
+    await wait_for_run(client, run, "running")
     await wait_until(lambda: client.get_task(run, "each"), lambda task: task.state == "succeeded")
     review = await fetch(get_link(await fetch(f"/runs/{run}"), "#run-notices .notice-title a"))
     assert get_text(review, ".page-title .state") == "Needs approval"
