@@ -132,29 +132,6 @@ class RunPlan:
     classes: frozenset[str] = frozenset()
     """The task classes that the run's tasks use."""
 
-    def renumber(self, numbers: Mapping[str, int]) -> RunPlan:
-        """Return the plan with its tasks renumbered. `numbers` maps each task name to its number in the run."""
-        if all(numbers[task.name] == task.n for task in self.tasks):
-            return self
-        new_numbers = [numbers[task.name] for task in self.tasks]
-        return replace(self, tasks=tuple(_renumber_task(task, new_numbers, numbers) for task in self.tasks))
-
-
-def _renumber_task(task: TaskPlan, new_numbers: Sequence[int], numbers: Mapping[str, int]) -> TaskPlan:
-    spec, text = task.spec, task.spec_json
-    if task.is_unresolved:
-        spec = {**spec, "task_numbers": {name: numbers[name] for name in spec["task_numbers"]}}
-        for name in spec.keys() & {"for_each", "gather"}:
-            if links := [[*link._replace(n=numbers[link.task])] for link in list_links(spec[name])]:
-                spec[name] = {**spec[name], "links": links}
-        text = dump_json(spec)
-    return replace(
-        task, n=new_numbers[task.n], needs=tuple(new_numbers[n] for n in task.needs), spec=spec, spec_json=text,
-        conditions={new_numbers[n]: condition for n, condition in task.conditions.items()},
-        file_needs=frozenset(new_numbers[n] for n in task.file_needs),
-        inferred_needs=frozenset(new_numbers[n] for n in task.inferred_needs),
-    )  # fmt: skip
-
 
 class ParsedForEach(NamedTuple):
     """The fields of a task's `for_each`, the names that its item expressions refer to, and the scope of `when`."""
