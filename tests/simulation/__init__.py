@@ -8,7 +8,7 @@ The modules are:
     store.py       The in-memory store, whose transactions can fail before, during or after the commit.
     faults.py      The probability of each fault.
     attacker.py    An attacker who can write to the broker but has no keys.
-    corruption.py  Database rows that a disk fault or a manual edit has corrupted.
+    corruption.py  Database rows that a bug might have corrupted.
     executors.py   The simulated task executors and job runners, and a log of what ran where and when.
     client.py      The client that submits, cancels and reruns runs.
     workflows.py   The random workflows.

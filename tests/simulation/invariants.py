@@ -28,8 +28,6 @@ from warrener.core.task_states import (
     TaskFlag,
     TaskState,
 )
-from warrener.scheduling.critical_paths import find_downstream
-from warrener.worker.models import WorkerIdentity
 
 MANUAL_OUTPUT = {"v": 0}
 """The output that the operator supplies when skipping a task."""
@@ -59,7 +57,7 @@ class InvariantChecker:
     def __init__(
         self, loop: SimLoop, database: SimDatabase, executions: ExecutionLog, trace: Trace, corruption: RowCorruptor
     ) -> None:
-        """Create a checker. Runs with corrupted rows are not checked until the rows are repaired."""
+        """Create a checker. The tasks of runs with corrupted rows are not checked."""
         self._corruption = corruption
         self._loop, self._database, self._executions, self._trace = loop, database, executions, trace
         self._changes = -1
@@ -100,9 +98,9 @@ class InvariantChecker:
         rows = [
             self._database.connection.execute(query).fetchall() for query in (RUNS_QUERY, TASKS_QUERY, *_EXTRA_QUERIES)
         ]
-        if (rows, self._corruption.runs) == self._rows:
+        if rows == self._rows:
             return  # Most commits only extend leases.
-        self._rows = rows, self._corruption.runs
+        self._rows = rows
         runs = {row[0]: RunSnapshot(*row) for row in rows[0]}
         tasks = {(row[0], row[1]): _to_snapshot(row) for row in rows[1]}
         self._check_no_rows_lost(runs, tasks)
@@ -122,8 +120,6 @@ class InvariantChecker:
         """Check that the in-flight tasks do not exceed any limit."""
         taken = Counter[str]()
         for task in limited:
-            if (task.run, task.n) in self._corruption.tasks:
-                continue  # The scheduler does not count a quarantined row.
             for token in task.scheduling_key.split("@")[0].split(","):
                 name, _, weight = token.partition("!")[0].partition("*")
                 taken[name] += int(weight or 1)
@@ -206,7 +202,7 @@ class InvariantChecker:
     def _check_concurrency(self, runs: Iterable[RunSnapshot]) -> None:
         """Check that no more runs are active with one key than its `max` allows."""
         active = [run for run in runs if run.max_runs and run.state in ("running", "cancelling")]
-        counts = Counter(run.concurrency for run in active if run.id not in self._corruption.runs)
+        counts = Counter(run.concurrency for run in active)
         for run in active:
             if run.max_runs and counts[run.concurrency] > run.max_runs:
                 self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
@@ -239,9 +235,6 @@ class InvariantChecker:
             # A cancellation does not propagate along edges, because each task is cancelled individually. The exceptions
             # are the successors of a map item.
             is_propagated = need.parent is not None
-            is_propagated |= (
-                own[n].is_finally and (run, upstream) in self._corruption.tasks
-            )  # A cancellation does not spare a corrupted task.
             over = need.state in FINAL_TASK_STATES and (need.state is not TaskState.CANCELLED or is_propagated)
             edges[n].append(reference_joins.evaluate_edge(condition, need.state, need.case) if over else None)
             if condition == "each":
@@ -288,8 +281,6 @@ class InvariantChecker:
             if task.unmet_needs != left and not task.is_finally:  # A `finally` task also waits for all other tasks.
                 self._violate(f"the task {name} counts {task.unmet_needs} needs unmet; {left} are")
             return
-        if task.state is TaskState.FAILED and task.cause == "error" and not task.attempt:
-            return  # The task's row was corrupted while it waited.
         known = [edge for edge in edges if edge is not None]
         decided_eagerly = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
         if left and not decided_eagerly:
@@ -327,42 +318,9 @@ class InvariantChecker:
             {task.run for task in self._tasks.values() if task.state is TaskState.UNREACHABLE and task.due_at is None}
         )
 
-    def list_cache_followers(self) -> set[str]:
-        """Return the runs with tasks that wait for the leader of a cache key."""
-        return {task.run for task in self._tasks.values() if task.wait_type == "cache"}
-
     def list_pending_approvals(self) -> list[tuple[str, str]]:
         """Return the run and the name of each task that waits for approval."""
         return [(task.run, task.name) for task in self._tasks.values() if task.wait_type == "approval"]
-
-    def list_runs_awaiting(self, runs: set[str]) -> set[str]:
-        """Return the runs that wait, directly or transitively, for an unfinished run among `runs`."""
-        behind: dict[str, list[str]] = defaultdict(list)
-        for topic, run, wait in self._database.connection.execute("SELECT topic, key, wait FROM interests"):
-            if topic == "inheritance" and self.get_run_state(run) not in FINAL_RUN_STATES:
-                behind[run].append(wait.partition("/")[0])
-        return find_downstream(runs, behind.__getitem__) - runs
-
-    def list_queued_behind(self, runs: set[str]) -> set[str]:
-        """Return the runs that cannot start because `runs` have exhausted their `concurrency` key."""
-        active = [run for run in map(self._runs.__getitem__, runs) if run.state != "accepted" and not run.finished_at]
-        keys = [run.concurrency for run in active]
-        waiting = [run for run in self._runs.values() if run.state == "accepted"]
-        return {run.id for run in waiting if run.max_runs and keys.count(run.concurrency) >= run.max_runs}
-
-    def list_starved_runs(self, workers: Iterable[WorkerIdentity]) -> set[str]:
-        """Return the runs with a ready task that fits on no worker, because corrupted tasks occupy too many slots."""
-        weights = {
-            (run, n): one for run, n, one in self._database.connection.execute("SELECT run, n, slots FROM tasks")
-        }
-        held, max_free = Counter[str | None](), Counter[str]()
-        for key in self._corruption.tasks & self._tasks.keys():
-            if self._tasks[key].state in IN_FLIGHT_STATES:
-                held[self._tasks[key].worker] += weights[key]
-        for identity in workers:
-            max_free[identity.kind] = max(max_free[identity.kind], identity.slots - held[identity.name])
-        ready = (task for task in self._tasks.values() if task.state == "ready")
-        return {task.run for task in ready if weights[task.run, task.n] > max(1, max_free[task.kind])}
 
     def get_run_state(self, run: str) -> str | None:
         row = self._runs.get(run)

@@ -39,10 +39,10 @@ class WorkflowSemanticsChecker:
     ) -> None:
         """Check one commit.
 
-        Skip runs that ever had a corrupted row, because the scheduler may have misread their tasks.
+        Skip runs that ever had a corrupted row, because the scheduler may have failed them at any point.
         """
         before, self._runs, self._tasks = self._tasks, runs, tasks
-        self._corrupted |= corrupted
+        self._corrupted = corrupted
         own: dict[str, dict[str, TaskSnapshot]] = defaultdict(dict)
         for task in tasks.values():
             own[task.run][task.name] = task

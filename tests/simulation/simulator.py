@@ -196,11 +196,6 @@ class Simulator:
         self.loop.on_step = self._maybe_inject_fault
         await asyncio.sleep(self.rng.choice((20.0, 60.0, 100.0)))
         self._stop_faults()
-        if self.corruption.runs:
-            await self._wait_until_empty(
-                "not final beside damaged rows", FINISH_TIMEOUT_S, self._list_unfinished_intact_runs
-            )
-            self.corruption.repair()
         for task in self._background_tasks:
             await task
         await self._wait_until_empty("not final", FINISH_TIMEOUT_S, lambda: self._ensure_final(client))
@@ -228,17 +223,6 @@ class Simulator:
             if self.loop.now_s > until_s:
                 self.loop.violate(f"{description} {within_s:g} s after the faults stopped: {left}")
             await asyncio.sleep(5)
-
-    def _list_unfinished_intact_runs(self) -> list[str]:
-        """Describe the unfinished runs that no corrupted row or held task can be blocking."""
-        waiting = {
-            *self.checks.list_held(),
-            *self.checks.list_cache_followers(),
-            *self.checks.list_starved_runs(self._workers.values()),
-        }
-        stuck = waiting | self.corruption.runs
-        stuck |= self.checks.list_queued_behind(stuck) | self.checks.list_runs_awaiting(stuck)
-        return [run for run in self.checks.list_unfinished() if run.split()[0] not in stuck]
 
     def _list_missing_submissions(self, client: SimClient) -> list[str]:
         return sorted(key for key in client.confirmed if not self.checks.has_run("tester", key))

@@ -46,7 +46,7 @@ class TaskSnapshot:
     output: str | None
     cause: str | None
     tries: int
-    policy: str = field(compare=False)  # It may be repaired after the task has finished.
+    policy: str = field(compare=False)  # The scheduler replaces a corrupted one.
     started_at: int | None
     due_at: int | None
     scheduling_key: str

@@ -14,4 +14,4 @@ def events_harness() -> Iterator[EventsHarness]:
     events_harness = EventsHarness()
     yield events_harness
     events_harness.check_invariants()
-    assert events_harness.list_alerts("row-quarantined") == []
+    assert events_harness.list_alerts("processing-error") == []

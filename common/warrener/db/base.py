@@ -43,6 +43,7 @@ from warrener.db.queries.map_tasks import MapTaskQueries
 from warrener.db.queries.monitoring import MonitoringQueries
 from warrener.db.queries.pools import PoolQueries
 from warrener.db.queries.retention import RunRetentionQueries
+from warrener.db.queries.run_aborts import RunAbortQueries
 from warrener.db.queries.run_commands import RunCommandQueries
 from warrener.db.queries.run_graphs import RunGraphQueries
 from warrener.db.queries.runs import RunQueries
@@ -71,6 +72,7 @@ class Transaction:
         self.pools = PoolQueries(connection)
         self.workers = WorkerQueries(connection)
         self.runs = RunQueries(connection)
+        self.aborts = RunAbortQueries(connection)
         self.file_references = FileReferenceQueries(connection)
         self.uploads = UploadQueries(connection)
         self.tasks = TaskQueries(connection)
@@ -123,7 +125,6 @@ class Transaction:
             FencedError: If a shard epoch is outdated, or a task is no longer in its expected state and attempt.
         """
         self.topics |= list_topics(changes)
-        self.tasks.replace_unreadable_guards(changes.tasks.updated)
         if self._connection.dialect.name == "postgresql":
             write_to_postgresql(self._connection, changes)
         else:

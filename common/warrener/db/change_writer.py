@@ -32,7 +32,7 @@ from sqlalchemy.types import TypeEngine
 
 from warrener.broker.base import Message
 from warrener.core.errors import FencedError
-from warrener.core.ids import DEFAULT_PROJECT, get_run_shard
+from warrener.core.ids import DEFAULT_PROJECT, RunId, get_run_shard
 from warrener.db.changes import ChangeSet
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, DependencyEdge
@@ -583,6 +583,22 @@ def _iter_nonempty_edits(changes: ChangeSet) -> Iterator[tuple[_TableWriteSpec, 
             yield edit, edit.extract_columns(rows)
 
 
+def split_by_run(changes: ChangeSet) -> dict[RunId, ChangeSet]:
+    """Return the changes to the rows of each run. Changes that belong to no run are left out."""
+    parts: dict[RunId, ChangeSet] = {}
+    for edit, rows in zip(_EDITS, _get_edit_rows(changes), strict=True):
+        run_column = "id" if edit.table is runs else "run"
+        if run_column not in edit.columns:
+            continue
+        rows_by_run: dict[RunId, list[Any]] = {}
+        for row in rows:
+            rows_by_run.setdefault(edit.values(row)[edit.columns.index(run_column)], []).append(row)
+        group, name = edit.field.split(".")
+        for run, own_rows in rows_by_run.items():
+            setattr(getattr(parts.setdefault(run, ChangeSet()), group), name, own_rows)
+    return parts
+
+
 # PostgreSQL
 
 _NEXT_CHANGE = "(SELECT nextval('changes'))"  # A subquery is evaluated once, not once per row.
@@ -754,6 +770,14 @@ def execute_on_sqlite(connection: Connection, statement: str, rows: Iterable[Seq
         return (driver.execute(statement) if rows is None else driver.executemany(statement, rows)).rowcount
     except sqlite3.Error as error:
         raise DBAPIError.instance(statement, None, error, sqlite3.Error) from error
+
+
+def take_change_number(connection: Connection) -> int:
+    """Return a new change number, for tasks that are updated without a change set."""
+    if connection.dialect.name == "postgresql":
+        return int(connection.exec_driver_sql(f"SELECT {_NEXT_CHANGE}").scalar_one())
+    increment_change_number(connection, {})
+    return int(connection.exec_driver_sql(f"SELECT {_CURRENT_CHANGE}").scalar_one())
 
 
 def increment_change_number(connection: Connection, epochs: Mapping[int, int]) -> bool:

@@ -17,7 +17,7 @@ from warrener.core.site_location import SiteLocation
 from warrener.core.task_queues import TaskQueue
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitUse
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.scheduling_key import CORRUPT_LIMITS, SchedulingKey
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 LIMITS_SEPARATOR = "@"
 """A character that occurs in an encoded key only if the key has limits."""
@@ -47,8 +47,6 @@ _DEFAULTS = SchedulingKey._field_defaults
 @lru_cache(maxsize=32_768)
 def encode_scheduling_key(key: SchedulingKey) -> str:
     """Return the text that the database stores for a scheduling key."""
-    if key.corrupt_text:
-        return key.corrupt_text
     fields = ";".join(
         code + _encode_value(getattr(key, name))
         for code, name in _FIELDS_BY_CODE.items()
@@ -59,25 +57,24 @@ def encode_scheduling_key(key: SchedulingKey) -> str:
 
 
 @lru_cache(maxsize=32_768)
-def decode_scheduling_key(text: str | bytes) -> SchedulingKey:
+def decode_scheduling_key(text: str) -> SchedulingKey:
     """Parse the text that the database stores for a task's scheduling key, which identifies its ready queue.
 
-    A corrupt text gives a key that has only the task queue, limits and site, and that encodes to the same text again.
-    The task is therefore still found in its ready queue, and the scheduler recomputes its key when it reaches the
-    front.
+    Raises:
+        ValueError: If `encode_scheduling_key` cannot have produced the text. Queries would not find such a queue.
     """
-    if isinstance(text, bytes):  # SQLite allows bytes in any column.
-        return SchedulingKey(TaskQueue(""), CORRUPT_LIMITS, corrupt_text=str(text))
-    limits, _, rest = text.rpartition(LIMITS_SEPARATOR)
-    queue_and_site, _, fields = rest.partition("?")
-    task_queue, _, site = queue_and_site.partition("/")
-    planned = SchedulingKey(TaskQueue(task_queue), _decode_limits(limits), site)
     try:
+        limits, _, rest = text.rpartition(LIMITS_SEPARATOR)
+        queue_and_site, _, fields = rest.partition("?")
+        task_queue, _, site = queue_and_site.partition("/")
         encoded = {_FIELDS_BY_CODE[part[0]]: part[1:] for part in fields.split(";") if part}
-        key = planned._replace(**{name: _decode_value(name, value) for name, value in encoded.items()})
-    except (KeyError, TypeError, ValueError):
-        key = planned
-    return key if encode_scheduling_key(key) == text else planned._replace(corrupt_text=text)
+        values = {name: _decode_value(name, value) for name, value in encoded.items()}
+        key = SchedulingKey(TaskQueue(task_queue), _decode_limits(limits), site, **values)
+    except (AttributeError, KeyError, TypeError, ValueError):
+        key = None
+    if key is None or encode_scheduling_key(key) != text:
+        raise ValueError(f"the scheduling key {text!r} is invalid")
+    return key
 
 
 def _encode_limits(uses: tuple[LimitUse, ...]) -> str:
@@ -92,11 +89,8 @@ def _decode_limits(text: str) -> tuple[LimitUse, ...]:
     for part in filter(None, text.split(",")):
         amount, _, keep = part.partition("!")
         name, _, units = amount.partition("*")
-        try:
-            uses.append(LimitUse(name, int(units or 1), keep or KEEP_FOR_ATTEMPT))
-        except ValueError:
-            return CORRUPT_LIMITS
-    return tuple(uses) if all(use.units > 0 for use in uses) else CORRUPT_LIMITS
+        uses.append(LimitUse(name, int(units or 1), keep or KEEP_FOR_ATTEMPT))
+    return tuple(uses)
 
 
 def _encode_value(value: object) -> str:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from enum import StrEnum
 from functools import cache, lru_cache
 from inspect import signature
 from types import NoneType
@@ -22,6 +23,7 @@ import structlog
 from sqlalchemy import (
     BigInteger,
     Boolean,
+    CheckConstraint,
     Column,
     ColumnElement,
     Dialect,
@@ -43,8 +45,13 @@ from sqlalchemy import (
 )
 from sqlalchemy.schema import SchemaItem
 
+from warrener.broker.base import MAX_PRIORITY
 from warrener.core.errors import StoreRejectedError
-from warrener.core.ids import DEFAULT_PROJECT, RANDOM_PREFIX_LENGTH
+from warrener.core.field_types import MAX_INT32
+from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS, RANDOM_PREFIX_LENGTH
+from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import DeferredWaitType, TaskState
 from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
@@ -69,7 +76,7 @@ from warrener.scheduling.alerts import Alert
 from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.limits import SchedulerLimitShare
-from warrener.scheduling.ordering import NEVER, TaskSortKey
+from warrener.scheduling.ordering import BOTTOM_LEVEL, NEVER, TaskSortKey
 
 log = structlog.get_logger(__name__)
 
@@ -204,6 +211,22 @@ def _build_project_column() -> Column[str]:
 def _build_partial_index(name: str, where: TextClause, *columns: str | TextClause) -> Index:
     """Create an index that covers only the rows that meet a condition."""
     return Index(name, *columns, sqlite_where=where, postgresql_where=where)
+
+
+def _build_enum_checks(table: str, column: str, values: type[StrEnum]) -> Iterator[CheckConstraint]:
+    """Yield each database's constraint that a column holds a member of an enum.
+
+    With `IN`, SQLite would build a temporary index for each row. PostgreSQL parses a constraint for each statement, so
+    it gets the shortest form.
+    """
+    name = f"{table}_{column}_check"
+    yield CheckConstraint(" OR ".join(f"{column} = '{value}'" for value in values), name).ddl_if(dialect="sqlite")
+    yield CheckConstraint(f"{column} = ANY('{{{','.join(values)}}}')", name).ddl_if(dialect="postgresql")
+
+
+def _build_range_check(table: str, column: str, minimum: int = 0, maximum: int = MAX_INT32) -> CheckConstraint:
+    """Create the constraint that a number is in a range. On SQLite, it also rejects text, which is greater."""
+    return CheckConstraint(f"{column} BETWEEN {minimum} AND {maximum}", f"{table}_{column}_check")
 
 
 def format_creation_key(column: str) -> str:
@@ -348,6 +371,15 @@ runs = _build_table(
     "runs",
     RunRow,
     ["id"],
+    *_build_enum_checks("runs", "state", RunState),
+    _build_range_check("runs", "shard", maximum=MAX_SHARDS - 1),
+    _build_range_check("runs", "priority", maximum=MAX_PRIORITY),
+    _build_range_check("runs", "max_parallel", minimum=1),
+    _build_range_check("runs", "max_runs", minimum=1),
+    *(
+        _build_range_check("runs", column)
+        for column in ("tasks", "unfinished", "failed", "cancelled", "final_task_count")
+    ),
     _build_partial_index("runs_queued", IS_QUEUED, text(format_creation_key("id"))),
     _build_partial_index("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _build_partial_index("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
@@ -440,6 +472,16 @@ tasks = Table(
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     PrimaryKeyConstraint("run", "n"),
+    *_build_enum_checks("tasks", "state", TaskState),
+    *_build_enum_checks("tasks", "kind", TaskKind),
+    *_build_enum_checks("tasks", "wait_type", DeferredWaitType),
+    _build_range_check("tasks", "shard", maximum=MAX_SHARDS - 1),
+    _build_range_check("tasks", "priority", maximum=MAX_PRIORITY),
+    _build_range_check("tasks", "level", maximum=BOTTOM_LEVEL),
+    _build_range_check("tasks", "slots", minimum=1),
+    *(_build_range_check("tasks", column) for column in ("n", "fanout", "unmet_needs", "attempt", "tries", "flags")),
+    # Ready tasks of all runs are sorted together, so an error in their sort keys could not be attributed to one run.
+    CheckConstraint("minus_path_s <= 0", "tasks_minus_path_s_check"),
     _build_partial_index("tasks_ready", IS_READY, "shard", "scheduling_key", *map(text, TASK_SORT_COLUMNS)),
     _build_partial_index(
         "tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING_EXPRESSION)

@@ -88,9 +88,8 @@ class AlertKind(StrEnum):
     SITE_SPLIT = "site-split"  # Hosts with the same site name do not share a directory. Resolved when they do.
     # A broker message became a dead letter. Resolved when it is replayed or dropped.
     MESSAGE_DEAD_LETTERED = "message-dead-lettered"
-    ROW_QUARANTINED = (
-        "row-quarantined"  # A scheduler cannot process a row or a large run. Never resolved automatically.
-    )
+    # A scheduler cannot process a schedule, a trigger, a wait or an event. Never resolved automatically.
+    PROCESSING_ERROR = "processing-error"
     # A workflow used too much of a scheduler's CPU time in one step. Never resolved automatically.
     CPU_LIMIT = "cpu-limit"
     BACKLOG = "backlog"  # A backlog exceeds its threshold. Resolved when it falls to half of the threshold or less.
@@ -157,9 +156,7 @@ ALERT_KIND_INFO: Mapping[str, AlertKindInfo] = MappingProxyType(
         AlertKind.MESSAGE_DEAD_LETTERED: AlertKindInfo(
             _W, "message dead-lettered", "messages dead-lettered", "handled"
         ),
-        AlertKind.ROW_QUARANTINED: AlertKindInfo(
-            _E, "database row quarantined", "database rows quarantined", "resolved"
-        ),
+        AlertKind.PROCESSING_ERROR: AlertKindInfo(_E, "processing error", "processing errors", "resolved"),
         AlertKind.CPU_LIMIT: AlertKindInfo(
             _W, "workflow over the CPU limit", "workflows over the CPU limit", "resolved"
         ),

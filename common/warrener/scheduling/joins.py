@@ -78,8 +78,6 @@ ON_ANY_PRODUCER, ON_NOT_FAILED = EdgeCondition("any_producer"), EdgeCondition("n
 At least one of a task's `ON_ANY_PRODUCER` edges must succeed. `ON_NOT_FAILED` is for a writer that the task can do
 without.
 """
-CORRUPT_CONDITION = EdgeCondition("(corrupt)")
-"""Replaces a stored condition that cannot be read. The downstream task fails when the upstream task finishes."""
 
 _DEFAULT_VERDICTS = {
     S.SUCCEEDED: V.SATISFIED,
@@ -151,8 +149,6 @@ def evaluate_edge(
         state: The final state of the upstream task.
         chosen_case: The case that the upstream task chose, if it is a switch.
     """
-    if condition == CORRUPT_CONDITION:
-        return DependencyVerdict.BROKEN
     on, cases = condition or ON_SUCCEEDED
     if cases and state is TaskState.SUCCEEDED and chosen_case not in cases:
         return DependencyVerdict.VOID

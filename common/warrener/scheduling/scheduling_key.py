@@ -15,9 +15,6 @@ from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.ordering import DEFAULT_PRIORITY
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 
-CORRUPT_LIMITS = (LimitUse("(corrupt)", 1),)
-"""Replaces stored limits that cannot be decoded. No limit has this name, so the task cannot start."""
-
 
 class SchedulingKey(NamedTuple):
     """The properties that select a task's ready queue.
@@ -53,8 +50,6 @@ class SchedulingKey(NamedTuple):
     """The number of its limits that the task retains from an earlier attempt."""
     has_deadline: bool = False
     is_confinable: bool = False
-    corrupt_text: str = ""
-    """The stored form of a key that could not be decoded, by which the database still finds the task."""
 
     @property
     def tier(self) -> int:

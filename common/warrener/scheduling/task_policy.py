@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from functools import cached_property, lru_cache
 from typing import Any, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, Field
 
 from warrener.core.field_types import Seconds
 from warrener.core.json_utils import dump_json
@@ -196,27 +196,7 @@ class TaskPolicy(BaseModel):
         return hash(self.text)
 
 
-class CorruptTaskPolicy(TaskPolicy):
-    """The policy of a task whose `policy` column cannot be parsed.
-
-    The task can still be read, shown, cancelled and failed, but it is never started. Other tasks may be waiting for it,
-    so it is assumed to be known to the event processor.
-    """
-
-    stored_text: Any
-    error: str
-    uses_events: bool = True
-
-    @cached_property
-    def text(self) -> str:
-        """The stored text, which is written back unchanged so that the task stays recognizable as corrupt."""
-        return str(self.stored_text)
-
-
 @lru_cache(maxsize=4096)
 def parse_policy(text: str) -> TaskPolicy:
-    """Parse the `policy` column of a task. If the text is invalid, return a `CorruptTaskPolicy`."""
-    try:
-        return TaskPolicy.model_validate_json(text)
-    except ValidationError as error:
-        return CorruptTaskPolicy(stored_text=text, error=error.errors()[0]["msg"])
+    """Parse the `policy` column of a task. Raise `ValueError` if the text is invalid."""
+    return TaskPolicy.model_validate_json(text)

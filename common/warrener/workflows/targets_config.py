@@ -388,11 +388,8 @@ def _flatten(value: Json, path: JsonPath) -> list[tuple[JsonPath, str]]:
     return [] if value in (None, {}) and not path else [(path, dump_json(value))]
 
 
-def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors: bool = False) -> RunPlan:
+def apply_targets(plan: RunPlan, targets_config: TargetsConfig) -> RunPlan:
     """Return the plan with the settings of each job's target applied.
-
-    With `defer_errors`, a job with templates that its target rejects fails when it starts, instead of invalidating the
-    plan. The jobs are then assumed to be in the right task queues already.
 
     Raises:
         InvalidWorkflowError: If a job does not fit its target. The error lists all problems.
@@ -403,12 +400,11 @@ def apply_targets(plan: RunPlan, targets_config: TargetsConfig, *, defer_errors:
         task.kind is TaskKind.JOB and _requires_targets_config(task, targets_config) for task in plan.tasks
     ):
         return plan
-    applier = _TargetSettingsApplier(targets_config, defer_errors, plan.run.target)
+    applier = _TargetSettingsApplier(targets_config, plan.run.target)
     tasks = tuple(applier.apply(task) if task.kind is TaskKind.JOB else task for task in plan.tasks)
-    if not defer_errors and any(target.accounts for target in targets_config.targets.values()):
+    if any(target.accounts for target in targets_config.targets.values()):
         tasks = tuple(_route_to_account(task, plan.run.owner, targets_config, applier.problems) for task in tasks)
-    if not defer_errors:
-        applier.problems += _validate_env_targets(tasks, targets_config)
+    applier.problems += _validate_env_targets(tasks, targets_config)
     tasks = tuple(_apply_to_env_task(task, plan.run.owner, targets_config) for task in tasks)
     size = plan.size_bytes + sum(
         len(task.spec_json) - len(old.spec_json) for task, old in zip(tasks, plan.tasks, strict=True)
@@ -515,7 +511,6 @@ class _TargetSettingsApplier:
     """
 
     config: TargetsConfig
-    defer_errors: bool
     run_target: str | None
     problems: list[ValidationProblem] = field(default_factory=list)
     _task_cache: dict[tuple[int, int], TaskPlan] = field(default_factory=dict)
@@ -536,9 +531,6 @@ class _TargetSettingsApplier:
 
     def _apply_uncached(self, task: TaskPlan, problems: list[ValidationProblem]) -> TaskPlan:
         settings = _resolve_target_settings(task, self.config, self.run_target, problems)
-        if problems and self.defer_errors and "template" in task.spec:
-            settings = TargetJobSettings(settings.target, rejection=problems[0].message)
-            problems.clear()
         if problems:
             return task
         if "template" in task.spec:

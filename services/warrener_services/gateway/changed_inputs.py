@@ -141,7 +141,7 @@ def _is_selection(run: RunRow, tx: Transaction) -> bool:
 
 def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
     """Yield the checks for a run."""
-    rows = {row.n: row for row in tx.tasks.list_by_run(run.id) if TaskFlag.HELPER not in row.flags and not row.fault}
+    rows = {row.n: row for row in tx.tasks.list_by_run(run.id) if TaskFlag.HELPER not in row.flags}
     readers = {row.parent: row for row in rows.values() if row.name.endswith("[]")}  # The latest of each map.
     for n in sorted(rows.keys() & tx.tasks.get_all_numbers(run.id).values()):
         row = rows[n]

@@ -45,13 +45,13 @@ Calls to `tick.cpu.next_phase` give each kind of work its own share of CPU time 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 
 from warrener.broker.base import BrokerDelivery, Message
-from warrener.core.errors import InvalidMessageError, describe_error
+from warrener.core.errors import InvalidMessageError
 from warrener.core.ids import RunId, RunIdempotencyKey
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
@@ -69,7 +69,6 @@ from warrener_services.scheduler.handlers.database_polling import (
     age_priorities,
     poll_database,
     refill_windows,
-    retry_quarantined_rows,
     schedule_next_poll,
     take_poll_request,
 )
@@ -171,7 +170,7 @@ class SchedulerEngine:
             deliveries: The broker messages to handle.
             sent: The IDs of outbox messages that the broker has confirmed, which can be deleted.
             now: The time of the tick.
-            poll: If False, the database is not polled, so a corrupt row cannot be mistaken for a bad message.
+            poll: If False, the database is not polled, so its errors cannot be blamed on a message.
 
         Returns:
             The actions to perform after the commit, and the changes to write.
@@ -213,17 +212,6 @@ class SchedulerEngine:
         """Whether the last tick raised before it had changed the in-memory state."""
         return self._tick is not None and not self._tick.has_changes
 
-    def quarantine_failed_row(self, error: BaseException) -> Hashable | None:
-        """Quarantine the row on which the last tick raised, and return its key, or None if no row was involved.
-
-        This keeps a corrupt row from blocking the others. The row is retried after `ROW_QUARANTINE_TIME`.
-        """
-        tick, self._tick = self._tick, None
-        if tick is None or tick.current_row is None:
-            return None
-        self.state.quarantine_row(tick.current_row, describe_error(error), tick.now)
-        return tick.current_row
-
 
 # ── The phases of a tick, in order ───────────────────────────────────────────────────────────────────────────
 
@@ -232,8 +220,6 @@ def _prepare(tick: Tick, *, poll: bool) -> None:
     """Bring the in-memory state up to date with the database, before any task changes."""
     state = tick.state
     state.limits.needs_rebalance = False
-    for alert in state.quarantine.take_alerts():
-        tick.alert(alert)
     is_polling = poll and take_poll_request(tick)
     if not tick.is_idle or state.events.read_at is None:
         state.events.refresh(tick.tx, state.attempts, tick.now)
@@ -241,7 +227,6 @@ def _prepare(tick: Tick, *, poll: bool) -> None:
         tick.outbox.subscription_events = []
     if is_polling:
         age_priorities(tick)
-        retry_quarantined_rows(tick)
     refill_windows(tick)
 
 
@@ -288,7 +273,6 @@ def _dispatch(tick: Tick) -> None:
 def _commit(tick: Tick, sent: Sequence[str], postponed: list[BrokerDelivery]) -> tuple[PostCommitActions, ChangeSet]:
     """Finish a tick, and return the actions to perform after the commit and the database changes to write."""
     request_schedule_refreshes(tick)
-    tick.state.quarantine_unreadable(tick.tx, tick.now)
     has_inbox_items = notify_event_processor(tick)
     tick.state.schedule_poll(tick.cpu.retry_at)
     changes = tick.finalize(sent)

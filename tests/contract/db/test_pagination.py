@@ -50,7 +50,7 @@ async def test_pages_follow_each_other_without_gaps(store: Store) -> None:
 
 
 async def test_group_contains_tasks_that_name_it_or_current_items_of_map(store: Store) -> None:
-    policies = ['{"group":"a%"}', '{"groups":["","A%"]}', '{"group":damaged']
+    policies = ['{"group":"a%"}', '{"groups":["","A%"]}', "{}"]
     items = [
         make_task_row(
             RUN, n, parent=0, policy=parse_policy(policies[0]), started_at=NOW + n * DAY, finished_at=NOW + n * DAY

@@ -40,7 +40,10 @@ async def test_finished_flags_are_returned_for_many_runs(store: Store) -> None:
 
 
 async def test_completions_and_outputs_are_returned_for_many_runs(store: Store) -> None:
-    ended = [make_run_row(state, state=state, finished_at=NOW) for state in ("succeeded", "corrupt", "failed")]
+    ended = [
+        make_run_row(f"k{n}", state=state, finished_at=NOW)
+        for n, state in enumerate(("succeeded", "succeeded", "failed"))
+    ]
     runs = [*ended, make_run_row("open")]
     task = make_task_row(runs[0].id, state=TaskState.SUCCEEDED, finished_at=NOW, output="123")
     await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=runs), tasks=TaskChanges(new=[task]))))

@@ -9,7 +9,7 @@ from warrener.core.task_queues import TaskQueue
 from warrener.db.scheduling_keys import decode_scheduling_key, encode_scheduling_key
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.placement.resources import ResourceVector
-from warrener.scheduling.scheduling_key import CORRUPT_LIMITS, SchedulingKey
+from warrener.scheduling.scheduling_key import SchedulingKey
 
 JOB = SchedulingKey(TaskQueue("job"))
 
@@ -19,7 +19,7 @@ def test_ordinary_key_is_stored_as_its_task_queue() -> None:
 
 
 @pytest.mark.parametrize(
-    "name", [name for name in SchedulingKey._field_defaults if name not in ("corrupt_text", "run_location", "limits")]
+    "name", [name for name in SchedulingKey._field_defaults if name not in ("run_location", "limits")]
 )
 def test_every_field_survives_a_round_trip(name: str) -> None:
     value = {str: "x", int: 2, bool: True, ResourceVector: ResourceVector(4, 0, 0, 1)}[type(getattr(JOB, name))]
@@ -39,20 +39,13 @@ def test_separators_in_an_owner_do_not_change_other_fields(owner: str) -> None:
     assert decode_scheduling_key(encode_scheduling_key(key)) == key
 
 
-@pytest.mark.parametrize("text", ["job?px", "job?z1", "job?n1.2.3.4.5.6", "job?", "job?d;p9", "job?sa~b~c"])
-def test_corrupt_key_keeps_its_task_queue_and_its_stored_form(text: str) -> None:
-    key = decode_scheduling_key(text)
-    assert key.planned == JOB
-    assert encode_scheduling_key(key) == text
+@pytest.mark.parametrize("text", ["job?px", "job?z1", "job?n1.2.3.4.5.6", "job?", "job?d;p9", "job?sa~b~c", "a*x@job"])
+def test_invalid_key_is_rejected(text: str) -> None:
+    with pytest.raises(ValueError, match="is invalid"):
+        decode_scheduling_key(text)
 
 
 def test_limits_survive_a_round_trip() -> None:
     key = JOB._replace(limits=(LimitUse("licence", 1), LimitUse("tape", 2), LimitUse("writer", 3, "task")))
     assert encode_scheduling_key(key) == "licence,tape*2,writer*3!task@job"
     assert decode_scheduling_key(encode_scheduling_key(key)) == key
-
-
-def test_corrupt_limits_are_not_dropped() -> None:
-    key = decode_scheduling_key("tape*x@job")
-    assert key.planned.limits == CORRUPT_LIMITS
-    assert encode_scheduling_key(key) == "tape*x@job"

@@ -9,7 +9,7 @@ A run ID starts with random characters, so thousands of candidates would be on a
 IDs. They are looked up by their creation keys instead, which are close together.
 
 Parameters and outputs are stored as compact JSON, in which a name is directly followed by its value. The search looks
-for that substring instead of parsing the JSON, so a corrupt row cannot make it fail.
+for that substring instead of parsing the JSON.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from sqlalchemy import (
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import RunId, RunIdempotencyKey, get_creation_key, is_run_id
 from warrener.core.json_utils import dump_json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState, apply_run_transition, choose_final_transition
+from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, DeferredWaitType, TaskState
@@ -179,7 +179,6 @@ _SELECT_BY_ID_RANGE = (
 _SELECT_ANNOTATIONS = (
     select(run_annotations).where(run_annotations.c.run == bindparam("run")).order_by(run_annotations.c.n)
 )
-_RUN_STATES = frozenset(RunState)
 _MAX_NEWER_RUNS = 1_000
 _HAS_STARTED = select(
     exists().where(
@@ -380,10 +379,9 @@ class RunQueries(BaseQueries):
         query, bound = _build_select_completions(self._dialect)
         found = []
         rows = self._connection.execute(query, bound.bind_values(ids)).all()
-        for run, project, stored, output_chars in rows:
+        for run, project, state, output_chars in rows:
             if not self.is_visible(project):
                 continue
-            state = stored if stored in _RUN_STATES else self.load([run])[run].state  # This infers a corrupt state.
             final_state = state if state in FINAL_RUN_STATES else None
             found.append(RunCompletionRow(run, final_state, output_chars if state == RunState.SUCCEEDED else None))
         return found
@@ -564,20 +562,8 @@ def _build_select_filtered(criteria: RunFilter) -> Select[Any]:
 
 def _to_run_row(*values: Any) -> RunRow:
     run = RunRow(*values[: len(_COLUMN_NAMES)])
-    run.state = _parse_run_state(run)
+    run.state = RunState(run.state)
     return run
-
-
-def _parse_run_state(run: RunRow) -> RunState:
-    """Return a run's state. If the stored value is not a valid state, infer the state from the other columns."""
-    try:
-        return RunState(run.state)
-    except ValueError:
-        if run.finished_at is not None:
-            return apply_run_transition(
-                RunState.RUNNING, choose_final_transition(failed=run.failed, cancelled=run.cancelled)
-            )
-        return RunState.RUNNING if run.tasks else RunState.ACCEPTED
 
 
 def _get_length(column: ColumnElement[str], dialect: str) -> ColumnElement[int]:

@@ -266,6 +266,11 @@ _SCHEDULE_COLUMNS = get_field_names(ScheduleRow)[1:]
 class ScheduleQueries(BaseQueries):
     """Queries for deployed workflows and their schedules."""
 
+    def postpone(self, name: str, until: datetime) -> None:
+        """Keep a schedule from being evaluated before a time, unless a refresh is requested again."""
+        self._connection.execute(update(schedules).where(schedules.c.name == name).values(due_at=until))
+        self._delete(schedule_refreshes, schedule_refreshes.c.schedule == name)
+
     def list_refreshes(
         self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()
     ) -> Mapping[int, str]:

@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
 from datetime import datetime, timedelta
 from functools import lru_cache
-from types import NoneType
-from typing import Any, Literal, cast
+from typing import Any, Literal
 
 from pydantic import TypeAdapter
 from sqlalchemy import (
     BigInteger,
     BindParameter,
     ColumnElement,
-    Connection,
-    Double,
     Executable,
     Integer,
     LargeBinary,
     Row,
     Select,
-    Text,
     and_,
     bindparam,
     case,
@@ -36,10 +32,8 @@ from sqlalchemy import (
     tuple_,
     type_coerce,
     union_all,
-    update,
 )
 
-from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import RunId, TaskRef, WorkerName, get_creation_key, get_run_shard
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import MAP_GROUP_SUFFIX, TaskKind
@@ -67,7 +61,6 @@ from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
     AttemptUsageRow,
-    ConditionalTaskUpdate,
     EndedAttemptRow,
     GroupMembers,
     PilotRow,
@@ -99,7 +92,7 @@ from warrener.db.tables import (
     usage,
 )
 from warrener.db.tables import shards as all_shards
-from warrener.scheduling.joins import CORRUPT_CONDITION, EDGE_VERDICTS, EdgeCondition
+from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.resource_suggestions import (
     HISTORY_DAYS,
@@ -111,7 +104,6 @@ from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, parse_wait_state
 _SELECT_PILOTS = select(pilots).where(pilots.c.run == bindparam("run"))
 _COLUMN_NAMES = get_field_names(TaskRow)
 _COLUMNS = tuple(tasks.c[name] for name in _COLUMN_NAMES)
-_KEY_INDEX = _COLUMN_NAMES.index("scheduling_key")
 _SMALL_COLUMNS = _COLUMNS[: -len(LARGE_COLUMNS)]
 _OMITTED_FROM_LISTS = {"spec": "''", "wait_state": "NULL"}
 _LIST_COLUMNS = (
@@ -140,20 +132,8 @@ _SELECT_ATTEMPTS = (
     .order_by(attempts.c.attempt)
 )
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
-_CHECKED_TYPES: dict[str, type] = {
-    column.name: column.type.python_type
-    for column in _COLUMNS
-    if isinstance(column.type, Text | Integer | Double) and column.name not in ("scheduling_key", "policy")
-}
-"""The type of each column whose reader does not already accept any value."""
-_PARSERS: dict[str, Callable[[Any], object]] = {
-    "state": lru_cache(TaskState),  # Calling an enum is slow.
-    "flags": lru_cache(TaskFlag),
-    "wait_type": DeferredWaitType,
-    "wait_state": parse_wait_state,
-}
-_PLACEHOLDERS: dict[str, object] = {"flags": TaskFlag.NONE, "attempt": 1, "name": "?"}
-"""The replacements for unreadable values, where an empty value would not do."""
+_parse_state = lru_cache(TaskState)  # Calling an enum is slow.
+_parse_flags = lru_cache(TaskFlag)
 _MAX_SAMPLED_TASKS = 200
 """The size of a run up to which reading all of its tasks is cheaper than searching the indexes of its shard."""
 _NAMES_ADAPTER = TypeAdapter(list[str])
@@ -196,7 +176,7 @@ HAS_FAILED = and_(
     (tasks.c.state != TaskState.UPSTREAM_FAILED) | (tasks.c.cause == AWAITED_RUN_FAILED),
 )
 """`TaskRow.has_failed` in SQL, in a form that uses the index `tasks_unsuccessful`."""
-_IS_OPEN = tasks.c.state.not_in(sorted({*FINAL_TASK_STATES, TaskState.CANCELLING}))  # Includes unreadable states.
+_IS_OPEN = tasks.c.state.not_in(sorted({*FINAL_TASK_STATES, TaskState.CANCELLING}))
 _STARTED_STATES = sorted({*TaskState} - FINAL_TASK_STATES - {TaskState.WAITING})
 
 _CORRECT_READY_TIMES = text(
@@ -217,16 +197,9 @@ Long ones that were set with a correct clock are left unchanged.
 class TaskQueries(BaseQueries):
     """Queries for tasks and their dependencies.
 
-    A row with an unreadable value is returned with a placeholder and a `fault`, so that its run can always be ended.
-    Only a row whose primary key is unreadable is omitted from the result, and recorded in `unreadable` with its error.
-
     A map item is replaced when its map gets a new list. Its row remains, but counts, pages, collapsed lists and lookups
     by name omit it.
     """
-
-    def __init__(self, connection: Connection) -> None:
-        super().__init__(connection)
-        self.unreadable: dict[TaskRef, str] = {}
 
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]:
         if not refs:
@@ -275,7 +248,7 @@ class TaskQueries(BaseQueries):
         """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
         query = self._build_select_listed(run, criteria).order_by(tasks.c.n).limit(criteria.limit + 1)
         rows = self._connection.execute(query).all()
-        return self._parse_rows(rows[: criteria.limit]), rows[-2].n if len(rows) > criteria.limit else None
+        return _parse_rows(rows[: criteria.limit]), rows[-2].n if len(rows) > criteria.limit else None
 
     def list_sorted(
         self, run: RunId, criteria: TaskFilter, sort: Literal["number", "state", "duration"], offset: int, now: datetime
@@ -384,7 +357,7 @@ class TaskQueries(BaseQueries):
         while page := self._connection.execute(_SELECT_HELD, bound).all():
             found += (row for row in page if {*full_groups}.isdisjoint(_parse_names(row[0])))
             bound["after"] = page[0][0]
-        return self._parse_rows(row[1:] for row in sorted(found, key=lambda row: row.n)[:limit])
+        return _parse_rows(row[1:] for row in sorted(found, key=lambda row: row.n)[:limit])
 
     def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
         """Return a map's items that are neither finished nor being cancelled."""
@@ -545,12 +518,7 @@ class TaskQueries(BaseQueries):
             return []
         query, bound = _build_select_successors(self._dialect)
         rows = self._connection.execute(query, bound.bind(refs)).all()
-        tasks_of = {task.ref: task for task in self._parse_rows(row[3:] for row in rows)}
-        return [
-            (row[0], parse_condition(row[1], row[2]), tasks_of[ref])
-            for row in rows
-            if (ref := TaskRef(row.run, row.n)) in tasks_of
-        ]
+        return [(row[0], parse_condition(row[1], row[2]), _decode_columns(TaskRow(*row[3:]))) for row in rows]
 
     def get_results(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[TaskState, str | None]]:
         """Return the state and the output of each of these tasks."""
@@ -595,7 +563,15 @@ class TaskQueries(BaseQueries):
         if not shards:
             return []
         query = ready_queues.build_select_ready_queues(to_shard_tuple(shards))
-        return list(map(decode_scheduling_key, self._connection.scalars(query)))
+        return [self._decode_ready_queue(key) for key in self._connection.scalars(query).all()]
+
+    def _decode_ready_queue(self, key: str) -> SchedulingKey:
+        try:
+            return decode_scheduling_key(key)
+        except ValueError:
+            # Raise the same error for one of the queue's tasks, so that the scheduler can tell which run is affected.
+            self._select(_SELECT_SMALL.where(IS_READY, tasks.c.scheduling_key == key).limit(1))
+            raise
 
     def age_priorities(self, shards: Collection[int], now: datetime, limit: int) -> set[SchedulingKey]:
         """Raise the priority of ready tasks that have waited long enough by one level, and return their ready queues.
@@ -635,15 +611,6 @@ class TaskQueries(BaseQueries):
             for statement in (_CORRECT_READY_TIMES, _CORRECT_RETRY_TIMES)
         )
 
-    def replace_unreadable_guards(self, changes: Iterable[ConditionalTaskUpdate]) -> None:
-        """Store the values that these updates expect in those rows that are corrupt, so that the updates apply."""
-        for change in changes:
-            if (row := change.row).fault is not None:
-                statement = update(tasks).where(tasks.c.run == row.run, tasks.c.n == row.n)
-                self._connection.execute(
-                    statement.values(state=change.old_state, attempt=change.old_attempt, shard=row.shard)
-                )
-
     def list_attempts(self, ref: TaskRef) -> Sequence[EndedAttemptRow]:
         return self._fetch_all(EndedAttemptRow, _SELECT_ATTEMPTS, ref._asdict())
 
@@ -669,16 +636,7 @@ class TaskQueries(BaseQueries):
         return self._fetch_all(AttemptUsageRow, query.order_by(*usage.primary_key), bound.bind(refs))
 
     def _select(self, query: Executable, parameters: Parameters = None) -> Sequence[TaskRow]:
-        return self._parse_rows(self._connection.execute(query, parameters).all())
-
-    def _parse_rows(self, rows: Iterable[Sequence[Any]]) -> list[TaskRow]:
-        found: list[TaskRow] = []
-        for row in rows:
-            try:
-                found.append(_to_task_row(row))
-            except ValueError as error:
-                self.unreadable[TaskRef(row[0], row[1])] = str(error)
-        return found
+        return _parse_rows(self._connection.execute(query, parameters).all())
 
 
 def _build_run_condition(run: RunId, numbers: range | None) -> ColumnElement[bool]:
@@ -794,56 +752,27 @@ def parse_condition(on: str | None, cases: str | None) -> EdgeCondition | None:
     """Parse the columns `condition` and `cases` of a dependency."""
     if on is None:
         return None
-    condition = EdgeCondition(on, () if cases is None else tuple(_parse_names(cases)))
-    is_valid = on in EDGE_VERDICTS and (on == "case") == bool(condition.cases)
-    return condition if is_valid else CORRUPT_CONDITION
+    return EdgeCondition(on, () if cases is None else tuple(_parse_names(cases)))
 
 
-def _to_task_row(row: Sequence[Any]) -> TaskRow:
-    """Convert a database row. Each unreadable value is replaced by a placeholder, and sets `TaskRow.fault`.
+def _parse_rows(rows: Iterable[Sequence[Any]]) -> list[TaskRow]:
+    return [_decode_columns(TaskRow(*row)) for row in rows]
+
+
+def _decode_columns(row: TaskRow) -> TaskRow:
+    """Replace the stored values in a row that was just read by the objects that they encode.
 
     Raises:
-        ValueError: If the primary key is unreadable, so that the row cannot be identified as a task.
+        ValueError: If a value cannot be decoded.
     """
-    task: Any = TaskRow(*row)
-    for name in _find_mistyped_columns(tuple(map(type, row))):
-        _replace_unreadable(task, name)
-    if not 0 <= task.attempt < MAX_INT32:
-        _replace_unreadable(task, "attempt")
-    task.scheduling_key = decode_scheduling_key(row[_KEY_INDEX])
+    task: Any = row
+    task.scheduling_key = decode_scheduling_key(task.scheduling_key)
     task.policy = parse_policy(task.policy)
-    for name, parse in _PARSERS.items():
-        if (stored := getattr(task, name)) is not None:
-            try:
-                setattr(task, name, parse(stored))
-            except ValueError:
-                _replace_unreadable(task, name)
-    if task.wait_state is None:
-        task.wait_state = INITIAL_WAIT_STATE
-    return cast("TaskRow", task)
-
-
-@lru_cache  # Rows have few combinations of types, so this avoids a check of each value.
-def _find_mistyped_columns(types: tuple[type, ...]) -> list[str]:
-    """Return the columns whose values have the wrong type, which SQLite allows in any column."""
-    return [
-        name
-        for name, found in zip(_COLUMN_NAMES, types, strict=False)
-        if (expected := _CHECKED_TYPES.get(name))
-        and found not in (expected, NoneType, int if expected is float else expected)
-    ]
-
-
-def _replace_unreadable(task: TaskRow, name: str) -> None:
-    """Mark a task as corrupt, and replace an unreadable value by one with which it can be shown and cancelled."""
-    fault, column = f"its column `{name}` cannot be read", tasks.c[name]
-    if column.primary_key:
-        raise ValueError(fault)
-    task.fault = fault
-    if name == "state":  # Nothing starts a deferred task without checking its row, and it is cancelled at once.
-        task.state = TaskState.DEFERRED if task.finished_at is None else TaskState.FAILED
-    else:
-        setattr(task, name, None if column.nullable else _PLACEHOLDERS.get(name, _CHECKED_TYPES[name]()))
+    task.state = _parse_state(task.state)
+    task.flags = _parse_flags(task.flags)
+    task.wait_type = None if task.wait_type is None else DeferredWaitType(task.wait_type)
+    task.wait_state = INITIAL_WAIT_STATE if task.wait_state is None else parse_wait_state(task.wait_state)
+    return row
 
 
 class TaskDurationQueries(BaseQueries):

@@ -11,9 +11,9 @@ from warrener.db.rows.runs import RunRow
 
 CommandAction = Literal[
     "cancel", "skip", "pause", "resume", "approve", "reject", "halt", "change",
-    "throttle", "drive", "rekey", "admit",
+    "throttle", "drive", "rekey", "admit", "announce_end",
 ]  # fmt: skip
-"""The action of a run command. Only schedulers issue `halt`, `rekey` and `admit`."""
+"""The action of a run command. Only schedulers issue `halt`, `rekey`, `admit` and `announce_end`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -93,8 +93,6 @@ class TaskRow:
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
-    fault: str | None = field(init=False, default=None)
-    """Which stored value was unreadable and has been replaced by a placeholder. Such a task must never start."""
 
     def __post_init__(self) -> None:
         self.ref = TaskRef(self.run, self.n)

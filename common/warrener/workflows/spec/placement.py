@@ -14,11 +14,9 @@ from pydantic import AfterValidator, Field
 from warrener.core.validation_messages import describe_value
 from warrener.core.yaml_shorthands import OneOrMany, ShortForm, ShortFormModel
 from warrener.scheduling.task_policy import (
-    CorruptTaskPolicy,
     PlacementAffinity,
     PlacementPreference,
     PlacementSpread,
-    TaskPolicy,
 )
 from warrener.workflows.templates.requirement_expressions import parse_requirement
 
@@ -68,13 +66,3 @@ class AffinitySpec(PlacementAffinity):
 
     tasks: Annotated[tuple[str, ...], Field(max_length=MAX_PLACEMENT_RULES), OneOrMany()] = Field((), alias="with")
     by: AttributeName = "host"
-
-
-def validate_stored_policy(policy: TaskPolicy) -> None:
-    """Raise `ValueError` if a stored task policy is corrupt, or has a worker requirement that cannot be compiled."""
-    if isinstance(policy, CorruptTaskPolicy):
-        raise ValueError(f"its policy is invalid: {policy.error}")  # noqa: TRY004 - the stored value is invalid
-    for text in policy.requires:
-        parse_requirement(text)
-    for preference in policy.prefer:
-        parse_requirement(preference.condition)

@@ -211,11 +211,6 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
         explainer: Adds details about placement and queue position for a ready task.
         is_brief: Whether to explain a ready task in a single sentence.
     """
-    if task.fault is not None and task.finished_at is None:
-        return Explanation(
-            "Its database row is corrupt",
-            f"Its database row is corrupt: {task.fault}; repair it, or end the run with `warrener cancel {run.id}`.",
-        )
     context = context or RunExplanationContext()
     match task.state:
         case TaskState.WAITING:
@@ -674,8 +669,8 @@ def _format_timeout(task: TaskRow, attempts: Sequence[EndedAttemptRow]) -> str:
 
 
 def _explain_target_outage(explainer: PlacementExplainer, task: TaskRow) -> Explanation | None:
-    if task.fault is not None or (worker := explainer.find_disconnected_worker(task)) is None:
-        if task.fault is None and explainer.is_worker_starting(task):
+    if (worker := explainer.find_disconnected_worker(task)) is None:
+        if explainer.is_worker_starting(task):
             return Explanation("Its worker is starting", "It is ready, and the worker for its target is starting.")
         return None
     outlook = {

@@ -11,7 +11,6 @@ from warrener.db.rows.run_graphs import GroupStateCount, MapExtent
 from warrener.scheduling.task_groups import TaskGroup
 from warrener_services.gateway.run_graphs.snapshots import RunSnapshot
 
-_STATES = {state.value: state for state in TaskState}
 STATE_PRECEDENCE = (
     TaskState.RUNNING,
     TaskState.SUSPENDED,
@@ -30,11 +29,6 @@ STATE_PRECEDENCE = (
     TaskState.SKIPPED,
 )
 """A group has the first of these states that any of its tasks has."""
-
-
-def parse_state(text: str) -> TaskState:
-    """Return a stored state. An unreadable one counts as `deferred`, as it does for the scheduler."""
-    return _STATES.get(text, TaskState.DEFERRED)
 
 
 def build_graph_view(run: str, snapshot: RunSnapshot) -> RunGraphView:
@@ -59,7 +53,7 @@ def build_graph_view(run: str, snapshot: RunSnapshot) -> RunGraphView:
 
 
 def _sort_counts(counts: Mapping[str, int]) -> dict[str, int]:
-    return {name: counts[name] for name in _STATES if counts.get(name, 0) > 0}
+    return {state.value: counts[state] for state in TaskState if counts.get(state, 0) > 0}
 
 
 def _build_group_view(
@@ -67,7 +61,7 @@ def _build_group_view(
 ) -> TaskGroupView:
     by_state = Counter[str]()
     for count in counts:
-        by_state[parse_state(count.state)] += count.number
+        by_state[TaskState(count.state)] += count.number
     for extent in maps:
         if extent.state in FINAL_TASK_STATES:
             by_state[TaskState.CANCELLED] += extent.size - extent.created
@@ -75,7 +69,7 @@ def _build_group_view(
     by_state[TaskState.WAITING] += max(0, size - by_state.total())
     state = next((state for state in STATE_PRECEDENCE if by_state[state]), TaskState.WAITING)
     if group.task is not None and maps and (maps[0].state in FINAL_TASK_STATES or state in FINAL_TASK_STATES):
-        state = parse_state(maps[0].state)  # A map may tolerate failed items.
+        state = TaskState(maps[0].state)  # A map may tolerate failed items.
     ran, started = sum(count.ran for count in counts), sum(count.started for count in counts)
     return TaskGroupView(
         **group._asdict(),

@@ -32,7 +32,6 @@ from warrener.db.queries.run_graphs import NOT_YET_S
 from warrener.db.rows.run_graphs import AttemptColumns, AttemptTimes
 from warrener.db.rows.runs import RunRow
 from warrener_services.gateway.run_graphs.critical_path import CriticalPathFinder, PathSegment, list_attempts
-from warrener_services.gateway.run_graphs.graph import parse_state
 from warrener_services.gateway.run_graphs.snapshots import RunSnapshot
 
 MAX_TASK_ROWS = 60
@@ -260,7 +259,7 @@ class TimelineBuilder:
         attempts = list_attempts(self._snapshot, n)
         activity = _Activity([AttemptColumns(*zip(*attempts, strict=True))] if attempts else [])
         path = self._path_by_group.get(self._snapshot.members[n], ())
-        row = TimelineRowView(name=name, task=name, state=parse_state(state), is_cached=is_cached)
+        row = TimelineRowView(name=name, task=name, state=TaskState(state), is_cached=is_cached)
         return self._fill_row(row, activity, attempts, [segment for segment in path if segment.n == n])
 
     def _fill_row(
@@ -310,7 +309,7 @@ class TimelineBuilder:
     def _build_path_bar(self, segment: PathSegment) -> TimelineBarView:
         """Return the bar of a segment. A running one has the state of its attempt, so that failures stand out."""
         attempts = list_attempts(self._snapshot, segment.n) if segment.phase == "running" else []
-        states = (parse_state(item.state) for item in attempts if item.start_s <= segment.start_s < item.end_s)
+        states = (TaskState(item.state) for item in attempts if item.start_s <= segment.start_s < item.end_s)
         return TimelineBarView(
             start_s=segment.start_s, end_s=segment.end_s, phase=segment.phase, state=next(states, None)
         )
@@ -340,7 +339,7 @@ def _iter_bars(attempts: Sequence[AttemptTimes], now_s: float) -> Iterator[Timel
             )
         if start_s < NOT_YET_S:
             yield TimelineBarView(
-                start_s=start_s, end_s=min(end_s, now_s), phase="running", state=parse_state(state), attempt=number
+                start_s=start_s, end_s=min(end_s, now_s), phase="running", state=TaskState(state), attempt=number
             )
         previous_end_s = end_s
 

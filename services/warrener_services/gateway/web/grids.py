@@ -15,7 +15,7 @@ from warrener.core.task_states import TaskState
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.run_graphs import get_graph
-from warrener_services.gateway.run_graphs.graph import STATE_PRECEDENCE, parse_state
+from warrener_services.gateway.run_graphs.graph import STATE_PRECEDENCE
 from warrener_services.gateway.run_graphs.snapshots import BlockItems
 from warrener_services.gateway.web.formatting import FAILED_STATES
 
@@ -105,7 +105,7 @@ def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict
     )
     cells = defaultdict[tuple[str, str], list[_Item]](list)
     for _, n, name, state, sample in sorted(found):
-        cells[sample, get_map_name(name)].append(_Item(n, name, parse_state(state)))
+        cells[sample, get_map_name(name)].append(_Item(n, name, TaskState(state)))
     return cells
 
 

@@ -7,10 +7,13 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from functools import lru_cache
 
+from pydantic_core import from_json
+
 from warrener.broker.base import Message
 from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
 from warrener.core.errors import FailureCause
+from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import qualify_name
@@ -68,7 +71,6 @@ def send_dispatches(
             batchable[is_plain or is_direct(tick, row)].append(row)
             has_history = has_history and seconds is not None
             continue
-        tick.current_row = row.ref
         if row.worker is None:
             send_batch(tick, [row], task_queue)
         else:  # Multi-slot dispatches expire, so that an obsolete one does not keep its worker waiting for free slots.
@@ -78,7 +80,6 @@ def send_dispatches(
                 task_queues.get_worker_queue(row.worker),
                 ttl=tick.config.dispatch_timeout if row.slots > 1 else None,
             )
-    tick.current_row = None
     for group in filter(None, batchable.values()):
         for batch in _split_into_batches(tick.state, group, workers, has_history=has_history):
             send_batch(tick, batch, task_queue)
@@ -149,6 +150,9 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     policy, spec = row.policy, row.spec
     if has_attempt_spec(tick, row):
         policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
+    # A worker rejects an invalid message as a whole, together with the tasks of other runs.
+    if not isinstance(from_json(spec), dict) or max(len(row.name), len(row.workflow)) > MAX_SHORT_STRING_LENGTH:
+        raise ValueError(f"the task {row.n} has an invalid spec or name")
     priority = tick.attempts.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(
         row.name.removesuffix(RECREATE_SUFFIX) if is_helper(row) else row.name,  # A job can read its task's name.

@@ -30,7 +30,6 @@ from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
 from warrener.scheduling.placement.costs import ReservedWorkerBackfillWindow
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
-from warrener.scheduling.task_policy import CorruptTaskPolicy
 from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
 from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
@@ -47,7 +46,6 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
 from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
 from warrener_services.scheduler.state.attempts import TaskQueueLoad
-from warrener_services.scheduler.state.corrupt_rows import find_row_fault, has_valid_numbers
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,
@@ -164,25 +162,19 @@ class _QueueDispatcher:
         """The conditions under which a task may overtake a large task that is waiting for enough unreserved slots."""
 
     def run(self) -> None:
-        try:
-            for key, (ref, worker, _, _) in list(self._load.reservations.items()):
-                self._load.reservations.pop(key, None)  # It is created again below if it is still needed.
-                row = self._state.ready_queues.rows.get(ref)
-                if row is not None and (ready_queue := self._state.ready_queues.get(row.scheduling_key)) is not None:
-                    self._try_dispatch(ready_queue, row, reserved_worker=worker)
-            while self._steps < MAX_STEPS and self._serve_next_queue():
-                pass
-        # Restore skipped tasks even if a corrupt row raised an exception, so that the other tasks are unaffected.
-        finally:
-            for ready_queue in self._queues_with_skips:
-                if ready_queue.skipped:
-                    self._state.ready_queues.block(
-                        ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.key
-                    )
-            if self._backfill is not None:
-                # Unblock the waiting task, so that it counts in the demand that the other schedulers see.
-                self._state.ready_queues.wake((BLOCKED_BY_RESERVE, self._task_queue))
-        self._tick.current_row = None
+        for key, (ref, worker, _, _) in list(self._load.reservations.items()):
+            self._load.reservations.pop(key, None)  # It is created again below if it is still needed.
+            row = self._state.ready_queues.rows.get(ref)
+            if row is not None and (ready_queue := self._state.ready_queues.get(row.scheduling_key)) is not None:
+                self._try_dispatch(ready_queue, row, reserved_worker=worker)
+        while self._steps < MAX_STEPS and self._serve_next_queue():
+            pass
+        for ready_queue in self._queues_with_skips:
+            if ready_queue.skipped:
+                self._state.ready_queues.block(ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.key)
+        if self._backfill is not None:
+            # Unblock the waiting task, so that it counts in the demand that the other schedulers see.
+            self._state.ready_queues.wake((BLOCKED_BY_RESERVE, self._task_queue))
         self._load.is_cut_short = self._steps >= MAX_STEPS
         if self._load.is_cut_short:
             self._state.schedule_poll(self._tick.now)
@@ -265,7 +257,6 @@ class _QueueDispatcher:
         if scheduling_key is None or self._block_if_held(ready_queue, row, scheduling_key):
             self._steps += 1
             return True
-        # If the row is corrupt, this raises while `tick.current_row` still identifies it.
         seconds = get_expected_s(state.history, row)
         if reserved_worker is None and not budget.reserves and budget.dispatched >= self._get_credit(row, seconds):
             return False
@@ -310,13 +301,6 @@ class _QueueDispatcher:
     def _refresh_scheduling_key(self, row: TaskRow) -> SchedulingKey | None:
         """Return a task's current scheduling key, or dequeue the task and return None if it cannot start."""
         tick, state = self._tick, self._state
-        # The row may have been corrupted while the task was waiting. Validating the spec too would take too long.
-        if (type(row.policy) is CorruptTaskPolicy or not has_valid_numbers(row)) and (fault := find_row_fault(row)):
-            state.quarantine_row(row.ref, fault, tick.now)
-        if state.quarantine and state.quarantine.holds(row.ref, tick.now):
-            state.ready_queues.edit_window(row.scheduling_key).discard(row.ref)
-            return None
-        tick.current_row = row.ref
         if row.templated and not tick.cpu.allows(row):
             self._skip_task(row)
             return None

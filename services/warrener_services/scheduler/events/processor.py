@@ -201,7 +201,7 @@ class EventInboxHandler:
 log = structlog.get_logger(__name__)
 
 _BATCH_SIZES = {"inbox_items": 500, "waits": 300, "consumers": 1, "results": 200, "entries": 100}
-_QUARANTINE_DURATION = _SENSOR_RESULT_TTL = timedelta(minutes=1)
+_ERROR_DELAY = _SENSOR_RESULT_TTL = timedelta(minutes=1)
 _BUSY_RUN_PENALTY, _MAX_EXCLUDED = timedelta(seconds=5), 200
 _RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
 _INBOX_BATCH_DELAY = timedelta(seconds=0.5)
@@ -228,7 +228,7 @@ class EventProcessor:
         self.shards_to_wake: set[int] = set()
         """The shards whose leaders should be woken."""
         self._batch_sizes, self._is_behind = dict(_BATCH_SIZES), False
-        self._quarantined_until: dict[str, datetime] = {}
+        self._postponed_until: dict[str, datetime] = {}
         self._busy_waits: dict[tuple[str, str], datetime] = {}
         """The owners and runs whose waits recently used up a pass, each with the time until which others go first."""
         self._consumer_usage: dict[str, tuple[float, datetime]] = {}
@@ -247,11 +247,11 @@ class EventProcessor:
         """
         due_times, now = await self._store.read(lambda tx: tx.events.get_next_due_times()), self._now()
         # A time that is further in the future means that the clock was set back.
-        self._quarantined_until = {
-            table: until for table, until in self._quarantined_until.items() if until <= now + _QUARANTINE_DURATION
+        self._postponed_until = {
+            table: until for table, until in self._postponed_until.items() if until <= now + _ERROR_DELAY
         }
         due_times = {
-            table: max(due_at, self._quarantined_until.get(table, due_at)) for table, due_at in due_times.items()
+            table: max(due_at, self._postponed_until.get(table, due_at)) for table, due_at in due_times.items()
         }
         for table in (table for table, due_at in due_times.items() if due_at <= now):
             try:
@@ -330,7 +330,7 @@ class EventProcessor:
         self._may_overtake = not quiet
         due = quiet or consumers.list_due(now, 1, ("owner", paused) if paused else None)
         if paused and not due:
-            self._quarantined_until["consumers"] = now + _RETRY_PAUSED_AFTER
+            self._postponed_until["consumers"] = now + _RETRY_PAUSED_AFTER
         for row in due:
             self._last_consumer, started_s = row.name, self._cpu_clock()
             EventConsumer(journal, row, self._run_factory).process()
@@ -351,7 +351,7 @@ class EventProcessor:
                 due += journal.rows.waits.list_due(journal.now, limit, (column, excluded))
             due = [*{wait.name: wait for wait in due if wait.owner not in paused}.values()]
         if paused and not due:
-            self._quarantined_until["waits"] = journal.now + _RETRY_PAUSED_AFTER
+            self._postponed_until["waits"] = journal.now + _RETRY_PAUSED_AFTER
         started_s = self._cpu_clock()
         for column, value in check_waits(journal, due, self.sensors, deprioritized=busy):
             busy[column, value] = journal.now + _BUSY_RUN_PENALTY
@@ -360,7 +360,7 @@ class EventProcessor:
 
     def _list_paused_owners(self, now: datetime) -> list[str]:
         self._paused_owners = {
-            owner: until for owner, until in self._paused_owners.items() if now < until <= now + _QUARANTINE_DURATION
+            owner: until for owner, until in self._paused_owners.items() if now < until <= now + _ERROR_DELAY
         }
         return [*self._paused_owners]
 
@@ -374,19 +374,19 @@ class EventProcessor:
             self._paused_owners[owner] = now + (now - started_at)
 
     async def _isolate_failure(self, table: str, error: Exception) -> None:
-        """Find the row that made a transaction fail: shrink the batch size, and at size 1 quarantine that row."""
+        """Find the row that made a transaction fail: shrink the batch size, and at size 1 set that row aside."""
         if self._batch_sizes[table] > 1:
             self._batch_sizes[table] = self._batch_sizes[table] // 4 or 1
             return
-        log.error("event processor failed on a row, quarantining it", table=table, exc_info=error)
-        # This stays in effect if even quarantining the row fails.
-        self._quarantined_until[table] = self._now() + _QUARANTINE_DURATION
-        await self._run_transaction(partial(_quarantine_first_row, table, describe_error(error), self._last_consumer))
+        log.error("event processor failed on a row, setting it aside", table=table, exc_info=error)
+        # This stays in effect if even setting the row aside fails.
+        self._postponed_until[table] = self._now() + _ERROR_DELAY
+        await self._run_transaction(partial(_set_aside_first_row, table, describe_error(error), self._last_consumer))
         if table not in _MAINTENANCE_STEPS:
-            del self._quarantined_until[table]
+            del self._postponed_until[table]
 
 
-def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None, journal: EventJournal) -> None:
+def _set_aside_first_row(table: str, error_text: str, last_consumer: str | None, journal: EventJournal) -> None:
     """Set aside the inbox item, wait or consumer that the event processor failed on, and alert the administrators."""
     rows, message, name, excerpt = journal.rows, f"the event processor could not process it: {error_text}", table, ""
     for item in rows.list_inbox_items(1)[0] if table == "inbox_items" else ():
@@ -398,8 +398,6 @@ def _quarantine_first_row(table: str, error_text: str, last_consumer: str | None
         end_wait(journal, waits, wait._replace(progress="[]"), WaitConditionResult(TaskWakeReason.REJECTED, message))
         waits.save()
     for consumer in rows.consumers.get([last_consumer]).values() if table == "consumers" and last_consumer else ():
-        rows.consumers.put(
-            consumer._replace(due_at=journal.now + _QUARANTINE_DURATION, blocked=message, is_stalled=True)
-        )
+        rows.consumers.put(consumer._replace(due_at=journal.now + _ERROR_DELAY, blocked=message, is_stalled=True))
         name = consumer.name
-    journal.add_alert(Alert(AlertKind.ROW_QUARANTINED, name, f"{name}: {message}", excerpt=excerpt))
+    journal.add_alert(Alert(AlertKind.PROCESSING_ERROR, name, f"{name}: {message}", excerpt=excerpt))

@@ -9,9 +9,8 @@ rules ensure that:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
-from typing import TypeVar
 
 from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
@@ -29,8 +28,6 @@ from warrener_services.scheduler.lifecycle.admission import recheck_waiting
 from warrener_services.scheduler.lifecycle.site_pinning import poll_lost_sites
 from warrener_services.scheduler.state.polling import BUSY_PERIOD, IDLE_POLL_INTERVAL, POLL_INTERVAL
 from warrener_services.scheduler.tick.tick import Tick
-
-T = TypeVar("T")
 
 _TIMER_RESOLUTION = timedelta(milliseconds=50)
 """Timers that follow each other more closely share a poll."""
@@ -117,29 +114,23 @@ def poll_database(tick: Tick) -> None:
     run_periodic_checks(tick)
     detect_silent_workers(tick)
     recheck_waiting(tick)
-    limit = _PAGE_SIZE + len(state.quarantine)  # Read extra rows, so that quarantined rows cannot fill the page.
-    accepted = tick.tx.runs.list_accepted(state.epochs, limit)
-    _expand_accepted(tick, accepted, limit)
-    pending = tick.tx.commands.list_pending(state.epochs, limit)
+    accepted = tick.tx.runs.list_accepted(state.epochs, _PAGE_SIZE)
+    _expand_accepted(tick, accepted, _PAGE_SIZE)
+    pending = tick.tx.commands.list_pending(state.epochs, _PAGE_SIZE)
     in_progress: set[RunId] = set()  # Runs with an incomplete command. Their later commands must wait.
-    for command in _iter_unquarantined(
-        tick,
-        _iter_runnable_commands(tick, _add_quiet_commands(tick, pending, limit)),
-        lambda command: (command.run, command.id),
-    ):
+    for command in _add_quiet_commands(tick, pending, _PAGE_SIZE):
         if not tick.is_full and command.run not in in_progress and _run_command(tick, command):
             tick.changes.commands.done.append(command.id)
         else:
             in_progress.add(command.run)
             tick.runs.crash_points.append("scheduler.command-started")
-    due_limit = _DUE_BATCH_SIZE + len(state.quarantine)
-    due = tick.tx.tasks.list_due(state.epochs, tick.now, due_limit)
-    _handle_due(tick, due, due_limit)
+    due = tick.tx.tasks.list_due(state.epochs, tick.now, _DUE_BATCH_SIZE)
+    _handle_due(tick, due, _DUE_BATCH_SIZE)
     if (timer := tick.tx.tasks.find_next_timer(state.epochs, tick.now, tick.now + IDLE_POLL_INTERVAL)) is not None:
         state.schedule_poll(max(timer, tick.now + _TIMER_RESOLUTION))
     recall_overbooked(tick)
     poll_lost_sites(tick)
-    is_page_full = limit in (len(accepted), len(pending)) or len(due) == due_limit
+    is_page_full = _PAGE_SIZE in (len(accepted), len(pending)) or len(due) == _DUE_BATCH_SIZE
     if (is_page_full and tick.cpu.retry_at is None) or tick.is_full or tick.changes.commands.new:
         state.next_poll_at = tick.now  # There may be more work.
     elif any(not run.tasks and state.owns(run.shard) for run in tick.runs.new.values()):
@@ -153,7 +144,7 @@ def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limi
     for exclusion in tick.cpu.get_exclusions("runs") if page else ():
         found |= {entry[0].id: entry for entry in tick.tx.runs.list_accepted(tick.state.epochs, limit, exclusion)}
     tick.cpu.next_phase()
-    for run, definition in _iter_unquarantined(tick, found.values(), lambda entry: entry[0].id):
+    for run, definition in found.values():
         if not tick.is_full and tick.cpu.allows(run):
             with tick.cpu.step(run):
                 expand_accepted_run(tick, run, definition)
@@ -185,32 +176,10 @@ def _handle_due(tick: Tick, page: Sequence[TaskRow], limit: int) -> None:
     for exclusion in tick.cpu.get_exclusions("tasks") if len(page) == limit else ():
         found |= {row.ref: row for row in tick.tx.tasks.list_due(tick.state.epochs, tick.now, limit, exclusion)}
     tick.cpu.next_phase()
-    for row in _iter_valid_tasks(tick, [*found.values()]):
+    for row in found.values():
         # A postponed task is left unchanged, so it keeps its position and costs no write.
         if row.state is not TaskState.WAITING or not row.templated or tick.cpu.allows(row):
             handle_due_task(tick, row)
-
-
-def _iter_valid_tasks(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:
-    """Yield the valid rows, and all rows being cancelled, because cancelling is how a user removes a corrupt task."""
-    yield from _iter_unquarantined(
-        tick, [row for row in due if row.state is TaskState.CANCELLING], lambda row: (*row.ref, "cancel")
-    )
-    others = [row for row in due if row.state is not TaskState.CANCELLING]
-    yield from _iter_unquarantined(tick, tick.state.filter_valid_tasks(others, tick.now), lambda row: row.ref)
-
-
-def _iter_runnable_commands(tick: Tick, pending: Sequence[RunCommand]) -> Iterator[RunCommand]:
-    """Yield the run commands that may execute, leaving out those that come after a quarantined command of their run.
-
-    A cancel is yielded even then.
-    """
-    stuck: set[RunId] = set()
-    for command in pending:
-        if tick.state.quarantine.holds((command.run, command.id), tick.now):
-            stuck.add(command.run)
-        elif command.run not in stuck or command.action == "cancel":
-            yield command
 
 
 def age_priorities(tick: Tick) -> None:
@@ -222,14 +191,6 @@ def age_priorities(tick: Tick) -> None:
         tick.state.ready_queues.edit_window(ready_queue).mark_stale()
 
 
-def retry_quarantined_rows(tick: Tick) -> None:
-    """Reload the ready queues and recheck the maps when a corrupt row's quarantine ends, so that it is tried again."""
-    if tick.state.quarantine.remove_expired(tick.now):
-        tick.state.maps.mark_all_pending()
-        for ready_queue in tick.tx.tasks.list_ready_queues(tick.state.epochs):
-            tick.state.ready_queues.edit_window(ready_queue).mark_stale()
-
-
 def refill_windows(tick: Tick) -> None:
     """Load more tasks from the database for the ready queues that have few left in memory, up to a limit per tick."""
     state = tick.state
@@ -238,20 +199,6 @@ def refill_windows(tick: Tick) -> None:
         state.schedule_poll(tick.now)
     for ready_queue in low:
         window = ready_queue.window
-        # Read extra rows, so that quarantined rows cannot fill the page.
-        limit = window.capacity + len(state.quarantine)
         shards = window.shards if window.shards is not None and len(window.shards) == 1 else state.epochs
-        stored = tick.tx.tasks.list_ready(shards, ready_queue.key, limit)
-        rows = [
-            row for row in state.filter_valid_tasks(stored, tick.now) if not state.quarantine.holds(row.ref, tick.now)
-        ]
-        state.ready_queues.refill(ready_queue.key, rows, max(1, limit - len(stored) + len(rows)))
-
-
-def _iter_unquarantined(tick: Tick, items: Iterable[T], name: Callable[[T], Hashable]) -> Iterator[T]:
-    """Yield the rows that are not quarantined, and keep `tick.current_row` set to the row being processed."""
-    for item in items:
-        if not tick.state.quarantine.holds(name(item), tick.now):
-            tick.current_row = name(item)
-            yield item
-    tick.current_row = None
+        stored = tick.tx.tasks.list_ready(shards, ready_queue.key, window.capacity)
+        state.ready_queues.refill(ready_queue.key, stored, window.capacity)

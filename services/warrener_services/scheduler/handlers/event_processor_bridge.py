@@ -48,14 +48,13 @@ def handle_wakeups(tick: Tick) -> None:
     state = tick.state
     if not state.events.has_wakeups or not state.epochs:
         return
-    limit = _WAKEUP_BATCH_SIZE + len(state.quarantine)
+    limit = _WAKEUP_BATCH_SIZE
     page = tick.tx.events.list_wakeups(state.epochs, limit)
     found = {wakeup.id: wakeup for wakeup in page}
     for exclusion in tick.cpu.get_exclusions("wakeups") if len(page) == limit else ():
         found |= {wakeup.id: wakeup for wakeup in tick.tx.events.list_wakeups(state.epochs, limit, exclusion)}
     tick.cpu.next_phase()
     is_postponed = _apply_wakeups(tick, [found[key] for key in sorted(found)])
-    tick.current_row = None
     state.events.has_wakeups = is_postponed or len(page) == limit
     if state.events.has_wakeups and not is_postponed:
         state.schedule_poll(tick.now)
@@ -78,9 +77,8 @@ def _apply_wakeups(tick: Tick, wakeups: Sequence[TaskWakeupRow]) -> bool:
             elif tick.owns(wakeup.shard):
                 batch.append(wakeup)
                 refs += [TaskRef(wakeup.run, n) for n in wakeup.task_numbers]
-        tick.current_row = None
         rows = tick.tx.tasks.load(refs)
-        read_count += sum(not tick.state.quarantine.holds(ref, tick.now) for ref in refs)
+        read_count += len(refs)
         for wakeup in batch:
             with tick.cpu.step(runs[wakeup.run]) if wakeup.run in runs else nullcontext():
                 is_postponed |= _apply_wakeup(tick, wakeup, rows)
@@ -93,8 +91,8 @@ def _apply_wakeup(tick: Tick, wakeup: TaskWakeupRow, rows: Mapping[TaskRef, Task
     """Wake the tasks of a wakeup and remove them from it. Return whether the CPU budget has postponed any."""
     numbers, remaining, is_postponed = wakeup.task_numbers, list[int](), False
     for n in numbers:
-        tick.current_row = ref = TaskRef(wakeup.run, n)
-        if is_postponed or tick.state.quarantine.holds(ref, tick.now):
+        ref = TaskRef(wakeup.run, n)
+        if is_postponed:
             remaining.append(n)
         elif ref in rows:
             row = tick.tasks.get_current(rows[ref])
@@ -102,7 +100,7 @@ def _apply_wakeup(tick: Tick, wakeup: TaskWakeupRow, rows: Mapping[TaskRef, Task
                 remaining.append(n)
             elif wakeup.reason == TaskWakeReason.HAND_OVER:
                 _release_cache_lead(tick, row, wakeup.ticket)
-            elif row.state is TaskState.DEFERRED and not tick.fail_if_corrupt(row):
+            elif row.state is TaskState.DEFERRED:
                 _wake_task(tick, row, wakeup)
     if not remaining:
         tick.changes.events.done_wakeups.append(wakeup.id)
@@ -155,7 +153,7 @@ def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
 
     The replaced task looks up its cache key again, and waits for the other task's result.
     """
-    if not _is_held_back(tick, row) or tick.fail_if_corrupt(row) or row.wait_state.leader_ticket != ticket:
+    if not _is_held_back(tick, row) or row.wait_state.leader_ticket != ticket:
         return
     tick.update_wait_state(row, leader_ticket=None, released_ticket=ticket, handovers=row.wait_state.handovers + 1)
     tick.add_inbox_item(EventProcessorInboxType.RELEASED, format_task_key(row.ref))

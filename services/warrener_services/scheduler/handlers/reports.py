@@ -281,9 +281,6 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
         duplicate = row is not None and _was_applied(row, report)
         before_restore = was_granted(tick.config.keys.previous_claim_keys, report, message.worker, message.instance_id)
         granted = before_restore or was_granted([tick.config.keys.claims], report, message.worker, message.instance_id)
-        if granted and not before_restore and _is_task_quarantined(tick, report, row):
-            tick.state.count_ignored("report for quarantined task")
-            continue  # Without a receipt, the worker resends the report until the row can be processed.
         if granted:
             _send_receipt(tick, message, report, applied=duplicate)
         if not before_restore and (row is None or not (granted or has_known_token(tick, row, report))):
@@ -299,17 +296,6 @@ def _handle_unmatched_reports(tick: Tick, message: ReportBatch, reports: list[At
                 report,
                 "its claim token is not valid for this attempt" if running else "its attempt has already ended",
             )
-
-
-def _is_task_quarantined(tick: Tick, report: AttemptReport, row: TaskRow | None) -> bool:
-    """Return whether a report is for a running attempt that the scheduler ignores because its task row is corrupt."""
-    if row is None:
-        return False
-    return (
-        report.task not in tick.state.attempts.in_flight
-        and row.finished_at is None
-        and (row.fault is not None or (row.attempt == report.attempt and row.state in IN_FLIGHT_STATES))
-    )
 
 
 def dismiss_reports(tick: Tick, message: ReportBatch) -> None:

@@ -51,7 +51,6 @@ from warrener_services.scheduler.lifecycle.priorities import get_max_priority, s
 from warrener_services.scheduler.lifecycle.site_pinning import rekey_ready_tasks
 from warrener_services.scheduler.lifecycle.successors import approve_task, is_idle
 from warrener_services.scheduler.lifecycle.turns import interrupt_driver
-from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 CANCEL_BATCH_SIZE = 1_000
@@ -72,7 +71,7 @@ def handle_command(tick: Tick, command: RunCommand) -> bool:
             return False
     except InvalidStateError as error:
         problem = sanitize_for_storage(str(error))  # The message may quote user input.
-    if command.action not in ("rekey", "admit", "drive"):
+    if command.action not in ("rekey", "admit", "drive", "announce_end"):
         tick.audit_command(command, problem)
     return True
 
@@ -169,8 +168,6 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     row = _get_named_task(tick, run, command)
     if row.wait_type is not DeferredWaitType.APPROVAL:
         raise InvalidStateError(f"{row.name} is {row.state}, and is not waiting for approval")
-    if tick.fail_if_corrupt(row):
-        return True
     if command.action == "approve" and row.kind == TaskKind.APPROVE:
         tick.transition(
             row,
@@ -211,7 +208,8 @@ def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             f"the run is too large to change: it has {run.tasks:,} tasks (limit: {LARGE_RUN_TASKS:,})"
         )
     current = {row.n: row for row in (*tick.tasks.list_by_run(run.id), *tick.tasks.list_changed_in_run(run.id))}
-    priority, rows = detail["priority"], [row for row in current.values() if find_row_fault(row) is None]
+    priority = detail["priority"]
+    rows = [*current.values()]
     if detail.get("tasks"):
         task = _get_named_task(tick, run, command)
         if task.state in IN_FLIGHT_STATES or task.state in FINAL_TASK_STATES:
@@ -240,7 +238,7 @@ def _change_queued_run(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> No
         with tick.cpu.step(run, MAX_LONG_STEP_S):
             definition = tick.runs.load_definition(run.digest, text)
         with defer_if_slow(tick.config.cpu_clock):
-            tick.prepare_plan(definition.plan(json.loads(changed.params), run=get_run_context(changed)))
+            tick.config_files.prepare_plan(definition.plan(json.loads(changed.params), run=get_run_context(changed)))
         if run.concurrency is not None and "params" in detail:
             key = definition.get_concurrency_key(params, get_run_context(run))
             if f"{run.project}/{key}" != run.concurrency:
@@ -290,6 +288,12 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     return True
 
 
+def _handle_announce_end(tick: Tick, run: RunRow, _: RunCommand) -> bool:
+    """Do what follows the end of a run that `ErrorGuard` has failed outside of a tick."""
+    tick.runs.announce_end(run)
+    return True
+
+
 def _reject_outside_driver(tick: Tick, run: RunRow) -> None:
     if (driver := find_driver(tick, run)) is not None:
         raise InvalidStateError(f"{driver.name} decides which of its tasks run; start that program again instead")
@@ -321,6 +325,7 @@ _COMMAND_HANDLERS: Mapping[str, Callable[[Tick, RunRow, RunCommand], bool]] = {
     "halt": _handle_halt,
     "rekey": rekey_ready_tasks,
     "admit": admission.handle_admit,
+    "announce_end": _handle_announce_end,
     "pause": lambda tick, run, _: pause_run(tick, run),
     "resume": lambda tick, run, _: resume_run(tick, run),
 }

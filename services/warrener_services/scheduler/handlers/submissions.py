@@ -19,7 +19,7 @@ from pydantic_core import to_json
 
 from warrener.broker.base import BrokerDelivery
 from warrener.core.errors import InvalidMessageError, InvalidWorkflowError
-from warrener.core.ids import RunIdempotencyKey
+from warrener.core.ids import RunId, RunIdempotencyKey
 from warrener.core.run_states import RunState, RunTransition
 from warrener.core.timezones import format_timestamp
 from warrener.db.rows.runs import RunRow, build_annotations
@@ -204,7 +204,7 @@ def _plan_inline(tick: Tick, plan: Callable[[], RunPlan]) -> RunPlan | None:
     """Plan a run, or return None if that takes too long for a tick. Raise `InvalidWorkflowError` if it is invalid."""
     prepared = None
     with defer_if_slow(tick.config.cpu_clock, _MAX_INLINE_PLANNING_S):
-        prepared = tick.prepare_plan(plan())
+        prepared = tick.config_files.prepare_plan(plan())
     return prepared  # noqa: RET504 - the block above can be left early
 
 
@@ -229,9 +229,15 @@ def _fail_unplannable_run(tick: Tick, run: RunRow, reason: str) -> None:
 def write_next_chunk(tick: Tick) -> None:
     """Write the next planned chunk of a large run, if one is available."""
     expansions = tick.state.runs.expansions
-    run_id = next((run_id for run_id, expansion in expansions.items() if expansion.chunks), None)
-    if run_id is None:
-        return
+    run_id = next((run_id for run_id, expansion in expansions.items() if expansion.chunks or expansion.error), None)
+    if run_id is not None:
+        _write_next_chunk_of_run(tick, run_id)
+
+
+def _write_next_chunk_of_run(tick: Tick, run_id: RunId) -> None:
+    expansions = tick.state.runs.expansions
+    if (error := expansions[run_id].error) is not None:
+        raise error  # It counts against the run like any other error. After the reload, the run is planned again.
     chunk = expansions[run_id].chunks.popleft()
     run = tick.runs.get_for_update(run_id)
     if run is None or _write_chunk(tick, run, chunk):

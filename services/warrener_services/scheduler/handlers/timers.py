@@ -187,9 +187,7 @@ def recall_overbooked(tick: Tick) -> None:
             and tick.now - row.dispatched_at >= _RECALL_AFTER
             and _is_overbooked(tick, row)
         ):
-            tick.current_row = row.ref
             requeue(tick, row, f"other tasks took the slots of {row.worker} first")
-    tick.current_row = None
 
 
 def _is_overbooked(tick: Tick, row: TaskRow) -> bool:

@@ -116,10 +116,8 @@ def recheck_waiting(tick: Tick) -> None:
     state = tick.state
     page = state.runs.read_next_waiting(tick.tx, state.epochs, _PAGE_SIZE, tick.now)
     for run in map(tick.runs.get_current, page):
-        if run.blocked and run.state not in FINAL_RUN_STATES and not state.quarantine.holds(run.id, tick.now):
-            tick.current_row = run.id
+        if run.blocked and run.state not in FINAL_RUN_STATES:
             _run_admission_checks(tick, run)
-    tick.current_row = None
 
 
 def cancel_waiting_run(tick: Tick, run: RunRow, reason: str) -> None:

@@ -119,7 +119,7 @@ class CallAppender:
             ]:
                 raise InvalidWorkflowError(problems)  # noqa: TRY301 - it gets the same treatment
             plan = definition.plan({}, run=get_run_context(run))
-            return [*reversed(tick.prepare_plan(_add_arguments(plan, arguments)).tasks)]
+            return [*reversed(tick.config_files.prepare_plan(_add_arguments(plan, arguments)).tasks)]
         except InvalidWorkflowError as error:
             raise InvalidWorkflowError([_CALL_PREFIX.sub("", problem) for problem in error.problems]) from None
 

@@ -9,7 +9,6 @@ from warrener.core.task_queues import get_queue_app
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.deferral import stop_external_job
-from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 CANCEL_CONFIRM_TIMEOUT = timedelta(seconds=5)
@@ -26,22 +25,12 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     """
     old_state = row.state
     open_map = tick.state.maps.get(row.ref)
-    if (
-        old_state is TaskState.DEFERRED
-        and open_map is not None
-        and open_map.row.ended < open_map.row.created
-        and find_row_fault(row) is None
-    ):
+    if old_state is TaskState.DEFERRED and open_map is not None and open_map.row.ended < open_map.row.created:
         tick.tasks.mark_dirty(row)
         row.cause, row.message, open_map.is_cancelling = FailureCause.CANCELLED, reason, True
         tick.state.maps.mark_pending(row.ref)
         return
-    if (
-        old_state is TaskState.DEFERRED
-        and not include_teardown
-        and find_row_fault(row) is None
-        and stop_external_job(tick, row)
-    ):
+    if old_state is TaskState.DEFERRED and not include_teardown and stop_external_job(tick, row):
         return
     if old_state in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         tick.transition(row, TaskTransition.CANCEL, cause=FailureCause.CANCELLED, message=reason)
@@ -51,11 +40,7 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     due_at = row.due_at if row.due_at is not None and not direct else tick.now + CANCEL_CONFIRM_TIMEOUT
     if row.instance_id is None:
         tick.state.attempts.leases.pop(row.ref, None)
-    is_damaged = row.ref not in tick.state.attempts.in_flight
     tick.transition(row, TaskTransition.CANCEL, due_at=due_at, message=reason)
-    if is_damaged:
-        # Keep the corrupt row out of memory, where rows are used without validation. Its timer finishes the task.
-        tick.state.untrack(row)
     if row.instance_id is not None:
         tick.outbox.stop(row, "cancelled")
     elif not direct:  # The task cannot start any more, because its claim will be refused.

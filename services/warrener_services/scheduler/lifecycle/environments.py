@@ -21,7 +21,6 @@ from warrener.core.task_states import FINAL_TASK_STATES, LEASED_STATES, SkipReas
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
 from warrener_services.scheduler.lifecycle.helper_tasks import add_helper, can_add_helpers, load_task
-from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_DELAY = timedelta(seconds=1)
@@ -50,10 +49,10 @@ def list_unfinished_builders(tick: Tick, rows: Iterable[TaskRow]) -> list[TaskRo
     jobs = {
         (row.run, _get_environment_number(row)): row
         for row in rows
-        if row.kind == TaskKind.JOB and row.parent is None and row.templated and find_row_fault(row) is None
+        if row.kind == TaskKind.JOB and row.parent is None and row.templated
     }
     builders = (load_task(tick, row.run, n) for (_, n), row in jobs.items())
-    return [row for row in builders if row and row.state not in FINAL_TASK_STATES and find_row_fault(row) is None]
+    return [row for row in builders if row and row.state not in FINAL_TASK_STATES]
 
 
 def skip_build(tick: Tick, builder: TaskRow) -> None:

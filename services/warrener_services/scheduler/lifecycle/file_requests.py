@@ -48,7 +48,6 @@ from warrener_services.scheduler.lifecycle.helper_tasks import (
     load_tasks,
 )
 from warrener_services.scheduler.lifecycle.upstream_files import PendingMerge, list_layers, reads_upstream_files
-from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_BATCH_BYTES = 256 * 1024
@@ -142,7 +141,6 @@ def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
         row
         for row in load_tasks(tick, helper.run, helper.wait_state.waiters)
         if row.state is TaskState.DEFERRED and row.wait_state.awaited_helper == helper.n
-        if not tick.fail_if_corrupt(row)
     ]
     for row in waiters:
         tick.update_wait_state(row, awaited_helper=None)
@@ -356,7 +354,7 @@ def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow 
             problem = "came out differently when it was created again, so all tasks that use it must run again"
             raise _build_lost_error(row, producer, missing, problem)
     is_cacheable = "cache" in producer.parse_spec().get("data", ()) or producer.policy.has_temporary_outputs
-    if producer.kind != TaskKind.JOB or not is_cacheable or find_row_fault(producer):
+    if producer.kind != TaskKind.JOB or not is_cacheable:
         raise _build_lost_error(row, producer, missing, "is missing or damaged, and that task is not cached")
     if producer.wait_state.recreations >= _MAX_RECREATIONS:
         raise _build_lost_error(row, producer, missing, "keeps disappearing from its store")

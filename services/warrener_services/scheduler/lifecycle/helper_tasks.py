@@ -24,7 +24,7 @@ _INHERITED_FIELDS = (
 
 def is_helper(row: TaskRow) -> bool:
     """Return whether a task is a helper."""
-    return TaskFlag.HELPER in row.flags and row.parent is not None  # A corrupt row may have any flags.
+    return TaskFlag.HELPER in row.flags and row.parent is not None
 
 
 def load_tasks(tick: Tick, run: RunId, numbers: Iterable[int]) -> list[TaskRow]:

@@ -313,7 +313,7 @@ def _find_history(tick: Tick, row: TaskRow) -> _History | None:
     rows: list[TaskRow] = []
     for earlier_run, numbers in _list_earlier_runs(tick, run):
         earlier = load_task(tick, earlier_run.id, numbers.get(row.name if call is None else call.signature))
-        if earlier is not None and earlier.kind == row.kind and not earlier.fault:
+        if earlier is not None and earlier.kind == row.kind:
             rows.append(earlier)
             if _is_predecessor(earlier, earlier_run):
                 return _History(rows, None if selected_by else earlier, selected_by)

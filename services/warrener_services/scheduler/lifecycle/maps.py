@@ -430,9 +430,9 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapI
 
 
 def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | None:
-    """Load the data shared by a map's items, or return None if the map is waiting, finished or quarantined."""
+    """Load the data shared by a map's items, or return None if the map is waiting or finished."""
     stored = tick.tx.tasks.load([active_map.row.ref]).values()
-    task = next(map(tick.tasks.get_current, tick.state.filter_valid_tasks(list(stored), tick.now)), None)
+    task = next(map(tick.tasks.get_current, stored), None)
     if task is None or task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING:
         return None
     unresolved_spec = parse_unresolved_spec(task)

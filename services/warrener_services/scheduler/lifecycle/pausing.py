@@ -42,7 +42,7 @@ def _release_run(tick: Tick, run: RunId) -> None:
     for row in map(tick.tasks.get_current, (*stored, *tick.throttles.held[run])):
         if not _is_held(row):
             continue
-        if not tick.fail_if_corrupt(row) and tick.throttles.get_capacity(row) >= 1:
+        if tick.throttles.get_capacity(row) >= 1:
             release_task(tick, row)
         has_progressed |= not _is_held(row)
     if has_progressed and len(stored) == limit:  # Other groups may have room for tasks beyond this page.
@@ -55,7 +55,7 @@ def _is_held(row: TaskRow) -> bool:
 
 def release_task(tick: Tick, row: TaskRow) -> None:
     """Make a task ready if only a pause or `max_parallel` was holding it back."""
-    if _is_held(row) and not tick.fail_if_corrupt(row):
+    if _is_held(row):
         tick.make_ready(row, TaskTransition.NEEDS_MET)
 
 

@@ -83,9 +83,7 @@ def requeue_lost_dispatches(tick: Tick) -> None:
     for ref, attempt in lost.take(tick.state.attempts.in_flight.values(), tick.now, MAX_RECALLS_PER_TICK):
         row = tick.state.attempts.get(ref, attempt)
         if row is not None and row.state is TaskState.DISPATCHED:
-            tick.current_row = ref
             requeue(tick, row)
-    tick.current_row = None
     if lost:
         tick.state.schedule_poll(tick.now)
 
@@ -101,6 +99,4 @@ def requeue_revoked_dispatches(tick: Tick) -> None:
     in_flight = tick.state.attempts.in_flight.values()
     revoked = [row for row in in_flight if row.state is TaskState.DISPATCHED and row.pool not in pools.active]
     for row in revoked[:MAX_RECALLS_PER_TICK]:
-        tick.current_row = row.ref
         requeue(tick, row, f"its worker pool {row.pool} was revoked", counts=False)
-    tick.current_row = None

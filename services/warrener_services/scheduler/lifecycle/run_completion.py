@@ -22,7 +22,6 @@ from warrener_services.scheduler.lifecycle.successors import (
     propagate_to_successors,
     start_task,
 )
-from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -90,9 +89,9 @@ def _start_final_tasks(tick: Tick, run: RunRow) -> None:
     rows = [
         row
         for row in tick.tasks.list_cancellable(run, tick.tx.tasks.list_open(run.id, limit), limit)
-        if _is_waiting_final_task(row)
+        if is_joining(row) and row.policy.is_finally
     ]
-    # A corrupt `finally` task finished early without being recognised as one, so the count is too high.
+    # The count is too high if a `finally` task has ended early, because a user has skipped one that it needs.
     if len(rows) < run.unfinished:
         run.final_task_count = len(rows) or None
         tick.runs.mark_dirty(run)
@@ -101,14 +100,8 @@ def _start_final_tasks(tick: Tick, run: RunRow) -> None:
     for row in rows:
         tick.tasks.mark_dirty(row)
         row.unmet_needs -= 1
-        if tick.fail_if_corrupt(row):
-            continue
         store_run_outcome(tick, row, outcome)
         if not row.unmet_needs:
             start_task(tick, row)
     run.final_task_count = None
     tick.runs.mark_dirty(run)
-
-
-def _is_waiting_final_task(row: TaskRow) -> bool:
-    return is_joining(row) and (row.policy.is_finally or find_row_fault(row) is not None)

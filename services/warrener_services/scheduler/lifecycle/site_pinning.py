@@ -25,7 +25,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import RunSite
 from warrener_services.scheduler.state.workers.site_directory_conflicts import build_stable_location
-from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
+from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tick import Tick
 
 RUNS_PER_POLL, _TASKS_PER_POLL = 20, 1_000
@@ -55,19 +55,14 @@ def _check_next_runs(tick: Tick, lost: set[tuple[str, SiteLocation]]) -> None:
     for _ in range(min(RUNS_PER_POLL, len(state.fleet.site_monitor.runs_to_check))):
         if tick.is_full or tasks >= _TASKS_PER_POLL:
             break
-        name = tick.current_row = state.fleet.site_monitor.runs_to_check.popleft()
-        if (
-            (state.runs.pinned_projects.get(name), state.runs.sites.get(name)) not in lost
-            or name in state.runs.paused
-            or state.quarantine.holds(name, tick.now)
-        ):
+        name = state.fleet.site_monitor.runs_to_check.popleft()
+        if (state.runs.pinned_projects.get(name), state.runs.sites.get(name)) not in lost or name in state.runs.paused:
             continue
         run = tick.runs.read_many({name})[name]
         tasks += run.tasks
         # Check the run again after this tick's changes to it are committed.
         if tick.tasks.list_changed_in_run(name) or _fail_blocked_tasks(tick, run):
             state.fleet.site_monitor.runs_to_check.append(name)
-    tick.current_row = None
 
 
 def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
@@ -75,10 +70,7 @@ def _fail_blocked_tasks(tick: Tick, run: RunRow) -> bool:
 
     If there were, their successors may become ready and need the same check.
     """
-    ready = map(
-        tick.tasks.get_current,
-        tick.state.filter_valid_tasks(tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL), tick.now),
-    )
+    ready = map(tick.tasks.get_current, tick.tx.tasks.list_ready_by_run(run.id, _TASKS_PER_POLL))
     # An autoscaled group may start its first worker only when a task is ready, so the task itself must also have waited
     # for the full timeout.
     cutoff = tick.now if run.id in tick.state.fleet.site_monitor.failing else tick.now - tick.config.site_lost_after
@@ -238,10 +230,10 @@ def rekey_ready_tasks(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Recompute the scheduling keys of one batch of a run's ready tasks, and queue a command for the next batch."""
     first = int(command.detail or 0)
     stored = tick.tx.tasks.list_ready_by_run(run.id, _REKEY_BATCH_SIZE, range(first, first + _REKEY_BATCH_SIZE))
-    for row in map(tick.tasks.get_current, tick.state.filter_valid_tasks(stored, tick.now)):
+    for row in map(tick.tasks.get_current, stored):
         if (
             row.state is TaskState.READY
-            and (scheduling_key := compute_initial_key(tick.state, row)) != row.scheduling_key
+            and (scheduling_key := compute_scheduling_key(tick.state, row)) != row.scheduling_key
         ):
             tick.update_task(row, scheduling_key=scheduling_key)
     if tick.tx.tasks.list_ready_by_run(run.id, 1, range(first + _REKEY_BATCH_SIZE, 2**31 - 1)):

@@ -22,7 +22,6 @@ from warrener.core.task_states import (
 from warrener.core.timezones import MIN_DATETIME
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
-    CORRUPT_CONDITION,
     FAILURE_CONDITIONS,
     ON_EACH,
     DependencyVerdict,
@@ -67,7 +66,6 @@ from warrener_services.scheduler.lifecycle.pausing import release_throttled_task
 from warrener_services.scheduler.lifecycle.result_cache import check_cache, iter_with_lookups
 from warrener_services.scheduler.lifecycle.temporary_outputs import delete_temporary_outputs
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, is_blocked
-from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -96,20 +94,22 @@ def propagate_to_successors(tick: Tick) -> None:
         for row in frontier:
             _record_task_end(tick, row)
         delete_temporary_outputs(tick, frontier)
-        # The successors of a cancelled task are cancelled with the run, in this tick or a later one.
+        # The successors of a cancelled task are cancelled with the run, in this tick or a later one. However, the item
+        # of a following map may be waiting for a cancelled item.
         finished = {
-            row.ref: row for row in frontier if row.fanout and (not _is_cancelled(row) or _is_cancel_awaited(row))
+            row.ref: row
+            for row in frontier
+            if row.fanout and (row.state is not TaskState.CANCELLED or row.parent is not None)
         }
         for upstream, condition, loaded in _iter_successors(tick, finished):
             row, need = tick.tasks.get_current(loaded), finished[TaskRef(loaded.run, upstream)]
             if row.state is TaskState.SUCCEEDED and can_handle_failure(row, condition):
                 _excuse(tick, need, row)
-            if not is_joining(row) or (_is_cancelled(need) and not _awaits_cancelled(row, need)):
+            if not is_joining(row):
                 continue
             if condition == ON_EACH and has_map_items(tick, need):
                 continue  # This edge was already applied when the map got its items.
-            if row is not loaded or not tick.fail_if_corrupt(row):
-                apply_upstream_result(tick, need, condition, row)
+            apply_upstream_result(tick, need, condition, row)
 
 
 def review_build(tick: Tick, builder: TaskRow) -> list[TaskRow]:
@@ -118,8 +118,6 @@ def review_build(tick: Tick, builder: TaskRow) -> list[TaskRow]:
         return []  # Some of its jobs may not be stored yet.
     jobs = [tick.tasks.get_current(row) for _, _, row in _iter_successors(tick, {builder.ref: builder})]
     for job in jobs:
-        if find_row_fault(job) is not None:
-            return []
         _release_if_unneeded(tick, job)
         may_be_recreated = job.state is TaskState.SUCCEEDED and job.policy.has_temporary_outputs
         if job.state not in FINAL_TASK_STATES or may_be_recreated:
@@ -164,7 +162,7 @@ def _start_chained_maps(tick: Tick) -> None:
     opened, tick.maps.opened = {row.ref: row for row in tick.maps.opened}, []
     for upstream, condition, loaded in _iter_successors(tick, opened) if opened else ():
         row = tick.tasks.get_current(loaded)
-        if condition == ON_EACH and is_joining(row) and not tick.fail_if_corrupt(row):
+        if condition == ON_EACH and is_joining(row):
             apply_upstream_result(tick, opened[TaskRef(row.run, upstream)], condition, row)
     finished_edges, tick.maps.finished_upstream_items = tick.maps.finished_upstream_items, []
     for need, condition, row in finished_edges:
@@ -194,26 +192,6 @@ def _iter_new_successors(
     stored = tick.tx.tasks.load([ref for _, _, ref in found if tick.tasks.get_changed(ref) is None])
     for upstream, condition, ref in found:
         yield upstream, condition, tick.tasks.get_changed(ref) or stored[ref]
-
-
-def _is_cancelled(row: TaskRow) -> bool:
-    return row.state is TaskState.CANCELLED
-
-
-def _is_cancel_awaited(row: TaskRow) -> bool:
-    """Return whether a following map item or a `finally` task may be waiting for a cancelled task."""
-    return row.parent is not None or find_row_fault(row) is not None
-
-
-def _awaits_cancelled(row: TaskRow, cancelled: TaskRow) -> bool:
-    """Return whether a task needs to be given the result of a cancelled dependency.
-
-    A corrupt task may be one that the cancellation has spared. A corrupt `finally` task is cancelled like
-    any other task, although other `finally` tasks may be waiting for it.
-    """
-    if cancelled.parent is not None or find_row_fault(row) is not None:
-        return True
-    return row.policy.is_finally and find_row_fault(cancelled) is not None
 
 
 def _record_task_end(tick: Tick, row: TaskRow) -> None:
@@ -252,10 +230,6 @@ def is_idle(row: TaskRow) -> bool:
 
 def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | None, row: TaskRow) -> None:
     """Apply the result of one dependency to a task, and start, skip or fail the task if that decides its join."""
-    if condition == CORRUPT_CONDITION:
-        message = f"the database row of its dependency on {need.name} is corrupt"
-        tick.fail(row, FailureCause.ERROR, message)
-        return
     if condition == ON_EACH and has_map_items(tick, need):
         # The edge is satisfied once the map has items, whatever the map's result is.
         verdict = DependencyVerdict.SATISFIED

@@ -15,9 +15,8 @@ from warrener.core.clock import Clock
 from warrener.core.ids import RunId
 from warrener_services.scheduler.engine import SchedulerEngine
 from warrener_services.scheduler.lifecycle.expansion import NewRunPlanningJob
-from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, PlanningRunner
-from warrener_services.scheduler.state.runs import ChunkedRunExpansion
-from warrener_services.scheduler.tick.alerts import build_run_quarantined_alert
+from warrener_services.scheduler.loop.planning_process import PlanningRunner
+from warrener_services.scheduler.state.runs import ChunkedRunExpansion, PlanningAbortedError
 
 log = structlog.get_logger(__name__)
 
@@ -61,8 +60,10 @@ class LargeRunPlanner:
                     state.schedule_poll(self._clock.now())
                     self._on_chunk()
         except PlanningAbortedError as error:
-            state.quarantine_row(run, str(error), self._clock.now(), build_run_quarantined_alert(run, str(error)))
-            has_chunks = False
+            expansion.error = error
+            state.schedule_poll(self._clock.now())
+            self._on_chunk()
+            return
         if has_chunks:
             await self._wait_for_capacity(run, expansion, 0)
         elif state.runs.expansions.get(run) is expansion:

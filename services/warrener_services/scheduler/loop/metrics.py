@@ -150,7 +150,7 @@ class SchedulerMetrics:
         self._tick_failures += 1
 
     def _get_workflow_totals(self, workflow: str) -> _WorkflowTotals:
-        label = self._workflow_labels.get_label(str(workflow))  # A corrupt row can hold any value.
+        label = self._workflow_labels.get_label(workflow)
         if label not in self._workflows:
             self._workflows[label] = _WorkflowTotals()
         return self._workflows[label]

@@ -10,20 +10,16 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Protocol
 
-from warrener.core.errors import FencedError, UnavailableError, describe_error
+from warrener.core.errors import FencedError, StoreUnavailableError, UnavailableError, describe_error
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet
 from warrener.db.store import open_store
 from warrener.runtime.subprocesses import kill_and_wait
-from warrener_services.scheduler.state.runs import ExpansionChunk
+from warrener_services.scheduler.state.runs import ExpansionChunk, PlanningAbortedError
 
 _LENGTH_BYTES = 4
 """The size of the length prefix before each chunk on the pipe. A length of zero marks the end of the stream."""
 _SUBPROCESS_CODE = "from warrener_services.scheduler.loop.planning_process import main; main()"
-
-
-class PlanningAbortedError(Exception):
-    """Planning stopped before all chunks were produced."""
 
 
 class RunPlanningJob(Protocol):
@@ -84,7 +80,10 @@ async def _iter_async(chunks: Iterable[ExpansionChunk]) -> AsyncIterator[Expansi
 async def _read_chunks(stream: asyncio.StreamReader) -> AsyncIterator[ExpansionChunk]:
     try:
         while length := int.from_bytes(await stream.readexactly(_LENGTH_BYTES)):
-            yield pickle.loads(await stream.readexactly(length))  # noqa: S301 - written by our own subprocess
+            chunk = pickle.loads(await stream.readexactly(length))  # noqa: S301 - written by our own subprocess
+            if isinstance(chunk, StoreUnavailableError):
+                raise chunk
+            yield chunk
     except asyncio.IncompleteReadError as error:
         raise PlanningAbortedError(
             "the planning process exited early, possibly because it ran out of memory"
@@ -95,9 +94,12 @@ def main() -> None:
     """Run the pickled job from standard input, and write its chunks to standard output."""
     gc.disable()  # The process is short-lived, and garbage collection is slow with 100,000 tasks in memory.
     store_url, job = pickle.load(sys.stdin.buffer)  # noqa: S301 - written by our parent process
+    chunks: Iterable[ExpansionChunk | StoreUnavailableError]
     try:
         chunks = asyncio.run(_run_job(store_url, job))
-    except Exception as error:  # noqa: BLE001 - logged here; the scheduler quarantines the run for a while
+    except StoreUnavailableError as error:
+        chunks = [error]  # The parent raises it, because an outage must not count against the run.
+    except Exception as error:  # noqa: BLE001 - logged here; the scheduler counts it against the run
         sys.exit(f"cannot plan a large run: {describe_error(error)}")
     for chunk in chunks:
         pickled = pickle.dumps(chunk)

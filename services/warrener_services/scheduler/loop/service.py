@@ -51,6 +51,7 @@ from warrener.runtime.readiness import notify_ready
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.engine import OUTBOX_BATCH_SIZE, SchedulerEngine
 from warrener_services.scheduler.loop.crash_points import crash_point
+from warrener_services.scheduler.loop.error_guard import ErrorGuard
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
 from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer
 from warrener_services.scheduler.loop.large_run_planner import LargeRunPlanner
@@ -115,6 +116,7 @@ class SchedulerService:
         self._leases = ShardLeaseManager(store, config.name, new_token(config.rng), config.shard_lease, self._clock.now)
         self._engine, self._refresh_config = SchedulerEngine(config), refresh_config
         self._engine.state.peers.name = config.name
+        self._guard = ErrorGuard(store, self._clock)
         self._has_reported_clock = False
         self._rebalancing = asyncio.Event()  # Set when the shards need rebalancing. Replaced in each session.
         self._wakeup = asyncio.Event()
@@ -266,6 +268,7 @@ class SchedulerService:
                     self._store,
                     self._clock,
                     publisher,
+                    guard=self._guard,
                     reports=pools.messages,
                     submissions=submissions,
                     wakeup=wakeup,
@@ -341,7 +344,7 @@ class SchedulerService:
             tx.shards.fence(epochs)
             return self._engine.load(tx, epochs, now)
 
-        return await self._store.transact(load)
+        return await self._guard.transact(load, epochs)
 
     async def _flush_outbox(self, unsent: Sequence[Message], publisher: OutboxPublisher) -> Sequence[Message]:
         """Send the outbox messages that were left unsent before the state was loaded, except for the last batch.

@@ -5,7 +5,8 @@
 
 Two rounds can overlap: if messages are waiting, the next tick is computed while the database commits the previous one.
 When a round fails, the round that was computed on top of it fails too. The state is then reloaded, and the messages of
-both rounds are handled again, one at a time if necessary, so that a bad message cannot affect the others.
+both rounds are handled again. `ErrorGuard` fails a run that keeps causing errors. If no run is at fault, the messages
+are handled one at a time, so that a bad message cannot affect the others.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from warrener.db.changes import ChangeSet
 from warrener_services.scheduler.engine import PostCommitActions, SchedulerEngine
 from warrener_services.scheduler.handlers.message_decoding import HINT_KINDS, split_reports
 from warrener_services.scheduler.loop.crash_points import crash_point
+from warrener_services.scheduler.loop.error_guard import ErrorGuard
 from warrener_services.scheduler.loop.input_buffer import FairMessageBuffer, IncomingMessageBuffer, MessageBatchSizer
 from warrener_services.scheduler.loop.metrics import SchedulerMetrics
 from warrener_services.scheduler.loop.publisher import OutboxPublisher
@@ -83,6 +85,7 @@ class TickLoop:
         clock: Clock,
         publisher: OutboxPublisher,
         *,
+        guard: ErrorGuard,
         reports: FairMessageBuffer,
         submissions: IncomingMessageBuffer,
         wakeup: asyncio.Event,
@@ -103,6 +106,7 @@ class TickLoop:
         """
         self._engine, self._store, self._clock, self._publisher = engine, store, clock, publisher
         self._reports, self._submissions, self._wakeup, self._load = reports, submissions, wakeup, load
+        self._guard = guard
         self._plan_large_run = plan_large_run
         self._request_rebalance = request_rebalance
         self._signal_events = signal_events
@@ -111,6 +115,7 @@ class TickLoop:
         self._last_tick_at = clock.now()
         self._batch_sizer = MessageBatchSizer()
         self._in_progress: deque[_InFlightTick] = deque()
+        self._unwritten: dict[Exception, ChangeSet] = {}  # The changes of failed ticks, by the errors of their writes.
         self._postponed: set[int] = set()  # The `id()` of each submission that a tick has postponed.
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -216,11 +221,14 @@ class TickLoop:
         self._last_tick_at = now
         crash_point("scheduler.before-commit")
 
+        changes: ChangeSet | None = None
+
         def work(tx: Transaction) -> tuple[PostCommitActions, ChangeSet]:
-            done = self._engine.tick(tx, deliveries, sent, now, poll=poll)
+            nonlocal changes
+            actions, changes = self._engine.tick(tx, deliveries, sent, now, poll=poll)
             if computed is not None and _is_on_event_loop():
                 computed.set()  # If the store runs ticks in its own thread, rounds never overlap.
-            return done
+            return actions, changes
 
         started_s = asyncio.get_running_loop().time()
         try:
@@ -229,8 +237,13 @@ class TickLoop:
             self._publisher.restore_confirmed(sent)
             if isinstance(error, Exception):
                 self._metrics.record_failure()
+                if changes is not None:
+                    self._unwritten[error] = changes
             raise
         crash_point("scheduler.after-commit")
+        self._run_post_commit_actions(effects, started_s)
+
+    def _run_post_commit_actions(self, effects: PostCommitActions, started_s: float) -> None:
         for point in effects.crash_points:
             crash_point(point)
         self._postponed.update(map(id, effects.postponed))
@@ -284,10 +297,10 @@ class TickLoop:
             await self._handle_failed(error, deliveries)
 
     async def _handle_failed(self, error: Exception, deliveries: Sequence[BrokerDelivery]) -> None:
-        """Recover from a failed tick by quarantining each row that makes it fail, or by isolating the bad message."""
+        """Recover from a failed tick by repeating it until the runs at fault have failed, or by isolating a message."""
         # Another scheduler may have accepted a run with the same key concurrently. A retry finds that run.
         retries = _MAX_ROUND_RETRIES if isinstance(error, StoreRejectedError) else 0
-        while await self._quarantine_and_reload(error) or retries > 0:
+        while await self._blame_and_reload(error) or retries > 0:
             retries -= 1
             if (another := await self._try_tick(deliveries)) is None:
                 return
@@ -299,18 +312,17 @@ class TickLoop:
             for part in split_reports(delivery):
                 await self._handle_individually(part)
 
-    async def _quarantine_and_reload(self, error: Exception) -> bool:
-        """Reload the state after a failed tick, and return whether a row caused the failure and was quarantined.
+    async def _blame_and_reload(self, error: Exception, *, is_untouched: bool = False) -> bool:
+        """Reload the state after a failed tick, and return whether a run or a schedule has caused the failure.
 
-        Raises:
-            FencedError: If another scheduler now leads a shard. The state was then outdated, and no row is at fault.
+        If none has, and the tick has left the state untouched, it is not reloaded.
         """
-        await self._store.transact(lambda tx: tx.shards.fence(self._engine.state.epochs))
-        culprit = self._engine.quarantine_failed_row(error)
-        await self._load()
-        if culprit is not None:
-            log.error("cannot process database row", row=str(culprit), exc_info=error)
-        return culprit is not None
+        changes = self._unwritten.get(error)
+        self._unwritten.clear()
+        is_blamed = await self._guard.record(error, self._engine.state.epochs, changes)
+        if is_blamed or not is_untouched:
+            await self._load()
+        return is_blamed
 
     async def _handle_individually(self, delivery: BrokerDelivery) -> None:
         """Try to handle one message up to three times, and then dead-letter it.
@@ -333,11 +345,10 @@ class TickLoop:
 
     async def _try_message(self, delivery: BrokerDelivery) -> str:
         """Handle a message in its own tick, and return the error message, or an empty string on success."""
-        if (error := await self._try_tick([delivery], poll=False)) is None:
-            return ""
-        if not self._engine.is_untouched:
-            await self._load()
-        return describe_error(error)
+        while (error := await self._try_tick([delivery], poll=False)) is not None:
+            if not await self._blame_and_reload(error, is_untouched=self._engine.is_untouched):
+                return describe_error(error)
+        return ""
 
 
 def _has_succeeded(task: asyncio.Task[None]) -> bool:

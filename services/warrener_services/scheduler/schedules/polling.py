@@ -75,21 +75,16 @@ def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
         if batch.is_full or not tick.cpu.allows(row.deployed):
             postponed.add(row.name)
         elif tick.owns(row.shard):
-            tick.current_row, before = ("schedule", row.name), _get_schedule_progress(row)
+            before = _get_schedule_progress(row)
             with tick.cpu.step(row.deployed):
                 _evaluate_schedule(batch, row)
             if _get_schedule_progress(row) != before:
                 tick.changes.schedules.updated.append(row)
-    tick.current_row = None
     tick.changes.schedules.occurrences += batch.occurrences.values()
     return postponed
 
 
 def _evaluate_schedule(batch: ScheduleOccurrenceBatch, row: ScheduleRow) -> None:
-    tick = batch.tick
-    if tick.state.quarantine.holds(tick.current_row, tick.now):
-        row.due_at = tick.state.quarantine.get_end(tick.current_row)
-        return
     batch.slots.admit_waiting(row)
     if row.deployed.rule is None:
         close_removed_schedule(batch, row)
@@ -103,15 +98,10 @@ _RUN_TIMER_BATCH_SIZE = 500
 
 def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
     """Unblock runs that have reached `not_before`, cancel expired runs, and return the next timer before `horizon`."""
-    limit = _RUN_TIMER_BATCH_SIZE + len(tick.state.quarantine)
-    upcoming = tick.tx.runs.list_timers(tick.state.epochs, horizon, limit)
-    due = sorted(
-        {run for moment, run in upcoming if moment <= tick.now and not tick.state.quarantine.holds(run, tick.now)},
-        key=get_creation_key,
-    )
+    upcoming = tick.tx.runs.list_timers(tick.state.epochs, horizon, _RUN_TIMER_BATCH_SIZE)
+    due = sorted({run for moment, run in upcoming if moment <= tick.now}, key=get_creation_key)
     tick.runs.fetch({*due})
     for run in map(tick.runs.__getitem__, due):
-        tick.current_row = run.id
         if run.not_before is not None and run.not_before <= tick.now:
             run.not_before = run.blocked = None
             tick.state.schedule_poll(tick.now)
@@ -119,7 +109,6 @@ def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
             reason, run.expires_at = format_expiry_reason(run.expires_at), None
             if not _has_started(tick, run):
                 _cancel_expired_run(tick, run, reason)
-    tick.current_row = None
     return (
         tick.now
         if len(due) >= _RUN_TIMER_BATCH_SIZE

@@ -100,9 +100,9 @@ class ActiveMaps:
         if refs:
             self._waiting = dict.fromkeys(refs) | self._waiting
 
-    def mark_all_pending(self, run: RunId | None = None, *, other_than: TaskRef | None = None) -> None:
-        """Queue all maps, or only those of one run, to be checked for items that can start."""
-        self._waiting.update((ref, None) for ref in self._known if run in (None, ref.run) and ref != other_than)
+    def mark_all_pending(self, run: RunId, *, other_than: TaskRef | None = None) -> None:
+        """Queue the maps of a run to be checked for items that can start."""
+        self._waiting.update((ref, None) for ref in self._known if ref.run == run and ref != other_than)
 
     def invalidate_templates(self, run: RunId) -> None:
         """Discard the item templates of a run's maps after their priority has changed."""

@@ -15,7 +15,6 @@ import itertools
 import math
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from warrener.core.ids import TaskRef
@@ -93,7 +92,8 @@ class InMemoryReadyTasks:
         evicted = [row for ref, (_, _, row) in self._rows.items() if ref not in new]
         self._spilled, self._stale = len(rows) >= limit, False
         self._spill_boundary = rows[-1].sort_key if self._spilled else None
-        self._rows = {row.ref: self._build_entry(row) for row in sorted(rows, key=attrgetter("ready_at"))}
+        entries = sorted(map(self._build_entry, rows), key=lambda entry: entry[0].ready_at)
+        self._rows = {entry[2].ref: entry for entry in entries}
         self._compact()
         return evicted
 

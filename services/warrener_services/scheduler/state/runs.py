@@ -52,6 +52,10 @@ class RunPlanChunk:
     grouping: TaskGroupingRow | None = None
 
 
+class PlanningAbortedError(Exception):
+    """Planning stopped before all chunks were produced."""
+
+
 @dataclass(frozen=True, slots=True)
 class RejectedRunPlan:
     """The reason why a large run cannot be planned. Background planning returns it instead of the first chunk."""
@@ -62,11 +66,13 @@ class RejectedRunPlan:
 ExpansionChunk = RunPlanChunk | RejectedRunPlan
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(slots=True, eq=False)
 class ChunkedRunExpansion:
     """The buffered chunks of a run that is being written in chunks."""
 
     chunks: deque[ExpansionChunk] = field(default_factory=deque)
+    error: PlanningAbortedError | None = None
+    """Why no further chunks will come, if planning has failed."""
 
 
 class EarlierRun(NamedTuple):

@@ -12,7 +12,7 @@ entries, and none can miss one. The groups that do not depend on shards are kept
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -25,12 +25,10 @@ from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.alerts import Alert
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.attempts import InFlightAttempts
-from warrener_services.scheduler.state.corrupt_rows import CorruptRowQuarantine, find_row_fault
 from warrener_services.scheduler.state.crashes import WorkerCrashesByTask
 from warrener_services.scheduler.state.event_processor_view import CircuitAndSubscriptionCache
 from warrener_services.scheduler.state.limits import SchedulerLimitShares
@@ -119,7 +117,6 @@ class SchedulerState:
     fleet: WorkerRegistry = field(default_factory=WorkerRegistry)
     peers: PeerSchedulerDemand = field(default_factory=PeerSchedulerDemand)
     history: RunTimeHistory = field(default_factory=RunTimeHistory)
-    quarantine: CorruptRowQuarantine = field(default_factory=CorruptRowQuarantine)
     lost_queues: LostQueueTracker = field(default_factory=LostQueueTracker)
     queue_alerts: TaskQueueAlertState = field(default_factory=TaskQueueAlertState)
     cpu_usage: SchedulerCpuUsage = field(default_factory=SchedulerCpuUsage)
@@ -137,7 +134,6 @@ class SchedulerState:
             fleet=self.fleet,
             peers=self.peers,
             history=self.history,
-            quarantine=self.quarantine,
             lost_queues=self.lost_queues,
             queue_alerts=self.queue_alerts,
             cpu_usage=self.cpu_usage,
@@ -149,7 +145,7 @@ class SchedulerState:
     def load(self, tx: Transaction, previous: SchedulerState, config: SchedulerConfig, now: datetime) -> None:
         """Load the runs, tasks, limits and other data into a state made by `previous.create_successor`."""
         self.runs.load(tx, self.epochs)
-        in_flight = self.filter_valid_tasks(tx.tasks.list_in_flight(self.epochs), now)
+        in_flight = tx.tasks.list_in_flight(self.epochs)
         self.attempts.load(in_flight, previous.attempts, config, now)
         self.limits.load(tx, self.peers.name, self.epochs, in_flight)
         self.crashes.load(tx, self.epochs)
@@ -159,7 +155,6 @@ class SchedulerState:
         self.queue_alerts.load(tx, now)
         self.fleet.load(tx, now)
         self.lost_queues.recheck_all()
-        self.quarantine_unreadable(tx, now)
         if clamped := self.attempts.clamp_due_times(config, now):
             epochs = {change.row.shard: self.epochs[change.row.shard] for change in clamped}
             tx.write(ChangeSet(epochs=epochs, tasks=TaskChanges(updated=clamped)))
@@ -202,30 +197,6 @@ class SchedulerState:
             self.ready_queues.remove(row)
         elif self.attempts.remove(row) and row.scheduling_key.limits:
             self.limits.count(row.limits, -1)
-
-    def filter_valid_tasks(self, rows: Iterable[TaskRow], now: datetime) -> list[TaskRow]:
-        """Return the valid rows, and quarantine the others."""
-        found: list[TaskRow] = []
-        for row in rows:
-            if (fault := find_row_fault(row)) is None:
-                found.append(row)
-            else:
-                self.quarantine_row(row.ref, fault, now)
-        return found
-
-    def quarantine_row(self, name: Hashable, fault: str, now: datetime, alert: Alert | None = None) -> None:
-        """Ignore a corrupt database row for a while, and raise an alert.
-
-        A ready task is also dropped from memory, because its row may be repaired in the database.
-        """
-        self.quarantine.add(name, fault, now, alert)
-        if isinstance(name, TaskRef):
-            self.ready_queues.rows.pop(name, None)
-
-    def quarantine_unreadable(self, tx: Transaction, now: datetime) -> None:
-        """Quarantine the task rows that the database layer could not decode in this transaction."""
-        for ref, fault in tx.tasks.unreadable.items():
-            self.quarantine_row(ref, fault, now)
 
     # ── Housekeeping ─────────────────────────────────────────────────────────────────────────────────────────
 

@@ -13,6 +13,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskFlag, TaskState
+from warrener.db.queries.run_aborts import AbortedRun
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -148,14 +149,27 @@ def build_run_rejected_alert(run: RunRow, reason: str) -> Alert:
     )  # fmt: skip
 
 
-def build_run_quarantined_alert(run: RunId, fault: str) -> Alert:
-    """Return the alert for a large run whose background planning was aborted."""
+def build_run_aborted_alert(run_id: RunId, run: AbortedRun, message: str) -> Alert:
+    """Return the alert for a run that was failed because processing it kept raising exceptions."""
     return Alert(
-        AlertKind.ROW_QUARANTINED,
-        run,
-        f"Large run {run} could not be planned, and will be retried every minute: {fault}.",
-        cause="The planning subprocess was killed or failed. If it failed, the scheduler's log has the error.",
-        suggested_command=f"warrener status {run}",
+        AlertKind.TASK_FAILED,
+        run_id,
+        f"Run {run_id} of {run.workflow} has failed: {message}",
+        owner=run.owner,
+        project=run.project,
+        cause="This is probably a bug in Warrener. The scheduler's log has the traceback.",
+        suggested_command=f"warrener rerun {run_id}",
+    )
+
+
+def build_schedule_error_alert(name: str, reason: str) -> Alert:
+    """Return the alert for a schedule whose evaluation keeps raising exceptions."""
+    return Alert(
+        AlertKind.PROCESSING_ERROR,
+        f"schedule/{name}",
+        f"The schedule of {name} cannot be evaluated, and will be tried again every minute: {reason}",
+        cause="This is probably a bug in Warrener. The scheduler's log has the traceback.",
+        suggested_command="warrener workflows schedules",
     )
 
 

@@ -16,7 +16,6 @@ from json.encoder import encode_basestring_ascii as quoted
 from typing import Any, TypeVar
 
 import structlog
-from pydantic import ValidationError
 
 from warrener.broker.base import MAX_BODY_BYTES, Message
 from warrener.broker.topology import CONTROL_EXCHANGE, EVENTS_EXCHANGE, INBOX_EXCHANGE, REPORTS_EXCHANGE
@@ -125,11 +124,7 @@ class TickOutbox:
         """Tell the worker that holds a task's attempt, if any, to stop it."""
         if row.worker is None or row.instance_id is None:
             return
-        try:
-            stop = StopAttemptCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
-            SchedulerReplyToWorker(to=row.worker, instance_id=row.instance_id)
-        except ValidationError:
-            return  # The row is corrupt, so no valid message can be addressed to its worker. Its timer ends the task.
+        stop = StopAttemptCommand(run=row.run, n=row.n, attempt=row.attempt, reason=reason)
         self.get_replies(row.worker, row.instance_id).stops.append(stop)
 
     def extend(self, worker: str, instance_id: str, seq: int, attempts: list[AttemptScopedModel]) -> None:

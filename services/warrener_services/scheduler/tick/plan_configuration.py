@@ -29,27 +29,19 @@ class TickConfigFiles:
             self._max_priorities[user, project] = self._state.scheduling.get_user_max_priority(self._tx, user, project)
         return self._max_priorities[user, project]
 
-    def prepare_plan(self, plan: RunPlan, *, late: bool, is_accepted: bool) -> RunPlan:
+    def prepare_plan(self, plan: RunPlan) -> RunPlan:
         """Return a plan with the task classes and the settings of its job targets applied.
 
         The targets file is read in the current transaction. Gateways validate runs against the same file.
 
-        Args:
-            plan: The plan of a run.
-            late: Whether only the specs are needed. If so, a job with templates that its target rejects fails when it
-                starts.
-            is_accepted: Whether the run is already stored, so that an unreadable targets file must not fail it.
-
         Raises:
-            InvalidWorkflowError: If a task does not fit its class or its target.
+            InvalidWorkflowError: If a task does not fit its class or its target, or the file is unreadable.
         """
-        if not late:
-            plan = limit_priorities(
-                self._apply_classes(plan), self.get_user_max_priority(plan.run.owner, plan.run.project)
-            )
+        maximum = self.get_user_max_priority(plan.run.owner, plan.run.project)
+        plan = limit_priorities(self._apply_classes(plan), maximum)
         if all(task.kind is not TaskKind.JOB for task in plan.tasks):
             return plan
-        return apply_targets(plan, self._get_targets(is_accepted=is_accepted), defer_errors=late)
+        return apply_targets(plan, self._get_targets())
 
     def _apply_classes(self, plan: RunPlan) -> RunPlan:
         """Apply the task classes from the cached policy. If that fails, reload the policy before rejecting the plan."""
@@ -59,14 +51,12 @@ class TickConfigFiles:
             self._state.refresh_policy(self._tx)
             return apply_task_classes(plan, self._state.scheduling.policy)
 
-    def _get_targets(self, *, is_accepted: bool = False) -> TargetsConfig:
+    def _get_targets(self) -> TargetsConfig:
         """Return the targets file as of this transaction."""
         if not self._has_targets:
             try:
                 self._state.targets = load_active_targets(self._tx, self._state.targets)
             except ValueError as error:
-                if is_accepted:
-                    raise  # The run is quarantined until the file can be read.
                 raise InvalidWorkflowError([str(error)]) from error
             self._has_targets = True
         return self._state.targets.config

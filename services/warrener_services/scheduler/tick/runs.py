@@ -28,9 +28,6 @@ from warrener_services.scheduler.tick.activity import TickActivity, get_run_star
 from warrener_services.scheduler.tick.alerts import build_run_end_alerts, build_task_end_alerts
 from warrener_services.scheduler.tick.outbox import TickOutbox
 
-_EVENT_STATES = FINAL_RUN_STATES | {RunState.RUNNING}
-"""The run states that emit an event."""
-
 
 class TickRuns:
     """A tick's view of the runs, which overlays its uncommitted changes on the cache and the database."""
@@ -173,13 +170,18 @@ class TickRuns:
             self._activity.started_runs.append(run)
         if run.state in FINAL_RUN_STATES:
             run.paused_at = run.not_before = run.expires_at = run.waits_for = run.cancelled_by_operator = None
-            self._state.runs.forget(run.id)
-            self.ended.append(run)
-            self._activity.ended_runs.append((run, run.state, get_run_start(run)))
-            if run.notify_to is not None:
-                self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run))
-        if run.state in _EVENT_STATES:
+            self.announce_end(run)
+        elif run.state is RunState.RUNNING:
             self._outbox.add_run_event(run)
+
+    def announce_end(self, run: RunRow) -> None:
+        """Release the admission slots of a run that has finished, and emit its event and notifications."""
+        self._state.runs.forget(run.id)
+        self.ended.append(run)
+        self._activity.ended_runs.append((run, run.state, get_run_start(run)))
+        if run.notify_to is not None:
+            self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run))
+        self._outbox.add_run_event(run)
 
     def count_finished(self, finished: Sequence[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
         """Add finished tasks to the counts of their runs, raise their alerts, and finish the runs that are complete.
@@ -190,12 +192,8 @@ class TickRuns:
         self.fetch({row.run for row in finished})
         counted: dict[RunId, RunRow] = {}
         for row in finished:
-            run = counted[row.run] = self[row.run]
-            if row.state is not TaskState.SUCCEEDED or row.deadline_at < self._now:
-                self._changes.alerts.extend((alert, self._now) for alert in build_task_end_alerts(row, run))
-            run.unfinished -= 1
-            run.failed += row.has_failed and not row.excused
-            run.cancelled += row.state in COUNTS_AS_CANCELLED and row.wait_state.call is None  # Its driver decides.
+            counted[row.run] = self[row.run]
+            self._count_task(row, counted[row.run])
         for run in counted.values():
             if run.unfinished == 0:
                 self.transition(
@@ -206,6 +204,13 @@ class TickRuns:
             [run for run in active if run.unfinished <= (run.final_task_count or 0)],
             [run for run in active if run.failed and run.on_failure is not None and not run.halted],
         )
+
+    def _count_task(self, row: TaskRow, run: RunRow) -> None:
+        if row.state is not TaskState.SUCCEEDED or row.deadline_at < self._now:
+            self._changes.alerts.extend((alert, self._now) for alert in build_task_end_alerts(row, run))
+        run.unfinished -= 1
+        run.failed += row.has_failed and not row.excused
+        run.cancelled += row.state in COUNTS_AS_CANCELLED and row.wait_state.call is None  # Its driver decides.
 
     def finalize(self) -> None:
         """Add the runs to the tick's changes, and cache the runs for later ticks."""

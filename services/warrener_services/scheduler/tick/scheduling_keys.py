@@ -40,20 +40,9 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     )
 
 
-def compute_initial_key(state: SchedulerState, row: TaskRow) -> SchedulingKey:
-    """Return the scheduling key of a task that is becoming ready.
-
-    A corrupt task gets its planned key, and is quarantined when it reaches the front of its queue.
-    """
-    try:
-        return compute_scheduling_key(state, row)
-    except (ValueError, TypeError, AttributeError):
-        return row.scheduling_key.planned
-
-
 def is_ready_queue_short(state: SchedulerState, row: TaskRow) -> bool:
     """Return whether the ready queue for tasks like this one is short enough that workers might soon run out."""
-    ready_queue = state.ready_queues.get(compute_initial_key(state, row))
+    ready_queue = state.ready_queues.get(compute_scheduling_key(state, row))
     return ready_queue is None or ready_queue.window.is_short
 
 

@@ -121,9 +121,6 @@ class TickTasks:
         `stored` is the result of a database query for at most `limit` tasks.
         """
         rows = {row.ref: row for row in map(self.get_current, stored)}
-        for row in rows.values():
-            if row.shard != run.shard:  # The database layer cannot tell that this number is wrong.
-                row.shard, row.fault = run.shard, "it is not in the shard of its run"
         if run.tasks > limit:
             known = (*self._state.attempts.in_flight.values(), *self._state.ready_queues.rows.values())
             rows |= {row.ref: row for row in known if row.run == run.id}

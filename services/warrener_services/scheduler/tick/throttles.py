@@ -52,9 +52,3 @@ class TickThrottles:
         throttle = self.get(run.id)
         throttle.limits, throttle.may_hold_tasks = run.group_limits, True
         self.freed_runs.add(run.id)
-
-    def recount(self, run: RunId) -> None:
-        """Count a run's active tasks again, because the counts may be too high."""
-        self._state.runs.throttles.pop(run, None)
-        self.get(run)
-        self.freed_runs.add(run)

@@ -10,7 +10,7 @@ If anything raises, none of them has been written, and the in-memory state is di
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -38,11 +38,9 @@ from warrener.events.topics import format_task_key
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.ordering import get_aged_level, get_initial_level
-from warrener.workflows.planning.plan import RunPlan
 from warrener.workflows.planning.task_results import load_task_results
 from warrener.workflows.planning.unresolved_spec import TaskResults
 from warrener_services.scheduler.config import SchedulerConfig
-from warrener_services.scheduler.state.corrupt_rows import find_row_fault
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.storage_quotas import StoredItem
 from warrener_services.scheduler.tick.activity import TickActivity
@@ -53,7 +51,7 @@ from warrener_services.scheduler.tick.maps import TickMaps
 from warrener_services.scheduler.tick.outbox import EVENT_TRANSITIONS, TickOutbox
 from warrener_services.scheduler.tick.plan_configuration import TickConfigFiles
 from warrener_services.scheduler.tick.runs import TickRuns
-from warrener_services.scheduler.tick.scheduling_keys import compute_initial_key
+from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tasks import TickTasks
 from warrener_services.scheduler.tick.throttles import TickThrottles
 
@@ -109,13 +107,7 @@ class Tick:
         self.cpu = TickCpuBudget(state.cpu_usage, config.cpu_clock, now, self.changes)
         self.quarantines: dict[str, HostQuarantine | None] = {}
         """The changed failure records of hosts. None deletes a record."""
-        self.current_row: Hashable | None = None
-        """The key of the row being processed, which is quarantined if the tick raises."""
         self._fenced_shards: set[int] = set()
-
-    def prepare_plan(self, plan: RunPlan, *, late: bool = False) -> RunPlan:
-        """Return a plan with task classes and targets applied. See `TickConfigFiles.prepare_plan`."""
-        return self.config_files.prepare_plan(plan, late=late, is_accepted=self.current_row is not None)
 
     # ── Tasks ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -153,7 +145,7 @@ class Tick:
             self.tasks.add_finished(row)
             self.activity.add_finished(row)
             # The event processor has no record of a map item that has not waited, such as most cache hits.
-            if row.policy.uses_events and (row.parent is None or row.wait_state.has_waited or row.fault):
+            if row.policy.uses_events and (row.parent is None or row.wait_state.has_waited):
                 self.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
             self.state.crashes.forget(row.ref)
         if new_state not in IN_FLIGHT_STATES:
@@ -190,7 +182,7 @@ class Tick:
             job_id=None,
             node=None,
             in_pilot=None,
-            scheduling_key=compute_initial_key(self.state, row),
+            scheduling_key=compute_scheduling_key(self.state, row),
         )
         if is_requeued:
             # After a state reload, the scheduling key may differ from the stored one.
@@ -229,17 +221,6 @@ class Tick:
     def fail(self, row: TaskRow, cause: str | None, message: str | None, **fields: Any) -> None:
         """Fail a task without a retry, and set further fields of its row."""
         self.transition(row, TaskTransition.FAIL, cause=cause, message=message, **fields)
-
-    def fail_if_corrupt(self, row: TaskRow) -> bool:
-        """Fail a task if its row is corrupt, and return whether it was."""
-        fault = find_row_fault(row)
-        if fault is None:
-            return False
-        was_active = is_active(row)
-        self.fail(row, FailureCause.ERROR, f"its database row is corrupt: {fault}")
-        if was_active:  # The corrupt row may no longer show which groups it was counted in, so recount all of them.
-            self.throttles.recount(row.run)
-        return True
 
     def retry(
         self, row: TaskRow, delay: timedelta, cause: FailureCause, message: str, exit_code: int | None,

@@ -12,7 +12,6 @@ from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.messages.submissions import RunSubmission
-from warrener.scheduling.task_policy import parse_policy
 
 
 def test_nothing_is_dispatched_without_workers(harness: SchedulerHarness) -> None:
@@ -127,15 +126,6 @@ def test_error_in_one_task_does_not_drop_others_from_ready_queue(harness: Schedu
     harness.acquire_shards()  # The tick loop reloads the scheduler state after such an error.
     harness.deliver()
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["a", "b", "c"]
-
-
-def test_ready_task_with_corrupt_policy_is_quarantined_instead_of_dispatched(harness: SchedulerHarness) -> None:
-    run = harness.submit({name: job() for name in "abc"})
-    harness.engine.state.ready_queues.rows[TaskRef(run, 1)].policy = parse_policy("broken")
-    harness.add_workers(FakeWorker("job-a", TaskKind.JOB))
-    assert [dispatch.task_name for dispatch in harness.dispatches] == ["a", "c"]
-    assert harness.engine.state.quarantine.holds(TaskRef(run, 1), harness.now)
-    harness.acquire_shards()  # Reload the row, which is intact in the database.
 
 
 def test_worker_that_leaves_dispatches_unclaimed_is_chosen_last(harness: SchedulerHarness) -> None:

@@ -11,7 +11,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.sampling import case_count
 from tests.support.scheduler_harness import call, run_sync
-from warrener.core.ids import RunId, TaskRef
+from warrener.core.ids import RunId
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener_services.scheduler.events import wait_changes
 
@@ -63,7 +63,7 @@ def play(seed: int) -> list[Any]:
             continue
         harness.advance_and_settle()
         states = harness.get_states(run)
-        seen += [states, sorted(harness.list_alerts("row-quarantined"))]
+        seen += [states, sorted(harness.list_alerts("processing-error"))]
         seen += [harness.explain(run, name) for name in NAMES if states[name] in ("deferred", "succeeded", "failed")]
     harness.send_command(run, "cancel")
     harness.check_invariants()
@@ -102,15 +102,3 @@ def test_partly_applied_wakeup_survives_crashes() -> None:
         counts.append(count_ready(harness, run))
     assert 0 < counts[0] < counts[-1] == 30
     assert harness.transact(lambda tx: tx.events.wakeups.count(1)) == 0
-
-
-@pytest.mark.parametrize("n", [0, 2])
-def test_quarantined_task_does_not_hold_back_the_others(n: int) -> None:
-    harness = EventsHarness()
-    run = start_waiters(harness, 4)
-    harness.engine.state.quarantine_row(TaskRef(run, n), "corrupt", harness.now)
-    harness.client.announce("d")
-    harness.settle()
-    assert (harness.get_task(run, n).state, count_ready(harness, run)) == ("deferred", 3)
-    harness.advance_and_settle(hours=1)
-    assert count_ready(harness, run) == 4

@@ -86,15 +86,6 @@ def test_source_with_full_backlog_rejects_only_its_own_events(events_harness: Ev
     assert events_harness.last_dispatch().body["args"] == {"x": 4}
 
 
-def test_cancelled_task_with_corrupt_policy_leaves_no_wait_interests(events_harness: EventsHarness) -> None:
-    run = events_harness.start_run({"a": call(awaits={"dataset": "a"}, produces=["b"])})
-    events_harness.transact(lambda tx: tx._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken'"))
-    events_harness.crash()
-    events_harness.send_command(run, "cancel")
-    assert events_harness.get_task(run).state == "cancelled"
-    assert events_harness.transact(lambda tx: tx._connection.exec_driver_sql("SELECT * FROM interests").all()) == []
-
-
 def test_corrupt_event_processor_rows_do_not_block_others() -> None:
     events_harness = EventsHarness()
     source(events_harness)
@@ -110,7 +101,7 @@ def test_corrupt_event_processor_rows_do_not_block_others() -> None:
     assert (
         events_harness.get_task(bad).state,
         events_harness.get_task(good).state,
-        len(events_harness.list_alerts("row-quarantined")),
+        len(events_harness.list_alerts("processing-error")),
     ) == ("failed", "dispatched", 3)
 
 

@@ -1,4 +1,4 @@
-"""Tests for polling the database: the order of run commands, and priority aging of ready tasks."""
+"""Tests for polling the database: priority aging of ready tasks."""
 
 from __future__ import annotations
 
@@ -6,30 +6,8 @@ import pytest
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call
 from warrener.core.ids import TaskRef
-from warrener.db.changes import ChangeSet, RunCommandChanges
-from warrener.db.rows.run_commands import NewRunCommand
 from warrener.messages.submissions import RunSubmission
 from warrener_services.scheduler.handlers import database_polling
-from warrener_services.scheduler.state.corrupt_rows import ROW_QUARANTINE_TIME
-
-
-def test_command_waits_for_earlier_command_even_if_that_is_quarantined(harness: SchedulerHarness) -> None:
-    run = harness.submit({"a": call()})
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now) for what in ("pause", "resume")])
-            )
-        )
-    )
-    first, _ = harness.transact(lambda tx: tx.commands.list_by_run(run))
-    harness.engine.state.quarantine_row((run, first.id), "its row cannot be read", harness.now)
-    harness.advance(seconds=2)
-    assert len(harness.transact(lambda tx: tx.commands.list_by_run(run))) == 2
-    harness.now += ROW_QUARANTINE_TIME
-    harness.advance(seconds=2)
-    done = harness.transact(lambda tx: tx.commands.list_audit_entries(run))
-    assert ([item.action for item in done], harness.get_run(run).paused_at) == (["pause", "resume"], None)
 
 
 def test_aging_raises_priority_of_tasks_in_ready_window(harness: SchedulerHarness) -> None:

@@ -179,29 +179,6 @@ def test_direct_call_gets_no_receipt(harness: SchedulerHarness, call_worker: Fak
     assert call_worker.receipts == []
 
 
-@pytest.mark.parametrize("column", ["policy", "state"])
-def test_report_for_quarantined_task_gets_no_receipt_so_worker_resends_it(
-    harness: SchedulerHarness, worker: FakeWorker, column: str
-) -> None:
-    run = harness.submit({"a": job()})
-    grant = harness.grant(worker, harness.last_dispatch())
-    original_value = harness.transact(
-        lambda tx: tx.tasks._connection.exec_driver_sql(f"SELECT {column} FROM tasks").scalar_one()
-    )
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = 'broken'"))
-    harness.crash()
-    harness.add_workers(worker)
-    harness.deliver(worker.report(grant))
-    assert worker.receipts == []
-    harness.transact(
-        lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = ?", (original_value,))
-    )
-    harness.crash()
-    harness.deliver(worker.report(grant))
-    assert [receipt.applied for receipt in worker.receipts] == [True]
-    assert harness.get_task(run).state is TaskState.SUCCEEDED
-
-
 def test_attempt_not_started_because_of_late_grant_is_requeued_without_penalty(
     harness: SchedulerHarness, worker: FakeWorker
 ) -> None:

@@ -173,15 +173,6 @@ def test_item_started_between_pause_and_resume_continues(harness: SchedulerHarne
     harness.check_invariants()
 
 
-def test_paused_task_with_corrupt_row_fails_on_resume(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = harness.submit(CHAIN)
-    assert send_command(harness, run, "pause") is None
-    succeed(harness, call_worker, "a", "d")
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET spec = '{' WHERE n = 1"))
-    assert send_command(harness, run, "resume") is None
-    assert harness.get_run(run).state == RunState.FAILED
-
-
 def test_unstorable_task_name_in_command_does_not_crash_scheduler(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:

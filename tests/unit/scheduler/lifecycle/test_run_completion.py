@@ -44,49 +44,6 @@ def test_finally_tasks_start_after_all_other_tasks_finish(
     harness.check_invariants()
 
 
-@pytest.mark.parametrize(("column", "value"), [("spec", "{"), ("policy", "broken")])
-def test_finally_task_with_corrupt_row_fails_and_run_finishes(
-    harness: SchedulerHarness, call_worker: FakeWorker, column: str, value: str
-) -> None:
-    run = submit_run(harness, LAST, **{"finally": ["tidy", "tell"]})
-    harness.transact(
-        lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = '{value}' WHERE n = 2")
-    )
-    for name in ("first", "other"):
-        finish_call(harness, call_worker, name)
-    assert harness.get_states(run)["tidy"] is TaskState.FAILED
-    assert (harness.get_task(run, 2).message or "").startswith("its database row is corrupt: ")
-    if harness.get_states(run)["tell"] is TaskState.DISPATCHED:
-        finish_call(harness, call_worker, "tell")
-    assert harness.get_run(run).state == RunState.FAILED
-
-
-@pytest.mark.parametrize("column", ["spec", "policy"])
-@pytest.mark.parametrize("damaged_before", ["first", "other"])
-def test_repaired_finally_task_can_be_retried(
-    harness: SchedulerHarness, call_worker: FakeWorker, column: str, damaged_before: str
-) -> None:
-    run = submit_run(harness, {"first": call(), "other": call(), "last": call()}, **{"finally": ["last"]})
-    row = harness.get_task(run, 2)
-    valid_value = row.spec if column == "spec" else row.policy.text
-
-    def write(value: str) -> None:
-        harness.transact(
-            lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = ? WHERE n = 2", (value,))
-        )
-
-    for name in ("first", "other"):
-        if name == damaged_before:
-            write("{")
-        finish_call(harness, call_worker, name)
-    write(valid_value)
-    run = harness.rerun(run)
-    finish_call(harness, call_worker, "last")
-    assert harness.get_states(run)["last"] is TaskState.SUCCEEDED
-    assert harness.get_run(run).state == RunState.SUCCEEDED
-    harness.check_invariants()
-
-
 def test_finally_tasks_run_after_first_cancel_and_stop_on_second(
     harness: SchedulerHarness, call_worker: FakeWorker
 ) -> None:

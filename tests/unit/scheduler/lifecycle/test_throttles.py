@@ -33,19 +33,6 @@ def list_dispatched(harness: SchedulerHarness, run: RunId, prefix: str = "") -> 
     ]
 
 
-def test_corrupt_throttled_task_does_not_block_others(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
-    run = submit(harness, {f"t{n}": call() for n in range(3)}, max_parallel=1)
-    (first,) = list_dispatched(harness, run)
-    held = next(name for name in harness.get_states(run) if name != first)
-    corrupt_sql = "UPDATE tasks SET policy = '[' WHERE name = ?"
-    harness.transact(lambda tx: tx.tasks._connection.exec_driver_sql(corrupt_sql, (held,)))
-    harness.deliver(call_worker.report(harness.last_dispatch(first)))
-    harness.advance(seconds=1)
-    harness.deliver(call_worker.report(harness.last_dispatch(*list_dispatched(harness, run))))
-    assert sorted(harness.get_states(run).values()) == [TaskState.FAILED, TaskState.SUCCEEDED, TaskState.SUCCEEDED]
-    assert harness.get_run(run).state == RunState.FAILED
-
-
 def test_concurrent_tasks_respect_run_and_map_limits(harness: SchedulerHarness, call_worker: FakeWorker) -> None:
     tasks = {"a": call(for_each={"over": [*range(5)], "max_parallel": 2})} | {f"b{n}": call() for n in range(5)}
     run = submit(harness, tasks, max_parallel=4)

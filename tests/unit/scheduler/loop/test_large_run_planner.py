@@ -6,13 +6,16 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from tests.support.scheduler_harness import SchedulerHarness
+import pytest
+
+from tests.support.error_guard import guard_errors, list_alerts
+from tests.support.scheduler_harness import SchedulerHarness, call
 from tests.support.waiting import wait_until
 from warrener.core.clock import SystemClock
-from warrener.core.ids import RunId
+from warrener_services.scheduler.handlers import submissions
 from warrener_services.scheduler.loop.large_run_planner import LargeRunPlanner
-from warrener_services.scheduler.loop.planning_process import PlanningAbortedError, RunPlanningJob
-from warrener_services.scheduler.state.runs import ChunkedRunExpansion, ExpansionChunk
+from warrener_services.scheduler.loop.planning_process import RunPlanningJob
+from warrener_services.scheduler.state.runs import ExpansionChunk, PlanningAbortedError
 
 
 @asynccontextmanager
@@ -21,17 +24,19 @@ async def abort_planning(_: RunPlanningJob) -> AsyncIterator[AsyncIterator[Expan
     yield
 
 
-async def test_alert_for_dead_planning_process_does_not_blame_database(harness: SchedulerHarness) -> None:
-    run, expansions = RunId("d1zpmjh0g7qbnmez"), harness.engine.state.runs.expansions
-    expansions[run] = ChunkedRunExpansion()
+async def test_run_fails_when_its_planning_process_has_died_three_times(
+    harness: SchedulerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(submissions, "is_large_plan", lambda _: True)
     large_runs = LargeRunPlanner(harness.engine, abort_planning, SystemClock(), lambda: None)
-    large_runs.request(run)
+    monkeypatch.setattr(harness, "expand_run", large_runs.request)
+    guard_errors(harness)
+    run = harness.submit({"a": call()})
     planner_task = asyncio.create_task(large_runs.run())
-    await wait_until(lambda: run not in expansions)
+    for _ in range(3):
+        assert harness.get_run(run).state == "accepted"
+        await wait_until(lambda: harness.engine.state.runs.expansions[run].error)
+        harness.advance(seconds=1)
     planner_task.cancel()
-    harness.advance(seconds=1)
-    [alert] = harness.alerts
-    assert (alert.kind, alert.subject) == ("row-quarantined", run)
-    assert "it was killed" in alert.text
-    assert "process" in alert.cause
-    assert "database" not in alert.text + alert.cause
+    assert harness.get_run(run).state == "failed"
+    assert list_alerts(harness) == [("task-failed", run)]

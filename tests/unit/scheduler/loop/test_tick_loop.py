@@ -8,13 +8,14 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tests.support.metrics import Scrape
 from tests.support.scheduler_harness import SchedulerHarness, call
 from warrener.broker.base import BrokerDelivery
-from warrener.core.errors import FencedError, StoreRejectedError, StoreUnavailableError
+from warrener.core.errors import StoreRejectedError, StoreUnavailableError
 from warrener_services.scheduler.engine import PostCommitActions
 from warrener_services.scheduler.loop import tick_loop
 from warrener_services.scheduler.loop.input_buffer import IncomingMessageBuffer
@@ -57,8 +58,6 @@ class _Store:
         self.applied: list[list[BrokerDelivery]] = []
         self.state_is_ahead = self.used_uncommitted_state = False
 
-    async def transact(self, _work: Any) -> None: ...
-
     async def apply(self, work: Any) -> Any:
         self.used_uncommitted_state |= self.state_is_ahead
         deliveries, _ = work(None)
@@ -87,9 +86,7 @@ def make_tick_loop(store: Any, buffer: _FakeInputBuffer, updates: asyncio.Event)
 
     async def capacity(_until: object) -> None: ...
 
-    engine: Any = SimpleNamespace(
-        state=SimpleNamespace(next_tick_at=None), tick=tick, quarantine_failed_row=lambda _: None
-    )
+    engine: Any = SimpleNamespace(state=SimpleNamespace(next_tick_at=None, epochs={}), tick=tick)
     publisher: Any = SimpleNamespace(
         take_confirmed=list, restore_confirmed=lambda _: None, publish=lambda *_: None, wait_for_capacity=capacity
     )
@@ -100,6 +97,7 @@ def make_tick_loop(store: Any, buffer: _FakeInputBuffer, updates: asyncio.Event)
         store,
         clock,
         publisher,
+        guard=cast("Any", SimpleNamespace(record=AsyncMock(return_value=False))),
         reports=reports,
         submissions=submissions,
         wakeup=updates,
@@ -142,9 +140,7 @@ async def test_tick_whose_commit_fails_is_counted_only_when_it_is_repeated(harne
     async def load() -> None:
         harness.transact(lambda tx: harness.engine.load(tx, harness.epochs, harness.now))
 
-    loop = make_tick_loop(
-        SimpleNamespace(apply=apply, transact=harness.store.transact), _FakeInputBuffer(), asyncio.Event()
-    )
+    loop = make_tick_loop(SimpleNamespace(apply=apply), _FakeInputBuffer(), asyncio.Event())
     exported: list[Any] = []
     loop._engine, loop._load, loop._export_spans = harness.engine, load, exported.append
     submission = harness.make_delivery(harness.make_submission({"a": call()}))
@@ -167,11 +163,11 @@ async def test_hanging_round_ends_session(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 @pytest.mark.slow
-async def test_many_rows_that_fail_ticks_are_quarantined_one_by_one() -> None:
+async def test_tick_is_repeated_for_as_long_as_runs_are_at_fault() -> None:
     buffer, updates, until = _FakeInputBuffer(), asyncio.Event(), asyncio.Event()
-    left = list(range(2_000))
+    left = [True] * 2_000
     tick_loop_under_test = make_tick_loop(_Store(buffer), buffer, updates)
-    tick_loop_under_test._engine.quarantine_failed_row = lambda _: left.pop()
+    tick_loop_under_test._guard.record.side_effect = lambda *_: left.pop()
 
     async def tick(_: object, **__: object) -> None:
         if left:
@@ -181,15 +177,6 @@ async def test_many_rows_that_fail_ticks_are_quarantined_one_by_one() -> None:
     tick_loop_under_test._tick = tick
     await tick_loop_under_test._handle([FIRST])
     assert until.is_set()
-
-
-async def test_scheduler_that_lost_its_shards_quarantines_no_row(harness: SchedulerHarness) -> None:
-    tick_loop_under_test, blamed = make_tick_loop(harness.store, _FakeInputBuffer(), asyncio.Event()), list[Exception]()
-    tick_loop_under_test._engine.state.epochs = {shard: epoch - 1 for shard, epoch in harness.epochs.items()}
-    tick_loop_under_test._engine.quarantine_failed_row = blamed.append
-    with pytest.raises(FencedError):
-        await tick_loop_under_test._handle_failed(AssertionError("the book is out of date"), [])
-    assert not blamed
 
 
 @pytest.mark.parametrize(("refusals", "ticks"), [(1, [2, 2]), (4, [2, 2, 2, 2, 1, 1])])

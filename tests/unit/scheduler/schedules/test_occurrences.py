@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 from sqlalchemy import text
 
+from tests.support.error_guard import guard_errors, list_alerts
 from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import call, run_sync
 from tests.support.schedules_harness import SchedulesHarness
@@ -276,11 +277,9 @@ def test_corrupt_schedule_does_not_block_others_and_redeploy_repairs_it(schedule
             lambda it: it.execute(text("UPDATE deployed SET rule = '[' WHERE schedule LIKE '%bad'"))
         )
     )
-    with pytest.raises(InvalidWorkflowError) as fault:
-        schedules_harness.advance_to("12:00")
-    schedules_harness.engine.quarantine_failed_row(fault.value)
-    schedules_harness.acquire_shards()
-    schedules_harness.settle()
+    guard_errors(schedules_harness)
+    schedules_harness.advance_to("12:00")
+    assert list_alerts(schedules_harness) == [("processing-error", "schedule/default/bad")]
     assert schedules_harness.format_history() == ["12:00 started"]
     assert schedules_harness.deploy(HOURLY, workflow="bad").version == 2
     schedules_harness.advance_to("13:00")

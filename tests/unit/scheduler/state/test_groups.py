@@ -40,11 +40,9 @@ def test_reload_drops_the_state_of_shards_and_keeps_the_rest() -> None:
     state = SchedulerState(epochs={1: 1})
     state.track(make_task_row(RUN, 0))
     state.track(make_task_row(RUN, 1, state=TaskState.DISPATCHED))
-    state.quarantine_row(RUN, "it is corrupt", NOW)
     successor = state.create_successor({2: 1}, NOW)
     assert (successor.ready_queues.rows, successor.attempts.in_flight) == ({}, {})
     assert successor.fleet is state.fleet
-    assert successor.quarantine.holds(RUN, NOW)
 
 
 def test_schedule_timer_wakes_the_scheduler_only_if_something_is_due() -> None:

@@ -102,7 +102,7 @@ def test_rerun_is_refused_if_an_application_was_removed(harness: SchedulerHarnes
         harness.rerun(run, "a")
 
 
-def test_runs_wait_while_targets_file_is_from_newer_release(harness: SchedulerHarness) -> None:
+def test_runs_with_jobs_fail_while_targets_file_is_from_newer_release(harness: SchedulerHarness) -> None:
     apply(harness, 1, targets={"hpc": {"news": True}})
     assert harness.submit({"a": call()})
     description = "version 1 of the targets file cannot be read"
@@ -112,10 +112,10 @@ def test_runs_wait_while_targets_file_is_from_newer_release(harness: SchedulerHa
         .problems
     )
     run = insert_run(harness, {"a": job()})
-    with pytest.raises(ValueError, match=description) as failed:
-        harness.advance(seconds=1)
-    assert harness.engine.quarantine_failed_row(failed.value) == run, "it is left aside, and no other"
+    harness.advance(seconds=1)
+    assert harness.get_run(run).state == RunState.FAILED
+    assert description in harness.alerts[-1].text
     apply(harness, 2)
-    harness.crash()
+    run = insert_run(harness, {"a": job()}, "later")
     harness.advance(seconds=1)
     assert harness.get_run(run).state == RunState.RUNNING

@@ -199,3 +199,35 @@ CREATE INDEX runs_concurrent ON runs (concurrency, blocked, accepted_at, id) WHE
 CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS NOT NULL AND finished_at IS NULL;
 CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
 CREATE INDEX run_commands_shard ON run_commands (shard, id);
+
+-- Constraints reject invalid states, kinds and numbers in runs and tasks, which are no longer quarantined.
+-- The tasks that have started sub-workflows are kept as tasks that have waited.
+UPDATE alerts SET kind = 'processing-error', incident = 'processing-error' || substr(incident, 16)
+WHERE kind = 'row-quarantined';
+UPDATE tasks SET kind = 'wait' WHERE kind = 'workflow';
+ALTER TABLE runs
+    ADD CONSTRAINT runs_state_check CHECK (state = ANY('{accepted,running,cancelling,succeeded,failed,cancelled}')),
+    ADD CONSTRAINT runs_shard_check CHECK (shard BETWEEN 0 AND 1023),
+    ADD CONSTRAINT runs_priority_check CHECK (priority BETWEEN 0 AND 9),
+    ADD CONSTRAINT runs_max_parallel_check CHECK (max_parallel BETWEEN 1 AND 2147483647),
+    ADD CONSTRAINT runs_max_runs_check CHECK (max_runs BETWEEN 1 AND 2147483647),
+    ADD CONSTRAINT runs_tasks_check CHECK (tasks BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT runs_unfinished_check CHECK (unfinished BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT runs_failed_check CHECK (failed BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT runs_cancelled_check CHECK (cancelled BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT runs_final_task_count_check CHECK (final_task_count BETWEEN 0 AND 2147483647);
+ALTER TABLE tasks
+    ADD CONSTRAINT tasks_state_check CHECK (state = ANY('{waiting,ready,dispatched,queued,running,suspended,unreachable,cancelling,deferred,succeeded,failed,cancelled,expired,skipped,upstream_failed}')),
+    ADD CONSTRAINT tasks_kind_check CHECK (kind = ANY('{env,stage,job,call,switch,approve,wait,driver}')),
+    ADD CONSTRAINT tasks_wait_type_check CHECK (wait_type = ANY('{awaits,approval,cache,files,callback,calls,driver}')),
+    ADD CONSTRAINT tasks_shard_check CHECK (shard BETWEEN 0 AND 1023),
+    ADD CONSTRAINT tasks_priority_check CHECK (priority BETWEEN 0 AND 9),
+    ADD CONSTRAINT tasks_level_check CHECK (level BETWEEN 0 AND 9),
+    ADD CONSTRAINT tasks_slots_check CHECK (slots BETWEEN 1 AND 2147483647),
+    ADD CONSTRAINT tasks_n_check CHECK (n BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT tasks_fanout_check CHECK (fanout BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT tasks_unmet_needs_check CHECK (unmet_needs BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT tasks_attempt_check CHECK (attempt BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT tasks_tries_check CHECK (tries BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT tasks_flags_check CHECK (flags BETWEEN 0 AND 2147483647),
+    ADD CONSTRAINT tasks_minus_path_s_check CHECK (minus_path_s <= 0);

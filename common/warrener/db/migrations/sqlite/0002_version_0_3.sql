@@ -208,3 +208,221 @@ CREATE INDEX runs_concurrent ON runs (concurrency, blocked, accepted_at, id) WHE
 CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS NOT NULL AND finished_at IS NULL;
 CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
 CREATE INDEX run_commands_shard ON run_commands (shard, id);
+
+-- Constraints reject invalid states, kinds and numbers in runs and tasks, which are no longer quarantined.
+-- The tasks that have started sub-workflows are kept as tasks that have waited.
+UPDATE alerts SET kind = 'processing-error', incident = 'processing-error' || substr(incident, 16)
+WHERE kind = 'row-quarantined';
+UPDATE tasks SET kind = 'wait' WHERE kind = 'workflow';
+-- SQLite cannot add a constraint to a table, so both tables are rebuilt.
+
+ALTER TABLE runs RENAME TO old_runs;
+CREATE TABLE runs (
+    id TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    owner TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    workflow TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    params TEXT NOT NULL,
+    priority SMALLINT,
+    logical_time BIGINT,
+    state TEXT NOT NULL,
+    accepted_at BIGINT NOT NULL,
+    tasks INTEGER NOT NULL,
+    unfinished INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    cancelled INTEGER NOT NULL,
+    site TEXT,
+    site_directory TEXT,
+    finished_at BIGINT,
+    project TEXT DEFAULT 'default' NOT NULL,
+    paused_at BIGINT,
+    final_task_count INTEGER,
+    on_failure TEXT,
+    halted BOOLEAN,
+    outcome TEXT,
+    groups TEXT,
+    max_parallel INTEGER,
+    task_class TEXT,
+    concurrency TEXT,
+    max_runs INTEGER,
+    when_full TEXT,
+    notify_ended BOOLEAN,
+    notify_failed BOOLEAN,
+    notify_late BOOLEAN,
+    notify_to TEXT,
+    blocked BOOLEAN,
+    origin_type TEXT,
+    origin_id TEXT,
+    deadline_base_at BIGINT,
+    not_before BIGINT,
+    expires_at BIGINT,
+    cancelled_by_operator BOOLEAN,
+    has_files BOOLEAN,
+    hidden_tasks INTEGER,
+    origin_max INTEGER,
+    waits_for TEXT,
+    queue_priority SMALLINT,
+    force BOOLEAN,
+    check_inputs BOOLEAN,
+    trigger_chain TEXT,
+    target TEXT,
+    submitted_by TEXT,
+    continues TEXT,
+    first_run TEXT,
+    first_accepted_at BIGINT,
+    latest_run TEXT,
+    rerun_mode TEXT,
+    selected_tasks TEXT,
+    skip_output TEXT,
+    env_id TEXT,
+    waits_for_env BOOLEAN,
+    is_backfill BOOLEAN,
+    PRIMARY KEY (id),
+    CONSTRAINT runs_state_check CHECK (state = 'accepted' OR state = 'running' OR state = 'cancelling' OR state = 'succeeded' OR state = 'failed' OR state = 'cancelled'),
+    CONSTRAINT runs_shard_check CHECK (shard BETWEEN 0 AND 1023),
+    CONSTRAINT runs_priority_check CHECK (priority BETWEEN 0 AND 9),
+    CONSTRAINT runs_max_parallel_check CHECK (max_parallel BETWEEN 1 AND 2147483647),
+    CONSTRAINT runs_max_runs_check CHECK (max_runs BETWEEN 1 AND 2147483647),
+    CONSTRAINT runs_tasks_check CHECK (tasks BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_unfinished_check CHECK (unfinished BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_failed_check CHECK (failed BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_cancelled_check CHECK (cancelled BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_final_task_count_check CHECK (final_task_count BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_project_owner_key UNIQUE (project, owner, "key")
+);
+INSERT INTO runs (
+    id, shard, owner, "key", workflow, digest, params, priority, logical_time, state, accepted_at, tasks,
+    unfinished, failed, cancelled, site, site_directory, finished_at, project, paused_at, final_task_count,
+    on_failure, halted, outcome, groups, max_parallel, task_class, concurrency, max_runs, when_full, notify_ended,
+    notify_failed, notify_late, notify_to, blocked, origin_type, origin_id, deadline_base_at, not_before,
+    expires_at, cancelled_by_operator, has_files, hidden_tasks, origin_max, waits_for, queue_priority, force,
+    check_inputs, trigger_chain, target, submitted_by, continues, first_run, first_accepted_at, latest_run,
+    rerun_mode, selected_tasks, skip_output, env_id, waits_for_env, is_backfill
+)
+SELECT
+    id, shard, owner, "key", workflow, digest, params, priority, logical_time, state, accepted_at, tasks,
+    unfinished, failed, cancelled, site, site_directory, finished_at, project, paused_at, final_task_count,
+    on_failure, halted, outcome, groups, max_parallel, task_class, concurrency, max_runs, when_full, notify_ended,
+    notify_failed, notify_late, notify_to, blocked, origin_type, origin_id, deadline_base_at, not_before,
+    expires_at, cancelled_by_operator, has_files, hidden_tasks, origin_max, waits_for, queue_priority, force,
+    check_inputs, trigger_chain, target, submitted_by, continues, first_run, first_accepted_at, latest_run,
+    rerun_mode, selected_tasks, skip_output, env_id, waits_for_env, is_backfill
+FROM old_runs;
+DROP TABLE old_runs;
+CREATE INDEX runs_accepted ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE state = 'accepted' AND blocked IS NOT TRUE;
+CREATE INDEX runs_cancelled ON runs (finished_at, id) WHERE state = 'cancelled';
+CREATE INDEX runs_chain ON runs (first_run) WHERE first_run IS NOT NULL;
+CREATE INDEX runs_concurrent ON runs (concurrency, blocked, accepted_at, id) WHERE concurrency IS NOT NULL AND finished_at IS NULL;
+CREATE INDEX runs_continued ON runs (finished_at, state) WHERE latest_run IS NOT NULL;
+CREATE UNIQUE INDEX runs_continues ON runs (continues) WHERE first_run IS NOT NULL;
+CREATE INDEX runs_created ON runs ((substr(id, 6) || substr(id, 1, 5)));
+CREATE INDEX runs_expires_at ON runs (expires_at) WHERE expires_at IS NOT NULL;
+CREATE INDEX runs_failed ON runs (finished_at, id) WHERE state = 'failed';
+CREATE INDEX runs_finished ON runs (shard, finished_at, id) WHERE finished_at IS NOT NULL;
+CREATE INDEX runs_not_before ON runs (not_before) WHERE not_before IS NOT NULL;
+CREATE INDEX runs_open ON runs (accepted_at, id) WHERE finished_at IS NULL;
+CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS NOT NULL AND finished_at IS NULL;
+CREATE INDEX runs_owner ON runs ((owner || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+CREATE INDEX runs_paused ON runs (shard) WHERE paused_at IS NOT NULL;
+CREATE INDEX runs_project ON runs ((project || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
+CREATE INDEX runs_times ON runs (workflow, logical_time, accepted_at);
+CREATE INDEX runs_with_site ON runs (shard) WHERE finished_at IS NULL AND site IS NOT NULL;
+CREATE INDEX runs_workflow ON runs ((workflow || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+
+ALTER TABLE tasks RENAME TO old_tasks;
+CREATE TABLE tasks (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    name TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    scheduling_key TEXT NOT NULL,
+    workflow TEXT NOT NULL,
+    spec TEXT NOT NULL,
+    templated BOOLEAN NOT NULL,
+    policy TEXT NOT NULL,
+    groups TEXT DEFAULT '[]' NOT NULL,
+    priority SMALLINT NOT NULL,
+    slots INTEGER NOT NULL,
+    deadline_at BIGINT NOT NULL,
+    fanout INTEGER NOT NULL,
+    state TEXT NOT NULL,
+    unmet_needs INTEGER NOT NULL,
+    level SMALLINT NOT NULL,
+    minus_path_s DOUBLE NOT NULL,
+    ready_at BIGINT,
+    queued_at BIGINT,
+    due_at BIGINT,
+    attempt INTEGER NOT NULL,
+    tries INTEGER NOT NULL,
+    requeues INTEGER NOT NULL,
+    worker TEXT,
+    instance_id TEXT,
+    dispatched_at BIGINT,
+    started_at BIGINT,
+    finished_at BIGINT,
+    cause TEXT,
+    message TEXT,
+    exit_code INTEGER,
+    output TEXT,
+    project TEXT DEFAULT 'default' NOT NULL,
+    join_verdicts SMALLINT,
+    excused BOOLEAN,
+    parent INTEGER,
+    flags SMALLINT DEFAULT 0 NOT NULL,
+    wait_type TEXT,
+    wait_state TEXT,
+    files TEXT,
+    cache_miss TEXT,
+    partial_output_dir TEXT,
+    partial_output_host TEXT,
+    job_id TEXT,
+    node TEXT,
+    in_pilot BOOLEAN,
+    auto_memory_bytes BIGINT,
+    named_pool TEXT,
+    changed BIGINT,
+    owner TEXT NOT NULL,
+    PRIMARY KEY (run, n),
+    CONSTRAINT tasks_state_check CHECK (state = 'waiting' OR state = 'ready' OR state = 'dispatched' OR state = 'queued' OR state = 'running' OR state = 'suspended' OR state = 'unreachable' OR state = 'cancelling' OR state = 'deferred' OR state = 'succeeded' OR state = 'failed' OR state = 'cancelled' OR state = 'expired' OR state = 'skipped' OR state = 'upstream_failed'),
+    CONSTRAINT tasks_kind_check CHECK (kind = 'env' OR kind = 'stage' OR kind = 'job' OR kind = 'call' OR kind = 'switch' OR kind = 'approve' OR kind = 'wait' OR kind = 'driver'),
+    CONSTRAINT tasks_wait_type_check CHECK (wait_type = 'awaits' OR wait_type = 'approval' OR wait_type = 'cache' OR wait_type = 'files' OR wait_type = 'callback' OR wait_type = 'calls' OR wait_type = 'driver'),
+    CONSTRAINT tasks_shard_check CHECK (shard BETWEEN 0 AND 1023),
+    CONSTRAINT tasks_priority_check CHECK (priority BETWEEN 0 AND 9),
+    CONSTRAINT tasks_level_check CHECK (level BETWEEN 0 AND 9),
+    CONSTRAINT tasks_slots_check CHECK (slots BETWEEN 1 AND 2147483647),
+    CONSTRAINT tasks_n_check CHECK (n BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_fanout_check CHECK (fanout BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_unmet_needs_check CHECK (unmet_needs BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_attempt_check CHECK (attempt BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_tries_check CHECK (tries BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_flags_check CHECK (flags BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_minus_path_s_check CHECK (minus_path_s <= 0)
+);
+INSERT INTO tasks (
+    run, n, shard, name, kind, scheduling_key, workflow, spec, templated, policy, groups, priority, slots,
+    deadline_at, fanout, state, unmet_needs, level, minus_path_s, ready_at, queued_at, due_at, attempt, tries,
+    requeues, worker, instance_id, dispatched_at, started_at, finished_at, cause, message, exit_code, output,
+    project, join_verdicts, excused, parent, flags, wait_type, wait_state, files, cache_miss, partial_output_dir,
+    partial_output_host, job_id, node, in_pilot, auto_memory_bytes, named_pool, changed, owner
+)
+SELECT
+    run, n, shard, name, kind, scheduling_key, workflow, spec, templated, policy, groups, priority, slots,
+    deadline_at, fanout, state, unmet_needs, level, minus_path_s, ready_at, queued_at, due_at, attempt, tries,
+    requeues, worker, instance_id, dispatched_at, started_at, finished_at, cause, message, exit_code, output,
+    project, join_verdicts, excused, parent, flags, wait_type, wait_state, files, cache_miss, partial_output_dir,
+    partial_output_host, job_id, node, in_pilot, auto_memory_bytes, named_pool, changed, owner
+FROM old_tasks;
+DROP TABLE old_tasks;
+CREATE INDEX tasks_ageing ON tasks ((ready_at - CAST(priority + level AS BIGINT) * 600000000)) WHERE state = 'ready' AND level > 0 AND priority + level > 7;
+CREATE INDEX tasks_delayed ON tasks (run, due_at) WHERE (state = 'deferred' OR (state = 'waiting' AND due_at IS NOT NULL));
+CREATE INDEX tasks_due ON tasks (due_at) WHERE due_at IS NOT NULL;
+CREATE INDEX tasks_failed ON tasks (finished_at) WHERE state = 'failed';
+CREATE INDEX tasks_held ON tasks (run, groups, n) WHERE state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL;
+CREATE INDEX tasks_in_flight ON tasks (shard) WHERE state IN ('dispatched', 'queued', 'running', 'suspended', 'unreachable', 'cancelling');
+CREATE INDEX tasks_late ON tasks (deadline_at) WHERE deadline_at < 253370764800000000 AND finished_at IS NULL;
+CREATE INDEX tasks_ready ON tasks (shard, scheduling_key, level, deadline_at, queued_at, minus_path_s, ready_at, (substr(run, 6) || substr(run, 1, 5)), n) WHERE state = 'ready';
+CREATE INDEX tasks_unsuccessful ON tasks (run, state, cause) WHERE finished_at IS NOT NULL AND state <> 'succeeded';
