@@ -23,6 +23,7 @@ from warrener.api.runs import RunRequest
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.sync_client import Run
 from warrener.client.workflow_files import LoadedWorkflow
+from warrener.core.cpu_limit import get_thread_cpu_s
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import describe_value, format_name, suggest_name
@@ -160,6 +161,8 @@ def _parse_cell(spec: ParamSpec, cell: str) -> Json:
 
 _MAX_BATCH_CHARS = 256 * 1024
 """The maximum total length of the parameters of all runs in one request."""
+_MAX_BATCH_PLANNING_S = 1.0
+"""The CPU time that the gateway may need to plan the runs of one request, as measured while validating the rows."""
 _PROGRESS_INTERVAL_S = 5.0
 
 
@@ -182,7 +185,10 @@ class ParameterSweep:
         Raises:
             InvalidRequestError: If any row is invalid. In that case, nothing is submitted.
         """
+        started_s = get_thread_cpu_s()
         rows = self._validate_rows()
+        row_s = max(get_thread_cpu_s() - started_s, 1e-6) / rows
+        batch_size = max(1, min(MAX_PAGE_SIZE, int(_MAX_BATCH_PLANNING_S / row_s)))
         summary = _SweepSummary(as_json=as_json)
         progress = _SweepProgressPrinter(f"submitted {{:,}} of {rows:,} rows")
         try:
@@ -193,7 +199,7 @@ class ParameterSweep:
                     project=self.run.project,
                     on_progress=print_stderr,
                 )
-                for batch in self._build_batches():
+                for batch in self._build_batches(batch_size):
                     summary.add(client.submit_many(definition, batch, owner=self.owner))
                     progress.report(summary.runs)
         except (WarrenerError, KeyboardInterrupt):
@@ -233,13 +239,13 @@ class ParameterSweep:
             return list(error.problems)
         return []
 
-    def _build_batches(self) -> Iterator[list[RunRequest]]:
+    def _build_batches(self, batch_size: int) -> Iterator[list[RunRequest]]:
         runs = (
             self.run.model_copy(update={"params": row.params, "key": self._build_run_key(row.params)})
             for row in self._read_rows()
         )
         return split_into_batches(
-            runs, lambda run: len(dump_json(run.params)), max_items=MAX_PAGE_SIZE, max_size=_MAX_BATCH_CHARS
+            runs, lambda run: len(dump_json(run.params)), max_items=batch_size, max_size=_MAX_BATCH_CHARS
         )
 
     def _build_run_key(self, params: Mapping[str, Json]) -> str:

@@ -126,7 +126,7 @@ class PipelineDriver(RunDriver):
 def test_failure_stops_exactly_the_jobs_that_need_it(case: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = Random(f"{SEED} {case}")
     monkeypatch.setattr(maps, "_BUILD_STEPS", [10, 500][case % 2])
-    monkeypatch.setattr(maps, "_COST_PER_BUILD_STEP", 10**12)  # A list then takes a tick for each `_BUILD_STEPS`.
+    monkeypatch.setattr(maps, "_MAX_BUILD_STEPS", 1)  # A list then takes a tick for each `_BUILD_STEPS`.
     project = Project(rng)
     driver, bad = PipelineDriver(project, rng, tasks=TASKS), rng.choice([*project.needs][:15])
     stopped = {name for name, needs in project.needs.items() if bad in {name, *needs}}
