@@ -252,6 +252,8 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     if is_checked and row.wait_state.input_digest is None and parse_task_files(earlier.files).input_digest:
         request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
     else:
+        if TaskFlag.TEMPORARY_DELETED in earlier.flags:
+            tick.tasks.set_flag(row, TaskFlag.TEMPORARY_DELETED)
         is_announced = _has_same_definition(tick, row, earlier)
         succeed_from_cache(tick, row, _build_hit(earlier), is_announced=is_announced)
     return False

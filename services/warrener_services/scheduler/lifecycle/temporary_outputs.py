@@ -45,8 +45,10 @@ def delete_temporary_outputs(tick: Tick, finished: Sequence[TaskRow]) -> None:
             if TaskFlag.TEMPORARY_DELETED not in producer.flags and not runs[row.run].is_needed(producer):
                 tick.tasks.set_flag(producer, TaskFlag.TEMPORARY_DELETED)
                 manifest = parse_task_files(producer.files).outputs
-                # If both results are cached, the run that computed them has deleted the files.
-                if manifest and (runs[row.run].has_run(producer) or runs[row.run].has_run(row)):
+                # If both results are cached, the run that computed them has deleted the files. A linked run also
+                # deletes those that an earlier run of its chain has kept.
+                files = runs[row.run]
+                if manifest and (files.run.continues or files.has_run(producer) or files.has_run(row)):
                     _start_deleting(tick, producer, manifest)
 
 
