@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -85,6 +86,15 @@ class Pipelines(CacheHarness):
     def begin_rerun(self, *tasks: str) -> Pipelines:
         self.last_run = self.rerun(self.last_run, *tasks)
         return self
+
+    def follow_advice(self, rng: Random | None = None) -> list[str]:
+        """While outputs have come out differently, rerun as the messages say. Return the jobs that ran."""
+        executed = []
+        for _ in range(5):
+            messages = " ".join(view.message or "" for view in self.list_views(self.last_run).values())
+            if names := re.findall(r"came out differently .*? --from '(.*?)'`", messages):
+                executed += self.begin_rerun(*sorted({*names})).complete(rng)
+        return executed
 
     def list_outputs(self) -> dict[str, Path]:
         """Return where the store keeps each output of the last run, or would if it had not been deleted."""
@@ -225,6 +235,16 @@ def test_the_next_run_takes_a_kept_file_and_deletes_it(harness: Pipelines) -> No
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
 
 
+@pytest.mark.slow
+def test_skipping_a_failed_reader_deletes_only_the_file_that_was_kept(harness: Pipelines) -> None:
+    harness.failing = {"sort[B]"}
+    harness.begin(chain()).complete()
+    harness.last_run = harness.skip_failed(harness.last_run, "sort[B]")
+    assert harness.complete() == []
+    assert harness.list_files() == ["sorted/A", "stats/A", "stats/B"]
+    assert [name for name in harness.get_states(harness.last_run) if "[delete]" in name] == ["align[B][delete][]"]
+
+
 def test_deletion_does_not_hold_up_a_run_if_the_target_has_lost_its_workers(harness: Pipelines) -> None:
     remote = FakeWorker("remote", TaskKind.JOB)
     remote.apps = ["hpc"]
@@ -298,7 +318,7 @@ def test_lost_output_of_an_uncached_task_fails_its_reader_with_what_to_rerun(har
     assert (harness.complete(), harness.state) == ([], "failed")
     assert harness.list_views(harness.last_run)["use"].message == (
         "a of make is missing or damaged, and that task is not cached; "
-        f"to create it again, use `warrener rerun {harness.last_run} --from 'make'`"
+        f"when the run has ended, use `warrener rerun {harness.last_run} --from 'make'`"
     )
     assert (harness.begin_rerun("make").complete(), harness.state) == (["make", "use"], "succeeded")
 
@@ -329,10 +349,12 @@ def test_a_run_that_is_cancelled_while_it_recreates_a_file_can_be_resumed(harnes
 
 
 @pytest.mark.slow
-def test_cache_hits_run_again_if_the_producer_is_not_deterministic(harness: Pipelines) -> None:
+def test_producer_that_is_not_deterministic_fails_the_run_with_the_command_that_repairs_it(harness: Pipelines) -> None:
     harness.random = {"align"}
     harness.begin(chain()).complete()
-    assert {"stats[A]", "stats[B]"} <= {*harness.begin(chain(sort=EDITED)).complete()}
+    harness.begin(chain(sort=EDITED)).complete()
+    assert harness.state == "failed"
+    assert {"stats[A]", "stats[B]"} <= {*harness.follow_advice()}
     sort, stats = (json.loads(harness.list_outputs()[f"{name}/A"].read_text()) for name in ("sorted", "stats"))
     assert sort["inputs"] == stats["inputs"]
     assert (harness.state, harness.list_files()) == ("succeeded", RESULTS)
@@ -453,6 +475,7 @@ def test_random_pipelines_and_edits_give_the_results_of_a_fresh_run(index: int, 
             if not harness.random:
                 assert len(executed) == len({*executed})
                 assert edit == "rerun" or executed == sorted(n for n, task in predicted.items() if task.action == "run")
+        harness.follow_advice(rng)
         assert_fresh(harness, tasks)
     assert harness.begin(tasks).complete(rng) == []
     assert_fresh(harness, tasks)
@@ -490,6 +513,7 @@ def test_commands_and_faults_at_any_moment_leave_no_task_waiting_for_a_helper(in
     harness.complete(rng)
     if harness.state != "succeeded":  # `--from` leaves the other cancelled tasks.
         harness.begin_rerun().complete(rng)
+    harness.follow_advice(rng)
     harness.check_invariants()
     assert_fresh(harness, tasks)
 
