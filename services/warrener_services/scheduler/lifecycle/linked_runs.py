@@ -125,10 +125,12 @@ def check_selected(tick: Tick, row: TaskRow) -> bool:
         _inherit_failure(tick, row, earlier)
         return False
     is_new_or_item = not history.rows or row.parent is not None  # An item may be for a new file, for example.
-    if (is_new_or_item and run.rerun_mode != RerunMode.ONLY) or (row.for_each and _may_have_forced_items(tick, row)):
-        return True
-    _leave_out(tick, row)
-    return False
+    may_run = is_new_or_item and run.rerun_mode != RerunMode.ONLY
+    if row.for_each and not may_run:
+        may_run = _may_have_forced_items(tick, row)
+    if not may_run:
+        _leave_out(tick, row)
+    return may_run
 
 
 def _may_have_forced_items(tick: Tick, row: TaskRow) -> bool:
