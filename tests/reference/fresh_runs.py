@@ -10,19 +10,19 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from functools import partial
 from random import Random
 from typing import Any
 
 from tests.reference.cluster import Cluster
 from tests.support.scheduler_harness import FakeWorker, call, submit_run
-from warrener.core.errors import FailureCause
+from warrener.core.errors import FailureCause, InvalidRequestError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
 from warrener.events.journal import open_journal, publish_event
+from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
@@ -129,11 +129,12 @@ class Execution:
 
     def rerun(self, tasks: list[str]) -> bool:
         """Continue the finished run, and return whether that was possible."""
-        send = partial(self.cluster.request, "POST", f"/runs/{self.run}/rerun", {"tasks": tasks}, lambda _: None)
-        response = self.cluster.run_until_complete(send)
-        if response.is_success:
-            self.run = response.json()["id"]
-        return response.is_success
+        try:
+            self.run = self.cluster.request_rerun(self.run, *tasks)
+        except InvalidRequestError:
+            return False
+        self.cluster.settle(SchedulerWakeupMessage(shards=[*self.cluster.epochs]))
+        return True
 
     def _perform(self, dispatch: Dispatch) -> Any:
         name, args = dispatch.task_name, dispatch.body.get("args", {})

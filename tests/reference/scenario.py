@@ -427,7 +427,8 @@ class Scenario:
             elif event.state == "succeeded" and event.task:
                 run = self._locate(event.run)
                 run.planned_id = event.run
-                run.reusable.add(event.task)
+                if not run.is_overridden:  # A later rerun compares what `--only` has kept, and may repeat it.
+                    run.reusable.add(event.task)
             elif event.message and not event.message.startswith("injected"):
                 run = self._locate(event.run)
                 self._note(f"    {run.name}/{event.task} is {event.state}: {event.message}")

@@ -217,6 +217,14 @@ CHAINS: dict[str, tuple[dict[str, Any], list[Step]]] = {
         ALLOWED,
         [Step("run", "a b c", "failed", failing="a c"), Step("rerun", "c"), Step("from a", "a b")],
     ),
+    "task that may fail is left out": (
+        {"tasks": {"a": call(), "b": call(needs=["a"], allow_failure=True)}},
+        [Step("run", "a", "failed", failing="a"), Step("only a", "a", "failed"), Step("rerun", "b")],
+    ),
+    "item that may fail is left out": (
+        {"tasks": {"m": call(for_each={"over": [1, 2], "max_parallel": 1, "tolerate": 1})}},
+        [Step("run", "m[0]", "cancelled", cancel_at="m[0]"), Step("only m[0]", "m[0]", "failed")],
+    ),
     "handled failure before any": (with_handler("any"), [FAILURE_IS_HANDLED, Step("rerun", "other")]),
     "handled failure before all_done": (with_handler("all_done"), [FAILURE_IS_HANDLED, Step("rerun", "other")]),
     "handled task is repeated alone": (
@@ -287,6 +295,16 @@ def test_task_reads_the_output_that_a_user_has_given_to_a_failed_task() -> None:
     driver.succeed("d")
     driver.skip_failed("a", succeeded=True, output=[7])
     assert driver.get_dispatch("b").body["args"] == {"x": [7]}
+
+
+def test_outputs_of_reused_and_skipped_items_keep_their_order() -> None:
+    reader = call(args={"x": "{{ tasks.m.output }}"})
+    driver = RunDriver(tasks={"m": call(for_each=[1, 2, 3], when="item != 2"), "z": reader})
+    driver.succeed("m[0]", output=10)
+    driver.succeed("m[2]", output=30)
+    driver.fail("z")
+    driver.rerun()
+    assert driver.get_dispatch("z").body["args"] == {"x": [10, None, 30]}
 
 
 def test_repeating_one_item_recomputes_the_result_of_its_map() -> None:
