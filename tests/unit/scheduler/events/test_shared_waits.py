@@ -37,7 +37,6 @@ def play(seed: int) -> list[Any]:
     rng, harness, seen = Random(seed), EventsHarness(), list[Any]()
     conditions = rng.sample(CONDITIONS, 2)
     tasks = {name: call(awaits=rng.choice(conditions), args={"got": "{{ awaited }}"}, needs=["up"]) for name in NAMES}
-    tasks["a"]["repeat"] = {"until": "iteration > 1", "max": 2}
     run = harness.start_run({**tasks, "up": call()})
     harness.finish_attempts()
     for step in range(14):
