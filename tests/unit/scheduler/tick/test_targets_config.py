@@ -12,9 +12,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
-from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.configuration import ConfigFileRow
-from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import RunSubmission
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
@@ -37,19 +35,6 @@ def complete_job(harness: SchedulerHarness, worker: FakeWorker, name: str, outpu
     harness.deliver(
         worker.report(harness.grant(worker, harness.last_dispatch(name)), AttemptOutcome.SUCCEEDED, output=output)
     )
-
-
-def send_command(harness: SchedulerHarness, run: RunId, what: CommandAction, **detail: Any) -> str | None:
-    """Send a run command, and return the problem recorded in its audit entry, if any."""
-    harness.transact(
-        lambda tx: tx.write(
-            ChangeSet(
-                commands=RunCommandChanges(new=[NewRunCommand(run, what, harness.now, None, json.dumps(detail), "me")])
-            )
-        )
-    )
-    harness.advance(seconds=2)
-    return harness.transact(lambda tx: tx.commands.list_audit_entries(run))[-1].problem
 
 
 def test_submission_by_message_is_rejected_for_unknown_target(harness: SchedulerHarness) -> None:
