@@ -42,5 +42,5 @@ async def test_run_with_invalid_values_is_failed_and_can_be_read_again(store: St
     assert (run.state, run.unfinished, run.failed, run.cancelled) == ("failed", 0, 1, 1)
     rows = await store.read(lambda tx: tx.tasks.list_by_run(RUN.id))
     assert [(row.state, row.message) for row in rows] == [("succeeded", None), ("failed", "why"), ("cancelled", "why")]
-    [item], _ = await store.read(lambda tx: tx.events.list_inbox_items(5))
-    assert (item.type, item.subject) == ("task_ended", f"{RUN.id}/1")
+    items, _ = await store.read(lambda tx: tx.events.list_inbox_items(5))
+    assert sorted(item.subject for item in items) == [f"{RUN.id}/1", f"{RUN.id}/2"]

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Text, case, cast, func, insert, literal, or_, select, update
+from sqlalchemy import ColumnElement, Text, case, cast, func, insert, literal, select, update
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
@@ -91,13 +91,13 @@ class RunAbortQueries(BaseQueries):
 
     def _end_tasks(self, run: RunId, message: str, now: datetime) -> None:
         # The event processor closes the waits of these tasks, and hands their cache keys to other tasks.
-        may_use_events = or_(tasks.c.wait_state.is_not(None), tasks.c.policy.contains("uses_events"))
+        # It is told about all of them, because their policies may not show which ones it knows.
         items = select(
             literal(EventProcessorInboxType.TASK_ENDED.value, Text),
             tasks.c.run + "/" + cast(tasks.c.n, Text),
             literal("", Text),
             literal(now, inbox_items.c.at.type),
-        ).where(tasks.c.run == run, _IS_UNFINISHED, may_use_events)
+        ).where(tasks.c.run == run, _IS_UNFINISHED)
         self._connection.execute(insert(inbox_items).from_select(["type", "subject", "body", "at"], items))
 
         first = self._connection.scalar(select(func.min(tasks.c.n)).where(tasks.c.run == run, _IS_UNFINISHED))

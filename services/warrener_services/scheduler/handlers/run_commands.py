@@ -290,6 +290,9 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
 
 def _handle_announce_end(tick: Tick, run: RunRow, _: RunCommand) -> bool:
     """Do what follows the end of a run that `ErrorGuard` has failed outside of a tick."""
+    for row in tick.tx.tasks.list_by_run(run.id):
+        if row.finished_at == run.finished_at:
+            tick.outbox.add_task_event(row)
     tick.runs.announce_end(run)
     return True
 

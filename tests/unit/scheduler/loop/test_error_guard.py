@@ -43,7 +43,11 @@ def test_third_error_fails_the_run_with_an_alert(
         f"the scheduler could not process the run (KeyError: 'bug'); `warrener rerun {run}` continues it"
     )
     assert list_alerts(harness) == [("task-failed", run)]
-    assert (harness.events[-1].run, harness.events[-1].state) == (run, "failed")
+    assert [(event.task, event.state) for event in harness.events[-3:]] == [
+        (None, "failed"),
+        ("a", "failed"),
+        ("b", "cancelled"),
+    ]
     harness.check_invariants()
 
 
