@@ -34,7 +34,7 @@ async def test_run_with_invalid_values_is_failed_and_can_be_read_again(store: St
     def abort(tx: Transaction) -> tuple[bool, bool, bool]:
         assert tx.aborts.get_shards([RUN.id]) == {RUN.id: RUN.shard}
         aborted = tx.aborts.fail(RUN.id, "why", NOW)
-        return aborted is not None, tx.aborts.delete_pending_work(RUN.id), tx.aborts.clear_invalid_values(RUN.id, "why")
+        return aborted is not None, tx.aborts.delete_pending_work(RUN.id), tx.aborts.clear_invalid_values(RUN.id)
 
     assert await store.transact(abort) == (True, False, True)
     assert await store.transact(abort) == (False, False, False)

@@ -66,10 +66,10 @@ class RunAbortQueries(BaseQueries):
         """Delete the commands and wakeups of a run, and return whether it had any."""
         return sum(self._delete(table, table.c.run == run) for table in (run_commands, wakeups)) > 0
 
-    def clear_invalid_values(self, run: RunId, message: str) -> bool:
+    def clear_invalid_values(self, run: RunId) -> bool:
         """Replace the values of a run's tasks that cannot be decoded, and return whether there were any.
 
-        Otherwise the run could be neither shown nor continued. A task that had succeeded fails, to be repeated.
+        Otherwise the run could be neither shown nor continued.
         """
         has_invalid_values = False
         for name, (parse, replacement) in _ENCODED_COLUMNS.items():
@@ -80,14 +80,8 @@ class RunAbortQueries(BaseQueries):
                     parse(value)
                 except ValueError:
                     has_invalid_values = True
-                    self._fail_succeeded_tasks(run, column == value, message)
                     self._update_tasks(run, column == value, **{name: replacement})
         return has_invalid_values
-
-    def _fail_succeeded_tasks(self, run: RunId, condition: ColumnElement[bool], message: str) -> None:
-        condition &= tasks.c.state == TaskState.SUCCEEDED
-        count = self._update_tasks(run, condition, state=TaskState.FAILED, cause=FailureCause.ERROR, message=message)
-        self._connection.execute(update(runs).where(runs.c.id == run).values(failed=runs.c.failed + count))
 
     def _end_tasks(self, run: RunId, message: str, now: datetime) -> None:
         # The event processor closes the waits of these tasks, and hands their cache keys to other tasks.

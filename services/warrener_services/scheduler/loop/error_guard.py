@@ -155,7 +155,7 @@ def _abort_run(run: RunId, reason: str, epochs: Mapping[int, int], now: datetime
     message = f"the scheduler could not process the run ({reason}); `warrener rerun {run}` continues it"
     aborted = tx.aborts.fail(run, message, now)
     had_work = tx.aborts.delete_pending_work(run)
-    had_invalid_values = tx.aborts.clear_invalid_values(run, message)
+    had_invalid_values = tx.aborts.clear_invalid_values(run)
     if aborted is not None:
         changes = ChangeSet(alerts=[(build_run_aborted_alert(run, aborted, message), now)])
         changes.commands.new.append(NewRunCommand(run, "announce_end", now))
