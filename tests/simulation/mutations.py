@@ -131,11 +131,11 @@ def _accept_forged_reports() -> Sequence[Patch]:
     return [(reports, "verify_attempt_token", lambda *_: True)]
 
 
-def _trust_every_row() -> Sequence[Patch]:
-    """Use the rows in the store without validating them."""
-    from warrener_services.scheduler.state import scheduler_state
+def _blame_no_run() -> Sequence[Patch]:
+    """Never attribute an exception to a run, so that a corrupted row keeps stopping the scheduler."""
+    from warrener_services.scheduler.loop import error_guard
 
-    return [(scheduler_state, "find_row_fault", lambda row: None)]
+    return [(error_guard, "_iter_runs", lambda _: ())]
 
 
 def _catch_exceptions_only() -> Sequence[Patch]:
@@ -231,7 +231,7 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "succeed-on-lease-expiry": _succeed_on_lease_expiry,
     "skip-the-schedulers-fence": _skip_the_schedulers_fence,
     "accept-forged-reports": _accept_forged_reports,
-    "trust-every-row": _trust_every_row,
+    "blame-no-run": _blame_no_run,
     "catch-exceptions-only": _catch_exceptions_only,
     "skip-approvals": _skip_approvals,
     "throttle-nothing": _throttle_nothing,
