@@ -65,7 +65,7 @@ async def test_invalid_page_parameter_is_rejected_by_name(client: AsyncClient, r
 
 
 async def test_reading_task_or_its_log_loads_no_other_task(client: AsyncClient, run: RunId) -> None:
-    with patch.object(queries, "_to_task_row", wraps=queries._to_task_row) as read:
+    with patch.object(queries, "_decode_columns", wraps=queries._decode_columns) as read:
         assert (await client.get_task(run, "last")).needs == ["m"]
         await client.get_log_page(run, "last")
     assert [call.args[0].name for call in read.call_args_list] == ["last", "last"]
