@@ -282,7 +282,8 @@ class CircuitBreakerView(ResponseModel):
 
 
 def _validate_state(name: str) -> str:
-    if name not in (known := sorted({*TaskState, *RunState, DATA_EVENT_STATE})):
+    known = sorted({*TaskState, *RunState, DATA_EVENT_STATE})
+    if name not in known:
         raise ValueError(f"expected one of {', '.join(known)}")
     return name
 

@@ -62,7 +62,8 @@ class MemoryQueue:
 
     def is_full_for(self, message: Message) -> bool:
         """Return whether adding the message would exceed the queue's maximum length or size."""
-        max_length, max_bytes = self.declared.max_length, self.declared.max_bytes
+        max_length = self.declared.max_length
+        max_bytes = self.declared.max_bytes
         too_long = max_length is not None and self._length >= max_length
         return too_long or (max_bytes is not None and self._bytes + len(message.body) > max_bytes)
 

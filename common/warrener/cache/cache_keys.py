@@ -59,7 +59,8 @@ _PART_BY_FIELD = {
     "input_mode": "working directory",
 }
 """The part that each field of a spec belongs to. All other fields belong to the command."""
-_FILE_PREFIX, _UPSTREAM_PREFIX = "file:", "needs:"
+_FILE_PREFIX = "file:"
+_UPSTREAM_PREFIX = "needs:"
 _MAX_KEY_LENGTH = 2_000
 _MAX_NAMED_CHANGES = 3
 _dump_sorted = json.JSONEncoder(sort_keys=True).encode
@@ -131,7 +132,8 @@ def compute_cache_key(
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if an explicit key does not render to a usable value.
     """
-    cache, context = unresolved_spec["data"]["cache"], build_context(unresolved_spec, results)
+    cache = unresolved_spec["data"]["cache"]
+    context = build_context(unresolved_spec, results)
     is_function_job = "function" in body and unresolved_spec["kind"] == TaskKind.JOB
     if cache["key"] == "auto":
         if "reads_resources" in unresolved_spec:
@@ -152,7 +154,8 @@ def compute_cache_key(
     values["cache version"] = cache["version"]
     parts = {name: _compute_digest(value)[:32] for name, value in values.items() if value is not None}
     has_inputs = cache["key"] == "auto" or is_function_job
-    task_id, directory = compute_task_id(unresolved_spec, run), None if has_inputs else body.get("directory")
+    task_id = compute_task_id(unresolved_spec, run)
+    directory = None if has_inputs else body.get("directory")
     scopes: dict[str, Json] = {
         "project": [],
         "owner": [run.owner],

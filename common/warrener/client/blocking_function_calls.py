@@ -28,7 +28,8 @@ class FunctionCallThread:
 
     def __init__(self, create_client: Callable[[], AsyncClient]) -> None:
         self._create_client = create_client
-        self._lock, self._is_closed = Lock(), False
+        self._lock = Lock()
+        self._is_closed = False
         self._start()
 
     def _start(self) -> None:

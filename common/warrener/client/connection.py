@@ -35,8 +35,11 @@ class GatewayConnection(ABC):
 
     def __init__(self, address: GatewayAddress, overload_timeout_s: float, on_busy: BusyCallback | None) -> None:
         address.check_host()
-        self._address, self._overload_timeout_s, self._on_busy = address, overload_timeout_s, on_busy
-        self._configured_address, self._session = address, address.session
+        self._address = address
+        self._overload_timeout_s = overload_timeout_s
+        self._on_busy = on_busy
+        self._configured_address = address
+        self._session = address.session
         self.configuration = address.configuration
         self._local_gateway: str | None = None
         self._has_fleet_gateway = self._is_closed = False
@@ -79,7 +82,8 @@ class GatewayConnection(ABC):
 
     async def send(self, request: HttpRequest) -> Json:
         """Send a request, with retries, and return the body of the response."""
-        check_no_token(content := request.content, self.token)
+        content = request.content
+        check_no_token(content, self.token)
         retrier = RequestRetrier(request, self._overload_timeout_s)
         if self._session is not None and self._session.is_automatic and request.needs_scheduler:
             self._session.require_scheduler()
@@ -149,7 +153,8 @@ class GatewayConnection(ABC):
         if self._session is None:
             gateway = self._configured_address.find_moved_socket()
             if gateway is None and self._local_gateway is not None:
-                self._address, self._local_gateway = self._configured_address, None
+                self._address = self._configured_address
+                self._local_gateway = None
         else:
             gateway = self._session.live_gateway or await self.run_blocking(self._session.get_gateway)
         if gateway is not None and gateway != self._local_gateway:

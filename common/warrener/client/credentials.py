@@ -39,7 +39,8 @@ def load_credential(gateway_url: str) -> StoredCredential | None:
     """
     try:
         path = get_credential_path(gateway_url)
-        content, is_exposed = path.read_bytes(), is_readable_by_others(path)
+        content = path.read_bytes()
+        is_exposed = is_readable_by_others(path)
     except (OSError, RuntimeError):  # The user of a container may have no home directory.
         return None
     if is_exposed:

@@ -45,7 +45,8 @@ def compute_fingerprint(environment: Mapping[str, str], *arguments: object) -> s
 
 def list_installation_times() -> list[int]:
     """Return timestamps that change when a package is installed or removed, or a checkout of Warrener is edited."""
-    times, directories = [], [*map(Path, (*site.getsitepackages(), site.getusersitepackages()))]
+    times = []
+    directories = [*map(Path, (*site.getsitepackages(), site.getusersitepackages()))]
     for directory in directories:
         with suppress(OSError):
             times.append(directory.stat().st_mtime_ns)

@@ -69,7 +69,8 @@ class RemoteFunction:
             fields = FieldBuilder(function.settings, {}, id).build_call_fields(function.__name__)
         else:
             raise TypeError(f"{function!r} has no worker; use @task(worker=…), or call it with warrener.Executor")
-        name, call = fields["call"]["function"], fields["call"] | {"args": "{{ params.args }}"}
+        name = fields["call"]["function"]
+        call = fields["call"] | {"args": "{{ params.args }}"}
         call |= {"once": True} if once else {}
         text = json.dumps(
             {key: value for key, value in (task or {}).items() if value is not None}, default=timedelta.total_seconds
@@ -148,7 +149,10 @@ class FunctionCallManager:
         `is_local` returns whether the server is the user's own, whose pickles may be loaded.
         """
         self._is_local = is_local
-        self._send, self._batcher, self._owner, self._overload_timeout_s = send, batcher, owner, overload_timeout_s
+        self._send = send
+        self._batcher = batcher
+        self._owner = owner
+        self._overload_timeout_s = overload_timeout_s
         self._active_calls: set[asyncio.Task[Any]] = set()
         self._result_futures: dict[str, asyncio.Future[RunResult]] = {}
         """The future of each accepted call, by run ID."""
@@ -250,7 +254,8 @@ class FunctionCallManager:
             for run in runs:
                 del self._unpolled[run]
             wait_s = requests.LONG_POLL_S if len(self._poll_tasks) < _MAX_POLLS - 1 else _SHORT_POLL_S
-            self._poll_tasks.add(poll_task := asyncio.create_task(self._poll_results(runs, wait_s)))
+            poll_task = asyncio.create_task(self._poll_results(runs, wait_s))
+            self._poll_tasks.add(poll_task)
             poll_task.add_done_callback(self._poll_tasks.discard)
             poll_task.add_done_callback(lambda _: self._start_polls())
 

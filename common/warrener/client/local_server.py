@@ -52,7 +52,8 @@ from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, 
 
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
 """With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports."""
-_MAX_STARTS, _START_WINDOW_S = 5, 60.0
+_MAX_STARTS = 5
+_START_WINDOW_S = 60.0
 _MAX_LOG_BYTES = 10 * 1024 * 1024
 _LOG_TAIL_BYTES = 1500
 _UI_LOG = "ui.log"
@@ -106,8 +107,11 @@ class LocalServerSession:
             read_only: Whether the client needs neither the scheduler nor the workers.
             slots: The least number of slots, unless the workers are already running.
         """
-        self.configuration, self._directory = configuration, directory
-        self._creates_state, self._read_only, self._slots = creates_state, read_only, slots
+        self.configuration = configuration
+        self._directory = directory
+        self._creates_state = creates_state
+        self._read_only = read_only
+        self._slots = slots
         self.is_automatic = not creates_state
         self._has_workflow = self._submits = False
         self.on_interrupted_runs: Callable[[], None] = lambda: None
@@ -123,7 +127,8 @@ class LocalServerSession:
         self._envs: dict[str, dict[str, str]] = {}
         """The versions of this process's environment that the server has received, by their IDs."""
         self._start_times_s: list[float] = []
-        self._lock, self._pid = threading.RLock(), os.getpid()
+        self._lock = threading.RLock()
+        self._pid = os.getpid()
 
     @property
     def is_embedded(self) -> bool:
@@ -149,7 +154,8 @@ class LocalServerSession:
 
     def expect_submission(self) -> None:
         """From now on, require a scheduler whose default target is the configured one, if any."""
-        self._read_only, self._submits = False, True
+        self._read_only = False
+        self._submits = True
         if self.configuration.get("target") and self.live_gateway:
             self._check_default_target()
 
@@ -182,7 +188,8 @@ class LocalServerSession:
                 return None
             env_id = next((key for key, known in reversed(self._envs.items()) if known == variables), None)
             if env_id is None:
-                self._envs[env_id := os.urandom(16).hex()] = variables
+                env_id = os.urandom(16).hex()
+                self._envs[env_id] = variables
                 self._connection.send(env_id=env_id, env=variables)
             return env_id
 
@@ -323,7 +330,8 @@ class LocalServerSession:
         return state / states.SERVER_LOG
 
     def _disconnect(self) -> None:
-        connection, process = self._connection, self._process
+        connection = self._connection
+        process = self._process
         self._connection = self._process = self._gateway = None
         if connection is not None:
             connection.socket.close()
@@ -336,15 +344,18 @@ class LocalServerSession:
         elif not os.access(state / states.SERVER_LOCK, os.W_OK):
             return False
         with states.hold_start_lock(state):
-            found, process = states.connect_to_server(state), None
+            found = states.connect_to_server(state)
+            process = None
             if found is not None and found[0].mode == "embedded":
                 if may_start or may_replace:
-                    own, is_reader = self._compute_fingerprint(state), self._read_only and self.is_automatic
+                    own = self._compute_fingerprint(state)
+                    is_reader = self._read_only and self.is_automatic
                     is_stale = not found[0].fingerprint.startswith(
                         own.partition(":")[0] if is_reader and not self._has_workflow else own
                     )
                     if is_stale and states.stop_server(*found, self._get_stop_condition()):
-                        found, may_start = states.connect_to_server(state), True
+                        found = states.connect_to_server(state)
+                        may_start = True
                 elif not (self._read_only or states.is_project_state(state)):
                     found = None  # `warrener ui` is showing the state of a stopped `warrener up`.
             if found is None and may_start:
@@ -353,8 +364,11 @@ class LocalServerSession:
             self._disconnect()
             if found is None:
                 return False
-            self.state_dir, (self.record, self._connection), self._process = state, found, process
-            self._pid, self._has_scheduler = os.getpid(), not self._read_only
+            self.state_dir = state
+            (self.record, self._connection) = found
+            self._process = process
+            self._pid = os.getpid()
+            self._has_scheduler = not self._read_only
             self._connection.send(open=(self._slots or 1) if self._has_scheduler else 0)
         return True
 
@@ -380,7 +394,8 @@ class LocalServerSession:
         self._start_times_s = [*(at_s for at_s in self._start_times_s if at_s > now_s - _START_WINDOW_S), now_s]
         if len(self._start_times_s) > _MAX_STARTS:
             raise ServerStartError(f"the embedded server keeps stopping{_format_log_tail(self._get_log_path(state))}")
-        is_first, process = not self._get_log_path(state).exists(), None
+        is_first = not self._get_log_path(state).exists()
+        process = None
         claim = states.claim_server(state, "embedded", self._compute_fingerprint(state))
         try:
             with states.explain_os_errors(state), _open_log(self._get_log_path(state)) as log:
@@ -418,7 +433,8 @@ class LocalServerSession:
                 "After an update, it may still be migrating a large database; in that case, try again later"
             ) from None
         if message is not None and "gateway" in message:
-            self._gateway, self.settings = str(message["gateway"]), message["settings"]
+            self._gateway = str(message["gateway"])
+            self.settings = message["settings"]
             if notice := message.get("notice"):
                 print(notice, file=sys.stderr)  # noqa: T201 - the server has no terminal
             self._check_default_target()

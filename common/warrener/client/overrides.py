@@ -24,7 +24,8 @@ def add_overrides(workflow: LoadedWorkflow, configuration: Configuration) -> Loa
     if overrides == workflow.definition.definition.get(OVERRIDES_FIELD, {}):
         return workflow
     fields = {**workflow.definition.definition, OVERRIDES_FIELD: overrides}
-    source = value.location if (value := configuration.values.get(OVERRIDES_FIELD)) else "WARRENER_OVERRIDES"
+    value = configuration.values.get(OVERRIDES_FIELD)
+    source = value.location if value else "WARRENER_OVERRIDES"
     definition = WorkflowDefinition.parse(fields, locate=lambda path: f"{source}: {format_path(path)}")
     # The calls of a Python workflow are known only at its end, and a selection of files leaves out some tasks.
     if workflow.function is None and "selection" not in fields:

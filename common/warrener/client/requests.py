@@ -185,7 +185,8 @@ def _dump_json(value: Json, label: str) -> str:
 
 def _encode_body(text: str) -> bytes:
     """Encode JSON text as UTF-8. A lone surrogate is escaped, so that the gateway's error can name its location."""
-    check_no_token(body := text.encode(errors="backslashreplace"))
+    body = text.encode(errors="backslashreplace")
+    check_no_token(body)
     return body
 
 

@@ -45,7 +45,8 @@ FIRST_DELAY_S = 0.25
 OVERLOAD_TIMEOUT_S = 300.0
 """How long a client keeps retrying a request by default while the gateway is overloaded."""
 _RETRY_AFTER_S = 2.0
-_STARTUP_TIMEOUT_S, _STARTUP_POLL_S = 15.0, 0.1
+_STARTUP_TIMEOUT_S = 15.0
+_STARTUP_POLL_S = 0.1
 """How long a client waits for a gateway that is starting, and how often it retries during that time."""
 _MAX_DELAY_S = 30.0
 _BACKOFF_FACTOR = 1.5

@@ -41,16 +41,20 @@ SERVER_LOCK = "server.lock"
 SERVER_LOG = "server.log"
 START_LOCK = "start.lock"
 _SOCKET_DIR_PREFIX = "warrener-server-"
-CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET = "control.sock", "gateway.sock", "health.sock"
+CONTROL_SOCKET = "control.sock"
+GATEWAY_SOCKET = "gateway.sock"
+HEALTH_SOCKET = "health.sock"
 
 MIN_FREE_BYTES = 256 * 1024
 """With less free space than this, the disk of a state directory counts as full."""
 TOUCH_INTERVAL_S = 5.0
 """How often a server updates the modification time of its lock file."""
 _STALE_AFTER_S = 30.0
-_DYING_TIMEOUT_S, _DYING_POLL_S = 2.0, 0.01
+_DYING_TIMEOUT_S = 2.0
+_DYING_POLL_S = 0.01
 """A server that was killed closes its control socket a moment before the kernel releases its lock."""
-_OTHER_HOST_TIMEOUT_S, _OTHER_HOST_POLL_S = 4.0, 0.1
+_OTHER_HOST_TIMEOUT_S = 4.0
+_OTHER_HOST_POLL_S = 0.1
 _REPLY_TIMEOUT_S = 120.0
 _RECORD_BYTES = 1024
 """Records are padded to this size, so that one write replaces a record."""
@@ -362,7 +366,8 @@ def _inspect_lock(state: Path) -> tuple[bool, ServerRecord | None, float]:
             is_locked = False
         except BlockingIOError:
             is_locked = True
-        os.utime(start_lock := state / START_LOCK)  # Both times come from the file server's clock.
+        start_lock = state / START_LOCK
+        os.utime(start_lock)  # Both times come from the file server's clock.
         return is_locked, _read_record(descriptor), start_lock.stat().st_mtime - os.fstat(descriptor).st_mtime
     finally:
         os.close(descriptor)

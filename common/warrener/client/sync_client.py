@@ -62,7 +62,10 @@ class Run(BlockingWrapper[AsyncRun]):
 
     def __init__(self, run: AsyncRun) -> None:
         super().__init__(run)
-        self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
+        self.id = run.id
+        self.key = run.key
+        self.new = run.new
+        self.note = run.note
 
     def __repr__(self) -> str:
         return f"Run({self.id!r}, key={self.key!r})"
@@ -88,7 +91,8 @@ class Run(BlockingWrapper[AsyncRun]):
     def rerun(self) -> RunCommandResponse:
         """Run the failed and cancelled tasks again in a linked run, to which this handle then refers."""
         response = get_result(self._wrapped.rerun())
-        self.id, self.key = response.id, response.key
+        self.id = response.id
+        self.key = response.key
         return response
 
     def watch(self) -> Iterator[RunDetailView]:

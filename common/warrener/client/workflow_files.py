@@ -169,7 +169,8 @@ def load_python_workflow(
     """
     from warrener.packaging.python_definitions import DefinitionBuilder
 
-    builder, overrides = DefinitionBuilder(workflow), dict(overrides or {})
+    builder = DefinitionBuilder(workflow)
+    overrides = dict(overrides or {})
     built = builder.build(None if read_params is None else read_params(builder.declare_params()), is_remote=is_remote)
     if overrides.pop("code", None) and "directory" not in overrides:
         raise InvalidWorkflowError([f"{builder.locate(())}: the code of tasks is packaged automatically; omit --dir"])

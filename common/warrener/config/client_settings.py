@@ -27,7 +27,8 @@ def read_client_settings(configuration: Configuration, **overrides: str) -> dict
     """Return those `CLIENT_SETTINGS` that are set. The errors are those of `Configuration.read_settings`."""
     given = {name: text for name, text in os.environ.items() if name.upper().startswith("WARRENER_")}
     given |= configuration.variables
-    digest, validated = "", []
+    digest = ""
+    validated = []
     with suppress(InvalidSettingsError, OSError, RuntimeError):  # `Settings` reports what matters.
         given |= read_setting_files(given, [name.removesuffix(FILE_SUFFIX) for name in given])
         others = sorted((name, text) for name, text in given.items() if name not in _FREE_TEXT or not text)

@@ -57,7 +57,8 @@ def _split(text: str) -> dict[str, str]:
 
 def parse_pilots(text: str) -> dict[str, Any]:
     """Return the arguments for `PilotConfig`, or none if pilots are off. Raise `ValueError` if the text is invalid."""
-    fields, values = {}, _split(text)
+    fields = {}
+    values = _split(text)
     for name, value in {"max": _DEFAULT_MAX if values else "0", **values}.items():
         key = _KEYS[name]
         try:

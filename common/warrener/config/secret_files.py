@@ -27,7 +27,8 @@ def read_setting_files(environ: Mapping[str, str], variables: Iterable[str]) -> 
         InvalidSettingsError: If a file is invalid, or if both forms of a variable are set. The message names every
             affected variable.
     """
-    found, problems = {}, []
+    found = {}
+    problems = []
     for variable in variables:
         if path := environ.get(variable + FILE_SUFFIX):
             try:

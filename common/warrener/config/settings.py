@@ -224,7 +224,8 @@ class WorkerSettings(CommonSettings):
             return None
         from warrener.config.pilots import parse_pilots
 
-        return PilotConfig(**fields) if (fields := parse_pilots(self.pilots)) else None
+        fields = parse_pilots(self.pilots)
+        return PilotConfig(**fields) if fields else None
 
     @property
     def site_urls(self) -> dict[str, str]:
@@ -285,7 +286,8 @@ class WorkerSettings(CommonSettings):
     @field_validator("target")
     @classmethod
     def _validate_target(cls, text: str) -> str:
-        parse_target_address(text := text or LOCAL_TYPE)
+        text = text or LOCAL_TYPE
+        parse_target_address(text)
         return text
 
     @field_validator("target_config", "overrides")
@@ -765,7 +767,8 @@ def _list_variables(settings: Iterable[str]) -> set[str]:
 
 def _format_problem(problem: Mapping[str, Any]) -> str:
     """Format one of pydantic's errors, naming the variable from which the invalid value came."""
-    field, message = str(problem["loc"][0]) if problem["loc"] else "", format_error_detail(problem)
+    field = str(problem["loc"][0]) if problem["loc"] else ""
+    message = format_error_detail(problem)
     variable = _PREFIX + field.upper()
     if os.environ.get(variable + FILE_SUFFIX):
         variable += FILE_SUFFIX

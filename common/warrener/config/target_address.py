@@ -53,7 +53,8 @@ class TargetAddress(NamedTuple):
 
     def format_url(self) -> str:
         """Return the URL of a target that has a host."""
-        user, port = self.user and f"{self.user}@", f":{self.port}" if self.port else ""
+        user = self.user and f"{self.user}@"
+        port = f":{self.port}" if self.port else ""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{self.type}://{user}{host}{port}/{quote(self.directory.removeprefix('/'))}"
 

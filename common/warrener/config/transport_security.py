@@ -100,7 +100,8 @@ def create_https_context() -> ssl.SSLContext:
 
     import certifi
 
-    file, directory = os.environ.get("SSL_CERT_FILE") or None, os.environ.get("SSL_CERT_DIR") or None
+    file = os.environ.get("SSL_CERT_FILE") or None
+    directory = os.environ.get("SSL_CERT_DIR") or None
     try:
         context = ssl.create_default_context(cafile=file, capath=directory)
     except OSError as error:

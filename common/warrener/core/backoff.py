@@ -29,8 +29,11 @@ class Backoff:
     """
 
     def __init__(self, rng: Random | None = None, *, initial_s: float = 0.5, max_s: float = 2.0) -> None:
-        self._rng, self._initial_s, self._max_s = rng or SystemRandom(), initial_s, max_s
-        self._tries, self._last_wait_ended_s = 0, 0.0
+        self._rng = rng or SystemRandom()
+        self._initial_s = initial_s
+        self._max_s = max_s
+        self._tries = 0
+        self._last_wait_ended_s = 0.0
 
     async def wait(self) -> None:
         """Sleep until the next retry is due."""
@@ -51,7 +54,8 @@ async def retry_while_unavailable(
 
     `report_wait` receives the reason, and finally an empty string.
     """
-    backoff, has_waited = Backoff(initial_s=1.0, max_s=_MAX_STORAGE_DELAY_S), False
+    backoff = Backoff(initial_s=1.0, max_s=_MAX_STORAGE_DELAY_S)
+    has_waited = False
     try:
         while True:
             try:

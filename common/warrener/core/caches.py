@@ -19,7 +19,8 @@ class TextCache(Generic[T]):
 
     def __init__(self, capacity_chars: int) -> None:
         """Create an empty cache. The values need many times as much memory as the `capacity_chars` of their keys."""
-        self._entries, self._lock = LRUCache[str, tuple[int, T]](capacity_chars, getsizeof=itemgetter(0)), Lock()
+        self._entries = LRUCache[str, tuple[int, T]](capacity_chars, getsizeof=itemgetter(0))
+        self._lock = Lock()
 
     def get(self, text: str) -> T | None:
         """Return the value for a text, or None if it is not cached."""
@@ -44,7 +45,8 @@ def cache_by_text(compute: Callable[[str], T], *, capacity_chars: int) -> Callab
 
     def get_result(text: str) -> T:
         if (result := cache.get(text)) is None:
-            cache.put(text, result := compute(text))
+            result = compute(text)
+            cache.put(text, result)
         return result
 
     return get_result
@@ -58,7 +60,8 @@ class LatestResultCache(Generic[T]):
 
     def __init__(self, capacity: int) -> None:
         """Create an empty cache for at most `capacity` names."""
-        self._latest, self._lock = LRUCache[str, tuple[object, T]](capacity), Lock()
+        self._latest = LRUCache[str, tuple[object, T]](capacity)
+        self._lock = Lock()
 
     def get(self, name: str, argument: object, compute: Callable[[], T]) -> T:
         """Return the result of `compute`, and call it only if `argument` differs from the latest one for `name`."""

@@ -63,7 +63,8 @@ class DatabaseSyncedClock:
 
     def __init__(self, local_clock: Clock, read_database_time: Callable[[], Awaitable[datetime]]) -> None:
         """Create a clock whose offset is zero until `sync` compares it with `read_database_time`."""
-        self._local_clock, self._read_database_time = local_clock, read_database_time
+        self._local_clock = local_clock
+        self._read_database_time = read_database_time
         self.offset = timedelta()
         """How far this clock is ahead of the local clock."""
 

@@ -66,7 +66,8 @@ def unwrap_single_error() -> Iterator[None]:
 
 async def map_concurrently(function: Callable[[T], Awaitable[R]], items: Iterable[T], limit: int = 8) -> list[R]:
     """Return the results of up to `limit` concurrent calls, in order. The first error cancels the other calls."""
-    pending, results = enumerate(items), dict[int, R]()
+    pending = enumerate(items)
+    results = dict[int, R]()
 
     async def work() -> None:
         for index, item in pending:

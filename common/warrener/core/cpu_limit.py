@@ -80,11 +80,15 @@ class CpuTimeLimit:
     _token: Token[CpuTimeLimit | None]
 
     def __init__(self, clock: CpuClock, limit_s: float = MAX_STEP_S) -> None:
-        self._clock, self.limit_s = clock, limit_s
-        self._started_s, self._polls, self.exceeded = 0.0, 0, False
+        self._clock = clock
+        self.limit_s = limit_s
+        self._started_s = 0.0
+        self._polls = 0
+        self.exceeded = False
 
     def __enter__(self) -> Self:
-        self._started_s, self._token = self._clock(), _current.set(self)
+        self._started_s = self._clock()
+        self._token = _current.set(self)
         return self
 
     def __exit__(self, *_: object) -> None:

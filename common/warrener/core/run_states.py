@@ -42,7 +42,8 @@ class RerunMode(StrEnum):
     SKIP = "skip"  # They get the result that the user has given, and the tasks downstream run.
 
 
-S, M = RunState, RunTransition
+S = RunState
+M = RunTransition
 
 RUN_TRANSITIONS: dict[tuple[RunState, RunTransition], RunState] = {
     (S.ACCEPTED, M.EXPAND): S.RUNNING,

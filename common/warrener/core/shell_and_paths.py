@@ -92,10 +92,8 @@ def hide_script(argv: Sequence[str], variable: str) -> tuple[Sequence[str], dict
     starts = range(0, len(script) or 1, _MAX_VARIABLE_CHARS)
     pieces = {f"{variable}{n or ''}": script[start : start + _MAX_VARIABLE_CHARS] for n, start in enumerate(starts)}
     # Without its variable, the script would be empty and would succeed.
-    message, names = (
-        "the script is lost, because its interpreter or setup has cleared the environment",
-        " ".join(pieces),
-    )
+    message = "the script is lost, because its interpreter or setup has cleared the environment"
+    names = " ".join(pieces)
     expansion = "".join(f"${{{name}?{message}}}" for name in pieces)
     if not _POSIX_SHELLS.isdisjoint(programs):
         argv = [*interpreter, f'eval "unset {names}; {expansion}"']
@@ -137,7 +135,8 @@ def normalize_path(path: str) -> str:
     Returns:
         The normalized path; empty for the current directory. A URL loses only its trailing slash.
     """
-    if "//" not in (padded := f"/{path}/") and "/./" not in padded:
+    padded = f"/{path}/"
+    if "//" not in padded and "/./" not in padded:
         return path
     if is_url(path) and is_url(url := path.rstrip("/")):
         return url

@@ -12,12 +12,14 @@ _UNITS = " kmgtp"
 
 def format_size(size_bytes: int) -> str:
     """Format a size in decimal units, such as `48.2 kB`."""
-    size, units = float(size_bytes), iter(("kB", "MB", "GB", "TB"))
+    size = float(size_bytes)
+    units = iter(("kB", "MB", "GB", "TB"))
     if size < 1000:  # noqa: PLR2004
         return f"{size_bytes} B"
     unit = ""
     while size >= 1000 and unit != "TB":  # noqa: PLR2004
-        size, unit = size / 1000, next(units)
+        size = size / 1000
+        unit = next(units)
     return f"{size:.1f} {unit}"
 
 

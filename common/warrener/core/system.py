@@ -22,7 +22,7 @@ import sys
 import time
 
 # pathlib and contextlib would take longer to import than all the rest.
-# ruff: noqa: PTH101, PTH110, PTH116, PTH208, SIM105
+# ruff: noqa: PTH101, PTH110, PTH116, PTH208
 # mypy: warn-unreachable=False, disable-error-code="redundant-expr"
 
 TYPE_CHECKING = False
@@ -48,7 +48,8 @@ if _IS_PORTABLE:
     except ModuleNotFoundError:  # The helper of an SSH target does not bring it along.
         raise ImportError(f"this host does not run Linux, so install psutil for {sys.executable}") from None
     vars(psutil)["PROCFS_PATH"] = _PROC
-    os.umask(_UMASK := os.umask(0o077))
+    _UMASK = os.umask(0o077)
+    os.umask(_UMASK)
 
 O_SEARCH: int = os.O_RDONLY if _IS_PORTABLE else os.O_PATH
 """The flag that opens a directory only to refer to it. On Linux, that needs no permission to read it."""
@@ -67,12 +68,16 @@ if not _IS_PORTABLE:
     _prlimit = _LIBC.prlimit  # Otherwise every forked command would create this and the next again.
 _Limits = ctypes.c_ulong * 2
 _SIGKILL = 9
-_PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 1, 4, 15, 36
+_PR_SET_PDEATHSIG = 1
+_PR_SET_DUMPABLE = 4
+_PR_SET_NAME = 15
+_PR_SET_CHILD_SUBREAPER = 36
 _RLIMIT_LOCKS = 10
 _IN_OPEN = 0x20
 _FICLONE = 0x40049409
 _SYS_IOPRIO_GET = {"x86_64": 252, "aarch64": 31, "ppc64le": 274}.get(os.uname().machine)
-_PAGE_BYTES, _TICKS_PER_S = os.sysconf("SC_PAGE_SIZE"), os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _SHARED_MEMORY_PATHS = (b"/dev/zero", b"/dev/shm/", b"/SYSV", b"/memfd:")
 _HAS_CHILDREN_FILES = os.path.exists(f"/proc/self/task/{os.getpid()}/children")
 _WATCHDOG_SCRIPT = 'exec 3<&0; { read -r owner && { read -r _; kill -s KILL -- "$owner"; }; } <&3 &'
@@ -87,7 +92,8 @@ _UNAVAILABLE = (FileNotFoundError, ProcessLookupError, PermissionError)
 def _read(path: str) -> bytes:
     """Return a file of the kernel, or nothing if it is unavailable. Raises `OSError` if no descriptor is free."""
     try:
-        file, chunks = os.open(path, os.O_RDONLY), []
+        file = os.open(path, os.O_RDONLY)
+        chunks = []
         try:
             while chunk := os.read(file, 16 * 1024):
                 chunks.append(chunk)
@@ -128,7 +134,8 @@ def _prctl(option: int, value: int | bytes) -> None:
 
 def _read_boot_id() -> str:
     if sys.platform == "darwin":  # The time of the boot would change whenever the clock is set.
-        text, size = ctypes.create_string_buffer(64), ctypes.c_size_t(64)
+        text = ctypes.create_string_buffer(64)
+        size = ctypes.c_size_t(64)
         _check_result(_LIBC.sysctlbyname(b"kern.bootsessionuuid", text, ctypes.byref(size), None, ctypes.c_size_t(0)))
         return text.value.decode()
     return _read(f"{_PROC}/sys/kernel/random/boot_id").decode().strip()
@@ -223,7 +230,8 @@ class ProcessStatus:
         head, _, tail = _read(f"/proc/{pid}/stat").rpartition(b")")
         fields = tail.split() or [b"X", *[b"0"] * 31]
         self.name = head.partition(b"(")[2].decode(errors="replace")
-        self.parent, self.session = int(fields[1]), int(fields[3])
+        self.parent = int(fields[1])
+        self.session = int(fields[3])
         self.start_time = fields[19].decode() if tail else ""
         self.started_s = int(fields[19]) / _TICKS_PER_S
         self.is_running = fields[0] not in b"ZX" or int(fields[17]) > 1
@@ -235,13 +243,16 @@ class ProcessStatus:
 
     def _read_portably(self, process: psutil.Process) -> None:
         with process.oneshot():
-            self.parent, self.session = process.ppid(), os.getsid(process.pid)
+            self.parent = process.ppid()
+            self.session = os.getsid(process.pid)
             self.started_s = get_uptime_s() - (time.time() - process.create_time())
             # Unlike `create_time`, psutil's own identity of a process is not adjusted when the clock is set.
-            self.start_time, self.is_running = str(hash(process)), process.status() != psutil.STATUS_ZOMBIE
+            self.start_time = str(hash(process))
+            self.is_running = process.status() != psutil.STATUS_ZOMBIE
             self.masked_signals, self.caught_signals = _read_signal_masks(process.pid)
             try:
-                self.cpu_s, self.name = sum(process.cpu_times()[:4]), process.name()
+                self.cpu_s = sum(process.cpu_times()[:4])
+                self.name = process.name()
             except (OSError, SystemError):
                 pass  # See `read_environment`.
 
@@ -250,7 +261,8 @@ def _read_signal_masks(pid: int) -> tuple[int, int]:
     """Return the signals that a process ignores, and those that it catches."""
     if sys.platform == "darwin":
         name = (ctypes.c_int * 4)(1, 14, 1, pid)  # CTL_KERN, KERN_PROC and KERN_PROC_PID in <sys/sysctl.h>.
-        info, size = (ctypes.c_uint32 * 162)(), ctypes.c_size_t(648)
+        info = (ctypes.c_uint32 * 162)()
+        size = ctypes.c_size_t(648)
         _LIBC.sysctl(name, 4, info, ctypes.byref(size), None, ctypes.c_size_t(0))
         return info[58], info[59]  # `p_sigignore` and `p_sigcatch` in `struct kinfo_proc`.
     ignored, caught = _read(f"{_PROC}/{pid}/stat").rpartition(b")")[2].split()[30:32] or (b"0", b"0")
@@ -288,8 +300,11 @@ def list_descendants(ancestor: int = 0) -> list[int]:
 
 
 def _scan_descendants(ancestor: int) -> list[int]:
-    root, tracks_orphans = ancestor or os.getpid(), not ancestor and bool(_orphan_markers)
-    children, orphans, started_s = dict[int, list[psutil.Process]](), [], psutil.Process().create_time() - 1
+    root = ancestor or os.getpid()
+    tracks_orphans = not ancestor and bool(_orphan_markers)
+    children = dict[int, list[psutil.Process]]()
+    orphans = []
+    started_s = psutil.Process().create_time() - 1
 
     def add(process: psutil.Process) -> None:
         if process.pid != root and process.status() != psutil.STATUS_ZOMBIE:
@@ -418,7 +433,8 @@ def measure_memory_bytes(pids: list[int]) -> int:
     for pid in pids:
         if _read(f"{_PROC}/{pid}/statm") == _read(f"{_PROC}/{ProcessStatus(pid).parent}/statm"):
             continue  # Between vfork and exec, a child reports its parent's memory as its own.
-        is_shared_memory, share_kib = False, 0
+        is_shared_memory = False
+        share_kib = 0
         for line in _read(f"{_PROC}/{pid}/smaps").splitlines():
             if line.startswith(b"Pss:"):
                 share_kib = int(line.split()[1])
@@ -706,7 +722,8 @@ def send_without_signal(connection: socket.socket, data: bytes) -> None:
 def get_peer_user(connection: socket.socket) -> int:
     """Return the ID of the user at the other end of a Unix socket."""
     if sys.platform == "darwin":
-        user, group = ctypes.c_uint32(), ctypes.c_uint32()
+        user = ctypes.c_uint32()
+        group = ctypes.c_uint32()
         _check_result(_LIBC.getpeereid(connection.fileno(), ctypes.byref(user), ctypes.byref(group)))
         return user.value
     from socket import SO_PEERCRED, SOL_SOCKET
@@ -715,9 +732,13 @@ def get_peer_user(connection: socket.socket) -> int:
 
 
 # These constants and structures are described in sock_diag(7).
-_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST, _TCP_LISTEN = 4, 20, 1, 10
+_NETLINK_SOCK_DIAG = 4
+_SOCK_DIAG_BY_FAMILY = 20
+_NLM_F_REQUEST = 1
+_TCP_LISTEN = 10
 _ANY = 0xFFFF_FFFF
-_NETLINK_HEADER, _NETLINK_HEADER_BYTES = "=IHHII", 16
+_NETLINK_HEADER = "=IHHII"
+_NETLINK_HEADER_BYTES = 16
 _DIAG_RESPONSE = "=xB62xII"
 """The state, the user and the inode in `struct inet_diag_msg`."""
 
@@ -740,7 +761,8 @@ def find_local_peer_user(client: tuple[str, int], server: tuple[str, int]) -> in
     import struct
 
     try:
-        source, destination = ipaddress.ip_address(client[0]), ipaddress.ip_address(server[0])
+        source = ipaddress.ip_address(client[0])
+        destination = ipaddress.ip_address(server[0])
         family = socket.AF_INET if isinstance(source, ipaddress.IPv4Address) else socket.AF_INET6
         request = (
             struct.pack("=BBxxI", family, socket.IPPROTO_TCP, _ANY)

@@ -43,9 +43,11 @@ MAX_OUTPUT_BYTES = 64 * 1024
 """The maximum size of a task's output as JSON. Larger data must be staged as files."""
 
 
-RECREATE_SUFFIX, DELETE_SUFFIX = "[recreate]", "[delete][]"
+RECREATE_SUFFIX = "[recreate]"
+DELETE_SUFFIX = "[delete][]"
 """What is appended to a task's name for the tasks that create its outputs again, and that delete temporary ones."""
-INPUTS_SUFFIX, MERGE_SUFFIX = "[inputs][]", "[merge][]"
+INPUTS_SUFFIX = "[inputs][]"
+MERGE_SUFFIX = "[merge][]"
 """What is appended to a task's name for the tasks that examine its inputs, and that combine manifests for it."""
 
 PUBLISH_TASK_NAME = "warrener.publish"

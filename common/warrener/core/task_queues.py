@@ -27,7 +27,8 @@ LOCAL_TARGET = "local"
 ACCOUNT_SEPARATOR = "--"
 """Separates a target name from an account name. Target names cannot contain it, so a job cannot choose an account."""
 
-_APP_PREFIX, _WORKER_PREFIX = "call.", "worker."
+_APP_PREFIX = "call."
+_WORKER_PREFIX = "worker."
 SITE_BOUND_QUEUES = frozenset(TaskQueue(kind.value) for kind in SITE_BOUND_KINDS)
 """The task queues whose tasks must share a file system within a run, unless they specify a site."""
 

@@ -103,7 +103,8 @@ class SkipReason(StrEnum):
     REQUESTED = "requested"  # A user skipped it.
 
 
-S, M = TaskState, TaskTransition
+S = TaskState
+M = TaskTransition
 
 MONITORED_STATES = (S.QUEUED, S.RUNNING, S.SUSPENDED)
 """The states in which a responsive worker holds the attempt. They differ only in what the job's target does with it."""

@@ -19,7 +19,8 @@ from warrener.core.validation_messages import format_name, suggest_name
 TZ_VERSION: str = tzdata.IANA_VERSION
 SUPPORTED_YEARS = range(1900, 2200)
 """The years that schedules support."""
-SECOND, DAY = timedelta(seconds=1), timedelta(days=1)
+SECOND = timedelta(seconds=1)
+DAY = timedelta(days=1)
 
 _DATETIME_PATTERN = re.compile(
     r"\d{4}-\d\d-\d\d(?P<time>[T ]\d\d:\d\d(:\d\d(\.\d+)?)?(Z|[+-]\d\d(:?\d\d)?)?)?", re.ASCII
@@ -141,7 +142,8 @@ def get_next_wall_time(text: str, after: datetime) -> datetime:
     `validate_wall_time`.
     """
     digits, _, name = text.partition(" ")
-    wall, zone = time.fromisoformat(digits.zfill(5)), get_timezone(name or "UTC")
+    wall = time.fromisoformat(digits.zfill(5))
+    zone = get_timezone(name or "UTC")
     today = after.astimezone(zone).date()
     return next(
         instant

@@ -60,7 +60,9 @@ class TokenScanner:
     """Applies `contains_token` to data that arrives in chunks, and keeps the result in `has_token`."""
 
     def __init__(self, own_token: str = "") -> None:
-        self._own_token, self._tail, self.has_token = own_token, b"", False
+        self._own_token = own_token
+        self._tail = b""
+        self.has_token = False
 
     def update(self, chunk: bytes) -> None:
         data = self._tail + chunk

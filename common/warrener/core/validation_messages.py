@@ -97,7 +97,8 @@ def sort_problems(problems: Iterable[ValidationProblem], definition: Json) -> li
     key_positions: dict[int, dict[object, int]] = {}
 
     def get_position(problem: ValidationProblem) -> list[int]:
-        node, position = definition, []
+        node = definition
+        position = []
         for step in to_source_path(problem.path):
             if isinstance(node, dict):
                 if id(node) not in key_positions:
@@ -378,7 +379,9 @@ def _format_missing_field(name: str) -> str:
 
 def format_error_detail(detail: Mapping[str, Any]) -> str:  # noqa: C901, PLR0911 - one branch per error type
     """Return a readable message for one pydantic error."""
-    kind, value, context = detail["type"], detail["input"], detail.get("ctx", {})
+    kind = detail["type"]
+    value = detail["input"]
+    context = detail.get("ctx", {})
     if kind in _EXPECTED_TYPES:
         quotes = " (put it in quotes)" if kind == "string_type" and isinstance(value, (int, float)) else ""
         list_hint = (
@@ -459,7 +462,8 @@ def _find_nested_model(model: type[BaseModel], location: JsonPath) -> type[BaseM
         if typing.get_origin(annotation) is dict:  # This step is a key chosen by the user, not a field name.
             annotation = typing.get_args(annotation)[1]
             continue
-        fields = found.model_fields if (found := _find_model(annotation)) else {}
+        found = _find_model(annotation)
+        fields = found.model_fields if found else {}
         annotation = next((field.annotation for name, field in fields.items() if step in (name, field.alias)), None)
     return _find_model(annotation)
 

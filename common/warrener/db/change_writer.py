@@ -816,7 +816,8 @@ def _build_sqlite_statement(edit: _TableWriteSpec, empty: frozenset[str]) -> str
     pairs = [(name, "?") for name in edit.columns if name not in empty]  # Python 3.12.0 to 3.12.3 warns about `?1`.
     pairs += [(name, _format_default(name)) for name in sorted(empty - _COALESCED_COLUMNS)]
     pairs += edit.get_change_number_column(_CURRENT_CHANGE).items()
-    names, values = _format_columns([name for name, _ in pairs]), ", ".join(value for _, value in pairs)
+    names = _format_columns([name for name, _ in pairs])
+    values = ", ".join(value for _, value in pairs)
     condition = " AND ".join(f'"{name}" = {value}' for name, value in pairs[: edit.guards or len(pairs)])
     if edit.operation == "insert":
         return f"INSERT INTO {edit.table.name} ({names}) VALUES ({values}){_format_on_conflict(edit)}"

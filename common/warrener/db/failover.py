@@ -122,7 +122,8 @@ class PrimaryConnector:
         """Probe all servers but the known primary at once, and return why those that failed cannot be used."""
         probes = [asyncio.create_task(self._probe(server)) for server in self._servers if server != self._primary]
         try:
-            pending, timeline = set(probes), self._timeline
+            pending = set(probes)
+            timeline = self._timeline
             while pending and self._timeline == timeline:
                 _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
             if pending:
@@ -150,12 +151,14 @@ class PrimaryConnector:
         row = await connection.fetchrow(_PRIMARY_QUERY, timeout=_CONNECT_TIMEOUT_S)
         if row is None:
             raise ConnectionError("the server is a standby that has not been promoted")
-        timeline, started_at = int(row[0], 16), row[1]
+        timeline = int(row[0], 16)
+        started_at = row[1]
         is_other_route = server != self._primary and started_at == self._primary_started_at
         if timeline > self._timeline or (is_other_route and not self._is_primary_reachable):
             if self._polling is not None:
                 log.warning("switching to a new primary database", server=format_address(server), timeline=timeline)
-            self._primary, self._timeline = server, timeline
+            self._primary = server
+            self._timeline = timeline
             while self._connections:
                 self._connections.pop().abort()
         elif (server, timeline) != (self._primary, self._timeline):
@@ -163,7 +166,8 @@ class PrimaryConnector:
                 f"the server is a former primary (on timeline {timeline}; the latest is {self._timeline}); "
                 "if you have recreated or upgraded the database cluster, restart this service"
             )
-        self._primary_started_at, self._is_primary_reachable = started_at, True
+        self._primary_started_at = started_at
+        self._is_primary_reachable = True
 
 
 def format_address(server: URL) -> str:

@@ -52,7 +52,8 @@ def _collect_diagnostics(connection: Connection) -> StoreDiagnostics:
         settings = {setting: str(connection.scalar(text(f"SHOW {setting}"))) for setting in _CHECKED_SETTINGS}
         clock_s = _measure_clock_skew_s(connection)
     else:
-        settings, clock_s = {"server_version": str(connection.scalar(text("SELECT sqlite_version()")))}, 0.0
+        settings = {"server_version": str(connection.scalar(text("SELECT sqlite_version()")))}
+        clock_s = 0.0
     return StoreDiagnostics(
         product={"postgresql": "PostgreSQL", "sqlite": "SQLite"}.get(name, name),
         version=settings["server_version"],

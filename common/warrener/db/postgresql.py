@@ -50,7 +50,8 @@ class _WriteOrderingConnection:
     """A connection proxy that delays every use until the previous write, on another connection, has committed."""
 
     def __init__(self, connection: Connection, previous: PendingDatabaseWrite) -> None:
-        self._connection, self._previous = connection, previous
+        self._connection = connection
+        self._previous = previous
         self.dialect = connection.dialect
 
     def __getattr__(self, name: str) -> Any:

@@ -97,7 +97,9 @@ class SqlStore(AsyncCloseable):
     """The implementation of `Store` on top of a `DatabaseDriver`. See `open_store` for `is_public`."""
 
     def __init__(self, database: DatabaseDriver, *, is_public: bool = False) -> None:
-        self._database, self._is_public, self._log_after_s = database, is_public, 0.0
+        self._database = database
+        self._is_public = is_public
+        self._log_after_s = 0.0
         self._last_write = PendingDatabaseWrite()
 
     async def migrate(self, *, shards: int) -> InstallationInfo:
@@ -129,7 +131,8 @@ class SqlStore(AsyncCloseable):
         return result
 
     async def apply(self, work: Callable[[Transaction], tuple[T, ChangeSet]]) -> T:
-        previous, current = self._last_write, PendingDatabaseWrite()
+        previous = self._last_write
+        current = PendingDatabaseWrite()
         self._last_write = current
 
         def read(connection: Connection) -> tuple[tuple[T, set[CommitTopic]], ChangeSet]:

@@ -61,7 +61,8 @@ def announce(
         "key", (announcement.key for announcement in announcements if announcement.key)
     )
     known = {(row.topic, row.partition, row.key): row for row in earlier}
-    found, added = [], []
+    found = []
+    added = []
     for announcement, partition in zip(announcements, partitions, strict=True):
         if announcement.key is None or (*partition, announcement.key) not in known:
             previous = newest.get(partition)

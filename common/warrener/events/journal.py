@@ -47,7 +47,9 @@ class EventJournal:
     """
 
     def __init__(self, tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
-        self.tx, self.rows, self.now = tx, tx.events, now
+        self.tx = tx
+        self.rows = tx.events
+        self.now = now
         self.offset = self.rows.lock()
         self.changes = ChangeSet()
         self.changed_keys: set[tuple[str, str]] = set()
@@ -55,7 +57,8 @@ class EventJournal:
         self.shards_to_wake: set[int] = set()
         """The shards whose leaders have work to do after the commit."""
         self.cache_stats: dict[str, Counter[str]] = defaultdict(Counter)
-        self.cpu_clock, self._started_s = cpu_clock, cpu_clock()
+        self.cpu_clock = cpu_clock
+        self._started_s = cpu_clock()
         self._entries: list[EventJournalEntryRow] = []
 
     @property
@@ -122,7 +125,8 @@ def delete_expired_entries(journal: EventJournal, limit: int) -> None:
 
     An entry that a consumer still needs is kept, and is reconsidered after a week.
     """
-    rows, expired = journal.rows, journal.rows.entries.list_due(journal.now, limit)
+    rows = journal.rows
+    expired = journal.rows.entries.list_due(journal.now, limit)
     links = rows.links.list_where_in("topic", (row.topic for row in expired), role="consumes")
     consumers = rows.consumers.get(row.name for row in links)
     deliveries = rows.deliveries.list_where_in("offset", (row.offset for row in expired))

@@ -31,7 +31,8 @@ from warrener.workflows.spec.triggers import AwaitsOrProducesEntry, find_data_re
 TopicLinks = Collection[tuple[str, str]]
 """The topics that a workflow or event source uses, as (role, topic) pairs. A role is, for example, `produces`."""
 _MAX_VISITED_NODES = _REPLAY_BATCH_SIZE = 2_000
-_MAX_COMPARED_DATASETS, _MAX_SUGGESTION_CANDIDATES = 10, 100
+_MAX_COMPARED_DATASETS = 10
+_MAX_SUGGESTION_CANDIDATES = 100
 
 
 def get_workflow_links(project: str, definition: Mapping[str, Json]) -> TopicLinks:
@@ -60,7 +61,8 @@ def get_window_link(project: str, condition: Mapping[str, Json]) -> tuple[str, s
 
 def find_shortest_cycle(start: str, get_successors: Callable[[str], Iterable[str]]) -> Sequence[str]:
     """Return the shortest cycle through `start`. The result is empty if there is none or the graph is very large."""
-    paths, seen = [[start]], set[str]()
+    paths = [[start]]
+    seen = set[str]()
     for path in paths:
         for node in sorted({*get_successors(path[-1])} - seen) if len(seen) < _MAX_VISITED_NODES else ():
             if node == start:
@@ -123,7 +125,8 @@ def link_workflow(
 
     If `definition` is None, they are removed instead.
     """
-    project, name = deployed.project, format_topic("trigger", deployed.project, deployed.workflow)
+    project = deployed.project
+    name = format_topic("trigger", deployed.project, deployed.workflow)
     rule = {} if definition is None else parse_trigger(definition, [])
     _replace_links(journal, name, () if definition is None else get_workflow_links(project, definition))
     rule = rule and {
@@ -197,7 +200,8 @@ _MAX_VALIDATED_WINDOWS = 20
 
 def list_run_windows(definition: Mapping[str, Json]) -> list[AwaitsOrProducesEntry]:
     """Return the first few distinct `awaits` conditions on runs of other workflows, each with its time zone."""
-    schedule, self_names = definition.get("schedule"), (None, SELF_WORKFLOW, definition["workflow"])
+    schedule = definition.get("schedule")
+    self_names = (None, SELF_WORKFLOW, definition["workflow"])
     zone = schedule.get("zone", "UTC") if isinstance(schedule, dict) else "UTC"
     found = {
         repr(window_ref.fields): window_ref
@@ -229,7 +233,8 @@ def validate_run_windows(tx: Transaction, run: RunRow, windows: Sequence[AwaitsO
 
 
 def _get_window_error(tx: Transaction, name: str, condition: Mapping[str, Json], time: datetime) -> str | None:
-    row, window = tx.schedules.load([name]).get(name), parse_window(condition["runs"])
+    row = tx.schedules.load([name]).get(name)
+    window = parse_window(condition["runs"])
     if (
         row is None
         and condition.get("before_first") != "wait"

@@ -118,7 +118,8 @@ class ExternalJobAdapter(ABC):
         Raises:
             ValueError: If the options are invalid.
         """
-        self.options, self.settings = options, settings
+        self.options = options
+        self.settings = settings
 
     @abstractmethod
     async def launch(self, request: ExternalJobRequest) -> LaunchedExternalJob | None:

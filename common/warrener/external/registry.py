@@ -61,7 +61,8 @@ def wrap_plugin_errors(location: str) -> Iterator[None]:
 
 
 T = TypeVar("T")
-ADAPTER_TIMEOUT_S, ADAPTER_COOLDOWN_S = 1.0, 60.0
+ADAPTER_TIMEOUT_S = 1.0
+ADAPTER_COOLDOWN_S = 60.0
 _cooldowns: dict[str, tuple[Thread, float]] = {}
 """The timed-out thread and the end of the cooldown for each external system. Like threads, this is per process."""
 
@@ -80,7 +81,8 @@ def call_with_timeout(system: str, call: Callable[[], T], charge: Callable[[floa
         raise ValueError(
             "the adapter timed out on an earlier event and is temporarily disabled; replay this event later"
         )
-    result, started_s = Future[T](), monotonic()
+    result = Future[T]()
+    started_s = monotonic()
     thread = Thread(target=_resolve_future, args=(result, call), name=f"adapter {system}", daemon=True)
     thread.start()
     thread.join(ADAPTER_TIMEOUT_S)

@@ -112,7 +112,8 @@ class Storage(AsyncCloseable, ABC):
     """
 
     def __init__(self, url: str, *, is_optional: bool = False) -> None:
-        self.url, self.is_optional = url, is_optional
+        self.url = url
+        self.is_optional = is_optional
 
     @abstractmethod
     def get_store(self, project: str) -> ContentStore:

@@ -73,10 +73,15 @@ class Delivery:
     """
 
     def __init__(self, directory: Path, state_dir: Path, name: str, store: DirectoryStore, access: LocalAccess) -> None:
-        self._directory, self._state_dir, self._store, self._access = directory, state_dir, store, access
-        self._record_name, self._temporary_name = f"{name}.json", f".warrener-{name}"
+        self._directory = directory
+        self._state_dir = state_dir
+        self._store = store
+        self._access = access
+        self._record_name = f"{name}.json"
+        self._temporary_name = f".warrener-{name}"
         self._backup_name = _new_backup_name()
-        self._record, self._saved = DeliveryRecord(), b""
+        self._record = DeliveryRecord()
+        self._saved = b""
         self._real_dirs: dict[str, Path | None] = {"": directory}
         self._opened: tuple[Path, int] | None = None
         self._descriptors = ExitStack()
@@ -111,7 +116,8 @@ class Delivery:
             open_regular_file(self._record_name, dir_fd=dir_fd) as file,
         ):
             self._saved = file.read()
-        self._record, self._real_dirs = DeliveryRecord(self._saved), {"": self._directory}
+        self._record = DeliveryRecord(self._saved)
+        self._real_dirs = {"": self._directory}
         entries = Manifest(entries).validate().entries.values()
         plan = self._record.plan(entries, run, lambda name: self._inspect(name, is_hashed=False) is not None)
         if is_stale is not None:
@@ -121,7 +127,8 @@ class Delivery:
             plan = plan._replace(entries=kept, stale=[*filterfalse(self._is_foreign, plan.stale)])
         reject_name_collisions((entry.path for entry in plan.entries), self._directory)
         removed = {*map(fold_path, plan.stale)}  # Where case is ignored, removing `A` also removes `a`.
-        self.superseded, changes = plan.superseded, list[Entry]()
+        self.superseded = plan.superseded
+        changes = list[Entry]()
         for entry in plan.entries:
             self._check_allowed(entry)
             found = self._inspect(entry.path, is_followed=entry.kind == "directory")
@@ -207,7 +214,8 @@ class Delivery:
                 temporary_fd = stack.enter_context(self._open_temporary_dir(dir_fd))
                 self._create(entry, temporary_name, temporary_fd)
                 system.sync_filesystem(temporary_fd)
-            found, new = self._inspect(entry.path), os.lstat(temporary_name, dir_fd=temporary_fd)
+            found = self._inspect(entry.path)
+            new = os.lstat(temporary_name, dir_fd=temporary_fd)
             if found is not None and (found.kind == "directory" or not self._record.has_written(found)):
                 self._clear(found)
             os.rename(temporary_name, name, src_dir_fd=temporary_fd, dst_dir_fd=dir_fd)
@@ -241,7 +249,8 @@ class Delivery:
     def _clear(self, found: Entry, *, is_replaceable: bool = False) -> None:
         """Free a path. What is there is moved to the backups, unless it is an empty directory or `is_replaceable`."""
         parent, _, name = found.path.rpartition("/")
-        self._real_dirs[found.path], dir_fd = None, self._open(self._make_directory(parent))
+        self._real_dirs[found.path] = None
+        dir_fd = self._open(self._make_directory(parent))
         if is_replaceable:
             os.unlink(name, dir_fd=dir_fd)
             return
@@ -283,14 +292,16 @@ class Delivery:
             if entry.kind == "directory" and self._record.has_written(entry):
                 path = self._make_directory(entry.path)
                 with _open_path(path) as dir_fd:
-                    if (mode := stat.S_IMODE(os.fstat(dir_fd).st_mode)) & 0o777 != entry.mode | 0o700:
+                    mode = stat.S_IMODE(os.fstat(dir_fd).st_mode)
+                    if mode & 0o777 != entry.mode | 0o700:
                         with suppress(PermissionError):  # Another user of a shared directory has created it.
                             os.fchmod(dir_fd, mode & ~0o777 | entry.mode | 0o700)
 
     def _find_directory(self, name: str) -> Path | None:
         """Return the real path of a directory, if it exists. Only the user's own symbolic links are followed."""
         if name not in self._real_dirs:
-            found, path = self._inspect(name, is_hashed=False), None
+            found = self._inspect(name, is_hashed=False)
+            path = None
             if found is not None and (found.kind == "directory" or found.target) and found.source:
                 path = Path(found.source)
                 if found.target:
@@ -364,10 +375,12 @@ def find_publisher(file: Path, project_dirs: Iterable[Path]) -> tuple[str, str] 
     """Return the run of one of some projects that last published a file, and the file's path among its outputs."""
     found = []
     for project_dir, directory in product(project_dirs, file.parents):
-        name, path = _get_record_name(directory.resolve(), project_dir.resolve()), str(file.relative_to(directory))
+        name = _get_record_name(directory.resolve(), project_dir.resolve())
+        path = str(file.relative_to(directory))
         with suppress(OSError):
             record = DeliveryRecord((project_dir / STATE_DIR_NAME / f"delivered/{name}.json").read_bytes())
-            found += [(run, path)] if (run := record.get_publisher(path)) else []
+            run = record.get_publisher(path)
+            found += [(run, path)] if run else []
     return max(found, key=lambda pair: get_creation_key(pair[0]), default=None)
 
 

@@ -120,7 +120,8 @@ class DeliveryRecord:
         def list_units(path: str) -> list[tuple[str, str]]:
             return [(pattern, run.get_owner(path)) for pattern in run.patterns if is_selected(path, pattern)]
 
-        newer_units, superseded = dict[tuple[str, str], str](), dict[str, str]()
+        newer_units = dict[tuple[str, str], str]()
+        superseded = dict[str, str]()
         for path, record in self._paths.items():
             for owner, other in record.owners.items():
                 if run.is_older(*other) and exists(path):
@@ -132,7 +133,8 @@ class DeliveryRecord:
                 newer += (other[0] for other in others if run.is_older(*other) and exists(entry.path))
             if newer:
                 superseded[entry.path] = newer[0]
-        paths, stale = {entry.path for entry in entries}, list[str]()
+        paths = {entry.path for entry in entries}
+        stale = list[str]()
         # A pattern without any results keeps the earlier ones, unless that is due to optional outputs.
         replaced = PathPatterns(
             each
@@ -140,7 +142,8 @@ class DeliveryRecord:
             if n in run.may_be_empty or any(is_selected(path, each) for path in paths)
         )
         for path in () if run.is_partial else sorted(self._paths.keys() - paths, reverse=True):
-            owners, owner = self._paths[path].owners, run.get_owner(path)
+            owners = self._paths[path].owners
+            owner = run.get_owner(path)
             if owner in owners and path in replaced and newer_units.keys().isdisjoint(list_units(path)):
                 if len(owners) == 1:
                     stale.append(path)
@@ -154,7 +157,8 @@ class DeliveryRecord:
 
     def begin(self, entry: Entry, found: Entry | None, run: Publication | None) -> None:
         """Record that an entry is about to replace what was found at its path, unless that has its content."""
-        content, old = describe_content(entry), None if found is None else describe_content(found)
+        content = describe_content(entry)
+        old = None if found is None else describe_content(found)
         before = self._paths.get(entry.path, _PathRecord([], {}))
         if entry.kind == "directory" and old == content and content not in before.contents:
             contents = []  # The directory is the user's, and keeps its mode.

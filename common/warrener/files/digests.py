@@ -22,10 +22,12 @@ from warrener.fs.threads import raise_if_cancelled
 
 _MIN_REMEMBERED_BYTES = 64 * 1024
 """Smaller files are simply read again."""
-_TICK_S, _COARSE_TICK_S = 0.02, 2.0
+_TICK_S = 0.02
+_COARSE_TICK_S = 2.0
 """The resolution of timestamps on most file systems, and on those that store whole seconds."""
 _MAX_RECORD_BYTES = 200
-_FIRST_CHUNK_BYTES, _CHUNK_BYTES = 64 * 1024, 1024 * 1024
+_FIRST_CHUNK_BYTES = 64 * 1024
+_CHUNK_BYTES = 1024 * 1024
 
 _locks: WeakValueDictionary[object, threading.RLock] = WeakValueDictionary()
 _locks_guard = threading.Lock()
@@ -77,10 +79,13 @@ class DigestCache:
 
         `is_final` says that no process can still write to the file. Raises `OSError`.
         """
-        if (stats := os.fstat(descriptor)).st_size < _MIN_REMEMBERED_BYTES:
+        stats = os.fstat(descriptor)
+        if stats.st_size < _MIN_REMEMBERED_BYTES:
             return _compute_digest(descriptor)
         with lock(stats.st_ino):
-            if (known := self.find(stats := os.fstat(descriptor))) is not None:
+            stats = os.fstat(descriptor)
+            known = self.find(stats)
+            if known is not None:
                 return known
             if not is_final:
                 _wait_for_next_timestamp(stats)
@@ -133,7 +138,8 @@ class DigestCache:
     def find_download(self, version: str) -> str | None:
         """Return the digest that `remember_download` has recorded, if any."""
         with suppress(OSError):
-            os.utime(path := self._directory / hashlib.sha256(version.encode()).hexdigest())
+            path = self._directory / hashlib.sha256(version.encode()).hexdigest()
+            os.utime(path)
             return read_regular_file(path, _MAX_RECORD_BYTES).decode(errors="replace")
         return None
 
@@ -148,7 +154,8 @@ def _compute_digest(descriptor: int) -> str:
 def _wait_for_next_timestamp(stats: os.stat_result) -> None:
     """Block until a write to a file with this status would change its timestamps."""
     tick_s = _TICK_S if stats.st_ctime_ns % 10**9 else _COARSE_TICK_S
-    if abs(age_s := time.time() - stats.st_mtime) < tick_s:
+    age_s = time.time() - stats.st_mtime
+    if abs(age_s) < tick_s:
         time.sleep(tick_s - age_s)
 
 

@@ -51,7 +51,9 @@ class DirectoryStore:
     """The contents of one project on one file system. All methods block on disk I/O, and may raise `OSError`."""
 
     def __init__(self, root: Path, digests: DigestCache) -> None:
-        self.root, self.digests, self.incoming_dir = root, digests, root / "incoming"
+        self.root = root
+        self.digests = digests
+        self.incoming_dir = root / "incoming"
 
     def get_path(self, key: str) -> Path:
         """Return where the content with a key is kept. Raise `OSError` if the key is malformed."""
@@ -73,7 +75,8 @@ class DirectoryStore:
 
     def read(self, key: str) -> bytes:
         """Return verified content, with the same errors as `open`."""
-        with open_regular_fd(path := self.locate(key)) as descriptor:
+        path = self.locate(key)
+        with open_regular_fd(path) as descriptor:
             if os.fstat(descriptor).st_size >= MIN_LINKED_BYTES:  # A damaged file may not fit into memory.
                 self._verify(path, key, self.digests.get_digest(descriptor, is_final=True))
             data = b"".join(read_chunks(descriptor))
@@ -86,7 +89,8 @@ class DirectoryStore:
             found: dict[str, StoredContent] = {}
             for path in shard.iterdir():
                 with suppress(FileNotFoundError):
-                    stats, key = path.lstat(), path.name.partition(".")[0]
+                    stats = path.lstat()
+                    key = path.name.partition(".")[0]
                     _, size_bytes, at_s = found.get(key, (key, 0, 0.0))
                     found[key] = StoredContent(key, size_bytes + stats.st_size, max(at_s, stats.st_ctime))
             yield from (content for content in found.values() if KEY_PATTERN.fullmatch(content.key))
@@ -103,7 +107,8 @@ class DirectoryStore:
 
     def add_bytes(self, data: bytes) -> str:
         """Store a small content, such as a manifest, and return its key."""
-        self.receive(key := hashlib.sha256(data).hexdigest(), [data])
+        key = hashlib.sha256(data).hexdigest()
+        self.receive(key, [data])
         return key
 
     def receive(self, key: str, chunks: Iterable[bytes]) -> None:
@@ -223,7 +228,8 @@ class DirectoryStore:
 
     @contextmanager
     def _create(self, path: str, key: str) -> Iterator[int]:
-        _create_parent(temporary := f"{self.incoming_dir}/{secrets.token_hex(16)}")
+        temporary = f"{self.incoming_dir}/{secrets.token_hex(16)}"
+        _create_parent(temporary)
         with _create_file(temporary) as descriptor:
             yield descriptor
             self._install(descriptor, temporary, path, key)
@@ -241,7 +247,8 @@ class DirectoryStore:
 
 
 def _create_parent(path: str) -> None:
-    if not os.access(parent := path.rpartition("/")[0], os.F_OK):
+    parent = path.rpartition("/")[0]
+    if not os.access(parent, os.F_OK):
         os.makedirs(parent, 0o700, exist_ok=True)
 
 
@@ -264,10 +271,13 @@ def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -
 
 
 def _write_verified(chunks: Iterable[bytes], descriptor: int, key: str, name: str = "") -> None:
-    digest, offset, rest = hashlib.sha256(), 0, memoryview(b"")
+    digest = hashlib.sha256()
+    offset = 0
+    rest = memoryview(b"")
     for chunk in filter(None, chunks):
         digest.update(chunk)
-        end, rest = offset + len(chunk), memoryview(chunk)
+        end = offset + len(chunk)
+        rest = memoryview(chunk)
         while rest and (chunk[0] or chunk.count(0) < len(chunk)):  # A sparse file keeps its holes.
             rest = rest[os.pwrite(descriptor, rest, end - len(rest)) :]
         offset = end

@@ -166,8 +166,10 @@ class Manifest:
         prefix, is_glob, _ = pattern.partition("*")
         found = [] if is_glob or pattern not in self.entries else [self.entries[pattern]]
         prefix = prefix if is_glob else "" if pattern == "." else f"{pattern}/"
-        for position in range(bisect_left(paths := self._paths, prefix), len(paths)):
-            if not (path := paths[position]).startswith(prefix):
+        paths = self._paths
+        for position in range(bisect_left(paths, prefix), len(paths)):
+            path = paths[position]
+            if not path.startswith(prefix):
                 break
             if not is_glob or is_selected(path, pattern):
                 found.append(self.entries[path])
@@ -200,11 +202,13 @@ def overlay(layers: Iterable[Iterable[Entry]]) -> Manifest:
     def remove(path: str) -> None:
         pending = [path]
         while pending:
-            entries.pop(current := pending.pop(), None)
+            current = pending.pop()
+            entries.pop(current, None)
             pending += children.pop(current, ())
 
     for entry in (entry for layer in layers for entry in layer):
-        old = entries.get(child := entry.path)
+        child = entry.path
+        old = entries.get(child)
         for parent in iter_parents(entry.path):
             if parent in entries and entries[parent].kind != "directory":
                 removed.append(Entry(entries.pop(parent).path, "removed"))
@@ -278,7 +282,8 @@ class FileView:
             if entry.kind != "link" or entry.resolved_target in kept:
                 yield entry
             elif entry.path not in _outer and len(_outer) < _MAX_LINK_DEPTH:
-                found = self.resolve_links(target := entry.resolved_target, (), (*_outer, entry.path))
+                target = entry.resolved_target
+                found = self.resolve_links(target, (), (*_outer, entry.path))
                 yield from (inner._replace(path=entry.path + inner.path.removeprefix(target)) for inner in found)
 
     def is_replaced(self, path: str) -> bool:
@@ -335,7 +340,8 @@ def iter_stems(path: str) -> Iterator[str]:
     A hidden file is no companion, so that `.env` does not take `.env.production` to another host.
     """
     while (name := path.rpartition("/")[2]).find(".") > 0:
-        yield (path := path[: name.rindex(".") - len(name)])
+        path = path[: name.rindex(".") - len(name)]
+        yield path
 
 
 def compute_fast_digest(entry: Entry) -> str:
@@ -366,7 +372,8 @@ def is_selected(path: str, pattern: str) -> bool:
     """Return whether a path matches a pattern, or is inside a directory that does. `.` selects every path."""
     if "*" not in pattern:
         return pattern in (".", path) or path.startswith(f"{pattern}/")
-    expected, parts = pattern.split("/"), path.split("/")
+    expected = pattern.split("/")
+    parts = path.split("/")
     return len(expected) <= len(parts) and all(map(matches_glob, expected, parts))
 
 

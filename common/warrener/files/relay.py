@@ -33,7 +33,8 @@ from warrener.fs.threads import run_in_thread
 
 _NAME_PATTERN = re.compile(r"\w[\w.-]*-[0-9a-f]{8}", re.ASCII)
 _RESEND_AFTER_S = 10.0
-_WORKER_TIMEOUT_S, _SHORT_TIMEOUT_S = 600.0, 15.0
+_WORKER_TIMEOUT_S = 600.0
+_SHORT_TIMEOUT_S = 15.0
 _NOTICE_AFTER_S = 3.0
 _MAX_POLL_INTERVAL_S = 0.25
 _MAX_MESSAGE_BYTES = 256 * 1024 * 1024
@@ -76,8 +77,11 @@ class RelayedStore:
     """
 
     def __init__(self, site: SiteLayout, project: str, name: str, *, can_wait: bool = True) -> None:
-        self.name, self.host = name, name.rpartition("-")[0]
-        self._directory, self._project, self._local = site.remote_dir / name, project, open_store(site, project)
+        self.name = name
+        self.host = name.rpartition("-")[0]
+        self._directory = site.remote_dir / name
+        self._project = project
+        self._local = open_store(site, project)
         self._can_wait = can_wait
 
     async def find_missing(self, keys: Collection[str]) -> set[str]:
@@ -124,20 +128,29 @@ class RelayedStore:
 
     async def _request(self, method: str, args: list[Any], on_progress: ProgressReporter = lambda _: None) -> Any:
         name = secrets.token_hex(8)
-        request_path, reply_path = self._directory / "requests" / name, self._directory / "replies" / name
-        report_wait, reason = wait_reporter.get(), ""
-        last, delay_s, answered_s, resend_at_s = Reply(""), 0.005, time.monotonic(), 0.0
+        request_path = self._directory / "requests" / name
+        reply_path = self._directory / "replies" / name
+        report_wait = wait_reporter.get()
+        reason = ""
+        last = Reply("")
+        delay_s = 0.005
+        answered_s = time.monotonic()
+        resend_at_s = 0.0
         try:
             while not last.is_final:
                 if time.monotonic() >= resend_at_s:
                     await run_in_thread(write_message, request_path, [method, self._project, args])
                     resend_at_s = time.monotonic() + _RESEND_AFTER_S
-                await asyncio.sleep(delay_s := min(1.3 * delay_s, _MAX_POLL_INTERVAL_S))
+                delay_s = min(1.3 * delay_s, _MAX_POLL_INTERVAL_S)
+                await asyncio.sleep(delay_s)
                 if (found := await run_in_thread(read_message, reply_path)) and found[0] != last.version:
                     on_progress(max(0, Reply(*found).done_bytes - last.done_bytes))
-                    last, answered_s, resend_at_s = Reply(*found), time.monotonic(), time.monotonic() + _RESEND_AFTER_S
+                    last = Reply(*found)
+                    answered_s = time.monotonic()
+                    resend_at_s = time.monotonic() + _RESEND_AFTER_S
                 if (obstacle := self._find_obstacle(last, time.monotonic() - answered_s)) != reason:
-                    report_wait(reason := obstacle)
+                    reason = obstacle
+                    report_wait(reason)
         finally:
             for path in (request_path, reply_path):
                 with suppress(OSError):

@@ -102,7 +102,8 @@ class FileRequestHandler:
         self._pages.update({(request.project, digest): page for digest, page in request.pages.items()})
         if request.action == "remember":
             return RunFileResponse()
-        key, now_s = (request.project, request.id), time.monotonic()
+        key = (request.project, request.id)
+        now_s = time.monotonic()
         for other, (task, asked_s) in [*self._running.items()]:
             if now_s - asked_s > _ABANDONED_S and not task.cancel():
                 del self._running[other]
@@ -142,7 +143,9 @@ class FileRequestHandler:
             )
             if request.action == "list":
                 return await _list_files(request.layers, request.start, files)
-            if (tree := self._trees.get(key := (request.project, tuple(request.layers)))) is None:
+            key = (request.project, tuple(request.layers))
+            tree = self._trees.get(key)
+            if tree is None:
                 view = await files.load(request.layers)
                 tree = self._trees[key] = await run_in_thread(lambda: _Tree.build(view.combine()))
             if request.action == "view":
@@ -175,9 +178,12 @@ def _make_printable(text: str) -> str:
 
 def _list_directory(tree: _Tree, directory: str, start: int, files: RunFiles) -> RunFileResponse:
     """Return a page of a directory. It has only those temporary outputs that are in the site's store."""
-    paths, end, entries = tree.children[directory], start + PAGE_ENTRIES, []
+    paths = tree.children[directory]
+    end = start + PAGE_ENTRIES
+    entries = []
     for path in paths[start:end]:
-        name, file = _make_printable(path.rpartition("/")[2]), tree.find_file(path)
+        name = _make_printable(path.rpartition("/")[2])
+        file = tree.find_file(path)
         if not path.endswith(name) or (file is None and path not in tree.children):
             entries.append(DirectoryEntry(name=name, type="other"))
         elif file is None:
@@ -190,7 +196,9 @@ def _list_directory(tree: _Tree, directory: str, start: int, files: RunFiles) ->
 async def _list_files(layers: Sequence[Layer], start: int, files: RunFiles) -> RunFileResponse:
     manifests = await files.load_manifests({layer.manifest for layer in layers}, are_inputs=True)
     found = ((one.task, entry) for one in layers for entry in manifests.get(one.manifest, ()) if entry.kind == "file")
-    listed, size_bytes, end = list[ListedFile](), 0, None
+    listed = list[ListedFile]()
+    size_bytes = 0
+    end = None
     for task, entry in islice(found, start, None):
         if (size_bytes := size_bytes + len(ascii(entry.path)) + LISTED_FILE_BYTES) > PAGE_BYTES:
             end = start + len(listed)

@@ -45,7 +45,8 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     }
     directory.mkdir(parents=True, exist_ok=True)
     reject_name_collisions(entries, directory)
-    absent, can_clone = [], True
+    absent = []
+    can_clone = True
     with open_directory(directory) as dir_fd:
         with suppress(OSError):  # Some cluster file systems have no locks.
             fcntl.flock(dir_fd, fcntl.LOCK_EX)
@@ -55,7 +56,8 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
         _write_record(directory, files)
         for name in sorted(entries.keys() - current):
             raise_if_cancelled()
-            if (entry := entries[name]).kind == "directory":
+            entry = entries[name]
+            if entry.kind == "directory":
                 (directory / name).mkdir()
             elif entry.kind == "link":
                 (directory / name).symlink_to(entry.target)
@@ -87,13 +89,16 @@ def _write_record(directory: Path, files: Manifest) -> None:
 
 def _remove_outdated(directory: Path, entries: dict[str, Entry], store: DirectoryStore) -> Iterator[str]:
     """Remove what differs from the entries, and yield the paths that stay."""
-    pending, outdated, backup_dir = [""], list[Path](), directory / BACKUPS_DIR / secrets.token_hex(4)
+    pending = [""]
+    outdated = list[Path]()
+    backup_dir = directory / BACKUPS_DIR / secrets.token_hex(4)
     shown = _read_record(directory).entries
     while pending:
         prefix = pending.pop()
         for path in [path for path in (directory / prefix).iterdir() if prefix or path.name not in _RESERVED_NAMES]:
             raise_if_cancelled()
-            name, stats = prefix + path.name, path.lstat()
+            name = prefix + path.name
+            stats = path.lstat()
             pending += [f"{name}/"] if stat.S_ISDIR(stats.st_mode) else []
             if name in entries and _is_current(entries[name], path, stats.st_mode, store):
                 yield name

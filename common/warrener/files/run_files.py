@@ -122,8 +122,12 @@ class SiteFiles:
         *,
         owner: str = "",
     ) -> None:
-        self.site, self._open_store, self.storage = site, open_store, storage
-        self.other_sites, self.gateway, self.owner = other_sites, gateway, owner
+        self.site = site
+        self._open_store = open_store
+        self.storage = storage
+        self.other_sites = other_sites
+        self.gateway = gateway
+        self.owner = owner
         self.uploads = LRUCache[tuple[str, str], tuple[Manifest, list[Entry]]](_MAX_CACHED_UPLOADS)
         """The source files of recent uploads, and the scripts among them, by project and digest."""
         self.manifests: dict[tuple[str, str], Manifest] = {}
@@ -182,10 +186,14 @@ class RunFiles:
         *,
         upload_link: UploadDownloadLink | None = None,
     ) -> None:
-        self._run_site, self.has_home = run_site, home is not None
+        self._run_site = run_site
+        self.has_home = home is not None
         self.uploads = UploadStore(site.gateway, upload_link, report_wait)
         self._loaded_uploads: dict[str, UploadedFiles] = {}
-        self._site, self._project, self._home, self._report_wait = site, project, home, report_wait
+        self._site = site
+        self._project = project
+        self._home = home
+        self._report_wait = report_wait
         self.local = open_store(site.site, project)
 
     async def load(self, layers: Sequence[Layer]) -> FileView:
@@ -232,7 +240,8 @@ class RunFiles:
         if digest not in self._loaded_uploads:
             if (known := self._site.uploads.get((self._project, digest))) is None:
                 sources = Manifest(e for e in await self._list_upload(digest) if not is_selected(e.path, FUNCTIONS_DIR))
-                await self.fetch(small := [e for e in _list_files(sources) if e.size_bytes <= MAX_SCRIPT_BYTES])
+                small = [e for e in _list_files(sources) if e.size_bytes <= MAX_SCRIPT_BYTES]
+                await self.fetch(small)
                 known = sources, await run_in_thread(list_scripts, small, self.local)
                 self._site.uploads[self._project, digest] = known
             directory = self._site.site.get_code_dir(self._project, digest).absolute() / ".warrener"
@@ -242,7 +251,8 @@ class RunFiles:
 
     async def install_functions(self, digest: str) -> None:
         """Place the modules of a Python workflow, or else all files of an upload, in the site's `get_code_dir`."""
-        files, prefix = _list_files(await self._list_upload(digest)), f"{FUNCTIONS_DIR}/"
+        files = _list_files(await self._list_upload(digest))
+        prefix = f"{FUNCTIONS_DIR}/"
         modules = [file._replace(path=file.path.removeprefix(prefix)) for file in files if file.path.startswith(prefix)]
         await self._place(modules or files, self._site.site.get_code_dir(self._project, digest))
 
@@ -308,7 +318,8 @@ class RunFiles:
         """
         files = [entry for entry in _list_files(entries) if not entry.source]
         absent = await run_in_thread(self.local.find_missing, {entry.key for entry in files}) if files else set()
-        files, missing = [entry for entry in files if entry.key in absent], list[Entry]()
+        files = [entry for entry in files if entry.key in absent]
+        missing = list[Entry]()
         if uploaded := {entry.key: entry for entry in files if entry.store == UPLOAD_STORE}:
             on_progress = self._track("downloading files", [*uploaded.values()])
             for key in await self.uploads.get(uploaded, self.local, on_progress):
@@ -355,7 +366,8 @@ class RunFiles:
         damaged = await run_in_thread(lambda: [entry for entry in _list_files(entries) if not is_intact(entry)])
         if sources := [entry for entry in damaged if entry.source]:
             raise DigestMismatchError(f"{sources[0].path} changed while it was copied")
-        await self.fetch(uploaded := [entry for entry in damaged if entry.store == UPLOAD_STORE])
+        uploaded = [entry for entry in damaged if entry.store == UPLOAD_STORE]
+        await self.fetch(uploaded)
         if uploaded:
             raise DigestMismatchError(f"the stored copy of {uploaded[0].path} was damaged")
         if damaged:
@@ -365,7 +377,8 @@ class RunFiles:
         """Return the tasks of those layers that have a temporary output which is in no store that can be reached."""
         manifests = await self.load_manifests({layer.manifest for layer in layers})
         files = [e._replace(task=one.task) for one in layers for e in manifests.get(one.manifest, ()) if e.tag]
-        absent, tasks = await run_in_thread(self.local.find_missing, {entry.key for entry in files}), set[int]()
+        absent = await run_in_thread(self.local.find_missing, {entry.key for entry in files})
+        tasks = set[int]()
         for store, group in self._group_by_store(entry for entry in files if entry.key in absent):
             keys = absent if store is None else await store.find_missing({entry.key for entry in group})
             tasks.update(entry.task for entry in group if entry.key in keys)
@@ -391,7 +404,8 @@ class RunFiles:
         return await store.get({entry.key for entry in files}, self.local, self._track("downloading files", files))
 
     def _track(self, label: str, files: Sequence[Entry]) -> ProgressReporter:
-        total_bytes, done_bytes = sum({entry.key: entry.size_bytes for entry in files}.values()), 0
+        total_bytes = sum({entry.key: entry.size_bytes for entry in files}.values())
+        done_bytes = 0
 
         def update(size_bytes: int) -> None:
             nonlocal done_bytes

@@ -59,13 +59,17 @@ class UploadStore:
     def __init__(
         self, gateway: str, link: UploadDownloadLink | None, report_wait: WaitReporter, timeout_s: float = 300.0
     ) -> None:
-        self._gateway, self._link, self._report_wait, self._timeout_s = gateway, link, report_wait, timeout_s
+        self._gateway = gateway
+        self._link = link
+        self._report_wait = report_wait
+        self._timeout_s = timeout_s
 
     async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
         """Copy contents into a local store, and return the keys of those that are missing."""
         from warrener.api.uploads import MAX_DOWNLOADED_DIGESTS
 
-        ordered, missing = sorted(keys), set[str]()
+        ordered = sorted(keys)
+        missing = set[str]()
         for start in range(0, len(ordered), MAX_DOWNLOADED_DIGESTS):
             batch = ordered[start : start + MAX_DOWNLOADED_DIGESTS]
             async with AsyncExitStack() as stack:
@@ -78,7 +82,8 @@ class UploadStore:
     async def _download(self, pending: list[str], into: DirectoryStore, on_progress: ProgressReporter) -> None:
         from warrener.api.uploads import DownloadedChunksResponse
 
-        path, start = await run_in_thread(into.get_incoming_path, secrets.token_hex(16)), 0
+        path = await run_in_thread(into.get_incoming_path, secrets.token_hex(16))
+        start = 0
         try:
             while pending and self._link is not None:
                 params = {"content": pending, "start": start, "signature": self._link.signature}
@@ -104,7 +109,8 @@ class UploadStore:
         await run_in_thread(path.write_bytes, (await self._request(JsonTextPage, "run-values", params)).text.encode())
 
     async def _request(self, model: type[M], route: str, params: Mapping[str, Any]) -> M:
-        until_s, backoff = monotonic() + self._timeout_s, Backoff(max_s=10.0)
+        until_s = monotonic() + self._timeout_s
+        backoff = Backoff(max_s=10.0)
         while True:
             try:
                 return model.model_validate_json(await self._request_once(route, params))
@@ -120,7 +126,8 @@ class UploadStore:
 
     async def _request_once(self, route: str, params: Mapping[str, Any]) -> bytearray:
         assert self._link is not None
-        url, body = f"{API_PREFIX}/uploads/manifests/{self._link.manifest}/{route}", bytearray()
+        url = f"{API_PREFIX}/uploads/manifests/{self._link.manifest}/{route}"
+        body = bytearray()
         headers = {"Accept-Encoding": "identity"}
         params = {**params, "until_s": self._link.until_s}
         async with _connect(self._gateway) as http, http.stream("GET", url, params=params, headers=headers) as response:
@@ -189,7 +196,8 @@ def place_files(entries: Iterable[Entry], directory: Path, store: DirectoryStore
                 continue
         path.parent.mkdir(parents=True, exist_ok=True)
         try:
-            store.check_out(entry, copy := store.get_incoming_path(secrets.token_hex(16)), may_link=False)
+            copy = store.get_incoming_path(secrets.token_hex(16))
+            store.check_out(entry, copy, may_link=False)
         except FileNotFoundError:
             lacking.append(entry)
         else:

@@ -182,7 +182,9 @@ class Workspace:
     """The directory of one attempt. All methods block on disk I/O, and may raise `OSError`."""
 
     def __init__(self, site: SiteLayout, ref: AttemptRef, project: str) -> None:
-        self._site, self._ref, self._store = site, ref, open_store(site, project)
+        self._site = site
+        self._ref = ref
+        self._store = open_store(site, project)
         self.directory = site.get_attempt_work_dir(ref)
         self._path = str(self.directory.absolute())
 
@@ -200,7 +202,8 @@ class Workspace:
         if missing := self._store.find_missing(stored):
             return missing
         self._create_directory()
-        placed, nesting = _Placed(plan, {}, []), _get_nesting(entry.path for entry in inner)
+        placed = _Placed(plan, {}, [])
+        nesting = _get_nesting(entry.path for entry in inner)
         if not plan.project_dir:
             _create_directories(f"{self._path}/files/{nesting}")
         missing = self._place(inner, "files", nesting, placed)
@@ -238,7 +241,9 @@ class Workspace:
 
     def _place(self, entries: Sequence[Entry], root: str, nesting: str, placed: _Placed) -> set[str]:
         """Create entries below a subdirectory, and return the keys of those whose content turned out to be missing."""
-        paths, base, missing = _locate(entries, nesting), f"{self._path}/{root}", set[str]()
+        paths = _locate(entries, nesting)
+        base = f"{self._path}/{root}"
+        missing = set[str]()
         reject_name_collisions(paths, base)
         outputs = PathPatterns((*placed.plan.outputs, *placed.plan.writable))
         for parent in sorted({name.rpartition("/")[0] for name in paths}):
@@ -246,7 +251,8 @@ class Workspace:
         linked = set[tuple[str, int, int]]()  # Programs such as `tar` and `cp -a` would notice two links to one file.
         for name, entry in sorted(paths.items()):
             raise_if_cancelled()
-            path, mode = f"{base}/{name}", "copy" if entry.path in outputs else placed.plan.input_mode
+            path = f"{base}/{name}"
+            mode = "copy" if entry.path in outputs else placed.plan.input_mode
             if entry.kind == "directory":
                 _create_directories(path)
             elif entry.kind == "link" or mode == "symlink":
@@ -276,7 +282,8 @@ class Workspace:
 
     def list_inputs(self) -> Sequence[Entry]:
         """Return the inputs with which the directory was filled."""
-        return placed.plan.inputs if (placed := self._read_plan()) else ()
+        placed = self._read_plan()
+        return placed.plan.inputs if placed else ()
 
     def collect(self) -> CollectedOutputs:
         """Move the outputs of a successful job into the store. This can be repeated after a crash.
@@ -294,7 +301,8 @@ class Workspace:
         except (FileNotFoundError, ValueError):
             scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
             scan.check_shared_inputs(f"{self._real_dir}/linked")
-            collected, origins = scan.run(f"{self._real_dir}/results"), scan.origins
+            collected = scan.run(f"{self._real_dir}/results")
+            origins = scan.origins
             self._check_for_purge(placed.plan, collected)
             if origins:
                 with open_directory(self._path) as dir_fd:
@@ -310,7 +318,8 @@ class Workspace:
         """Raise `TaskFailedError` if a purge by age has been here, unless all of the job's files are known to exist."""
         if plan.project_dir or os.path.lexists(f"{self._path}/oldest"):
             return
-        job_dir, files = self._get_job_dir(plan), {entry.path for entry in collected.entries if entry.kind == "file"}
+        job_dir = self._get_job_dir(plan)
+        files = {entry.path for entry in collected.entries if entry.kind == "file"}
         if lost := [e.path for e in plan.inputs if e.path[0] != "/" and not os.path.lexists(f"{job_dir}/{e.path}")]:
             message = f"a purge of the file system has deleted the job's input {format_names(lost)}"
             raise TaskFailedError(FailureCause.LOST, message)
@@ -337,14 +346,16 @@ class Workspace:
         """Keep what a failed job has written in a private directory, and read the ends of the files in `tails`."""
         if (placed := self._read_plan()) is None or placed.plan.project_dir:
             return FailedOutputs()
-        job_dir, kept_dir = Path(self._get_job_dir(placed.plan)), self._site.get_failed_dir(self._ref)
+        job_dir = Path(self._get_job_dir(placed.plan))
+        kept_dir = self._site.get_failed_dir(self._ref)
         sizes = {
             name: stats.st_size
             for name, stats in _walk(job_dir, is_lenient=True)
             if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files
             if get_signature(stats).split()[:3] != placed.signatures.get(name, "").split()[:3]
         }
-        is_kept, is_full = False, shutil.disk_usage(self.directory).free < MIN_LINKED_BYTES
+        is_kept = False
+        is_full = shutil.disk_usage(self.directory).free < MIN_LINKED_BYTES
         with suppress(OSError):  # If the quota runs out on the way, the logs matter more than the large files.
             for name in sorted(sizes, key=sizes.__getitem__) if any(sizes.values()) else ():
                 if is_full and sizes[name] >= MIN_LINKED_BYTES:  # It would make all later jobs fail too.
@@ -367,7 +378,8 @@ class Workspace:
         """Remove the directory, which may hold millions of files."""
         if os.access(f"{self._path}/linked", os.F_OK) and (placed := self._read_plan()):
             for name in (*placed.linked, *(f"linked/{number}" for number in range(len(placed.linked)))):
-                if (path := Path(self._real_dir, name)).resolve() == path:
+                path = Path(self._real_dir, name)
+                if path.resolve() == path:
                     self._store.unlink(path)
         remove_tree(self._path)
 
@@ -397,10 +409,13 @@ class _OutputScan:
     """Compares a job's directory with what was placed there. `origins` has the real path of each output file."""
 
     def __init__(self, placed: _Placed, job_dir: str, store: DirectoryStore) -> None:
-        self._placed, self._plan, self._store = placed, placed.plan, store
+        self._placed = placed
+        self._plan = placed.plan
+        self._store = store
         self._job_dir = job_dir
         self._inputs = {entry.path: entry for entry in placed.plan.inputs}
-        self._outputs, self._temporary = PathPatterns(placed.plan.outputs), PathPatterns(placed.plan.temporary)
+        self._outputs = PathPatterns(placed.plan.outputs)
+        self._temporary = PathPatterns(placed.plan.temporary)
         self._sources = PathPatterns(entry.path for entry in placed.plan.inputs if entry.task < 0)
         self._followed: list[Path] = []
         self._entries: list[Entry] = []
@@ -443,7 +458,8 @@ class _OutputScan:
             self._scan_project()
         else:
             self._scan_private_dir()
-        found, optional = Manifest(self._entries), {*self._plan.optional}
+        found = Manifest(self._entries)
+        optional = {*self._plan.optional}
         for pattern in self._plan.outputs:
             if pattern not in optional and not found.select(pattern):
                 raise TaskFailedError(
@@ -524,7 +540,8 @@ class _OutputScan:
             path = path.resolve()
             if path != Path(entry.source or self._store.get_path(entry.key)).resolve() or not path.exists():
                 return True
-            if get_signature(stats := path.lstat()) == self._placed.signatures.get(entry.path):
+            stats = path.lstat()
+            if get_signature(stats) == self._placed.signatures.get(entry.path):
                 return False
         return not stat.S_ISREG(stats.st_mode) or stats.st_size != entry.size_bytes or self._hash(path) != entry.digest
 
@@ -540,7 +557,8 @@ class _OutputScan:
             self._entries.append(entry)
         elif stat.S_ISREG(stats.st_mode):
             tag = hashlib.sha256(os.fsencode(name)).hexdigest()[:16] if name in self._temporary else ""
-            digest, mode = self._hash(path), entry.mode | 0o400
+            digest = self._hash(path)
+            mode = entry.mode | 0o400
             self._entries.append(Entry(name, "file", mode, entry.mtime_ns, stats.st_size, digest, tag=tag))
             self.origins[name] = str(path)
         elif stat.S_ISLNK(stats.st_mode):

@@ -86,14 +86,17 @@ def find_modules(files: Mapping[str, Path], locate: ModuleLocator, names: Iterab
     Raises:
         OSError: If a file cannot be read.
     """
-    found, seen, pending = dict[str, LocalModule](), set[str](), [*files, *names]
+    found = dict[str, LocalModule]()
+    seen = set[str]()
+    pending = [*files, *names]
     while pending:
         for name in list_with_parents(pending.pop()):
             if name in seen:
                 continue
             seen.add(name)
             if (path := files.get(name) or _find_file(name, locate(name.partition(".")[0]))) is not None:
-                source, package = read_bytes(path), name if path.name == "__init__.py" else name.rpartition(".")[0]
+                source = read_bytes(path)
+                package = name if path.name == "__init__.py" else name.rpartition(".")[0]
                 found[name] = LocalModule(path, source, frozenset(iter_imports(parse_source(source), package)))
                 pending.extend(found[name].imports)
     return found

@@ -123,11 +123,13 @@ def open_resolved_fd(path: Path | str) -> Descriptor:
     This keeps a check of a resolved path valid even if someone replaces one of its directories.
     """
     *parts, name = os.fspath(path).split("/")
-    flags, descriptors = _DIRECTORY_FLAGS | system.O_SEARCH, list[int]()
+    flags = _DIRECTORY_FLAGS | system.O_SEARCH
+    descriptors = list[int]()
     try:
         dir_fd = None
         for part in parts:
-            descriptors.append(dir_fd := os.open(part or ("." if descriptors else "/"), flags, dir_fd=dir_fd))
+            dir_fd = os.open(part or ("." if descriptors else "/"), flags, dir_fd=dir_fd)
+            descriptors.append(dir_fd)
         return open_regular_fd(name, dir_fd=dir_fd)
     finally:
         for dir_fd in descriptors:

@@ -20,7 +20,8 @@ async def run_in_thread(func: Callable[P, T], *args: P.args, **kwargs: P.kwargs)
     This prevents the caller from closing a descriptor or removing a file that the thread is still using, so long work
     must call `raise_if_cancelled` regularly. Use `acquire_in_thread` for resources that must be released.
     """
-    cancelled, context = list[bool](), copy_context()
+    cancelled = list[bool]()
+    context = copy_context()
     context.run(_cancelled.set, cancelled)
     future = asyncio.get_running_loop().run_in_executor(None, context.run, partial(func, *args, **kwargs))
     return await await_uninterruptibly(future, partial(cancelled.append, True))

@@ -112,7 +112,8 @@ def remove_tree(path: str) -> None:
     """Move a directory to the trash and remove it, without listing its siblings. Raises `OSError` if it cannot move."""
     directory, _, name = path.rpartition("/")
     with suppress(FileNotFoundError), open_directory(directory) as parent_fd:
-        os.rename(name, trashed := generate_trash_name(), src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
+        trashed = generate_trash_name()
+        os.rename(name, trashed, src_dir_fd=parent_fd, dst_dir_fd=parent_fd)
         _remove_directory((parent_fd,), trashed, lambda: None)
 
 

@@ -44,13 +44,17 @@ class DrivenRun:
         self, connection: Connection, header: Mapping[str, Json], *,
         driver: str, lease_s: float, warn: Callable[[str], object], pilots_option: str, **options: Any,
     ) -> None:  # fmt: skip
-        self._client, self._driver_name, self._lease_s, self._warn = connection.client, driver, lease_s, warn
+        self._client = connection.client
+        self._driver_name = driver
+        self._lease_s = lease_s
+        self._warn = warn
         definition = {**header, "tasks": {driver: {"driver": {}, "lease": lease_s}}}
         self.id = self._client.submit(definition, target=connection.target, **options).id
         connection.keep_running(self.id)  # If the program is killed, an embedded server must still end the run.
         self._unsent: dict[str, tuple[Json, Json]] = {}
         """The fields and the code of each task that the run is not known to have."""
-        self._active, self._to_cancel = set[str](), set[str]()
+        self._active = set[str]()
+        self._to_cancel = set[str]()
         self._ends: dict[str, TaskView | str] = {}
         self._driver: TaskView | None = None
         self._cursor: str | None = None
@@ -112,7 +116,8 @@ class DrivenRun:
         return True
 
     def _read_changes(self) -> None:
-        after, cursor = None, None
+        after = None
+        cursor = None
         while True:
             try:
                 page = self._client.list_tasks(self.id, since=self._cursor, after=after, limit=MAX_PAGE_SIZE)
@@ -124,7 +129,8 @@ class DrivenRun:
                     self._driver = task
                 elif task.state in FINAL_TASK_STATES and task.name in self._active:
                     self._end_task(task.name, task)
-            after, cursor = page.next, cursor or page.changed
+            after = page.next
+            cursor = cursor or page.changed
             if after is None:
                 self._cursor = cursor
                 return
@@ -153,7 +159,8 @@ class DrivenRun:
 
     def _send(self, names: Sequence[str]) -> None:
         """Renew the lease and send tasks. A rejected batch is split, so that only the offending jobs fail."""
-        tasks, code = {name: self._unsent[name][0] for name in names}, self._unsent[names[0]][1] if names else None
+        tasks = {name: self._unsent[name][0] for name in names}
+        code = self._unsent[names[0]][1] if names else None
         cancel = [*islice(self._to_cancel, MAX_TASKS_PER_DRIVE)]
         try:
             response = self._client.drive(self.id, tasks, code=code, cancel=cancel)

@@ -52,10 +52,13 @@ class _SimulatedRun(Driver):
         assert workflow.package is not None
         catalog = json.loads(workflow.package.modules[CATALOG_FILE])
         super().__init__(self, CallValues(self, f"{scratch}/new", f"{scratch}/fetched", ""), "", catalog["software"])
-        self._fingerprints, self._server = catalog["fingerprints"], server
+        self._fingerprints = catalog["fingerprints"]
+        self._server = server
         self._file = get_code(workflow.function.function).co_filename
         self.calls: list[DryRunCall] = []
-        self._names, self._unknown, self._size_bytes = list[str](), set[str](), 0
+        self._names = list[str]()
+        self._unknown = set[str]()
+        self._size_bytes = 0
 
     def end_turn(self, turn: dict[str, Any]) -> None:
         try:
@@ -64,7 +67,8 @@ class _SimulatedRun(Driver):
             self._server.stop(error)
 
     def _answer(self, turn: dict[str, Any]) -> None:
-        recorded, outputs = list[Json](), dict[str, Json]()
+        recorded = list[Json]()
+        outputs = dict[str, Json]()
         for new in turn["calls"]:
             if "problem" in new:
                 self.abort(f"{new['name']}: {new['problem']}")
@@ -88,7 +92,8 @@ class _SimulatedRun(Driver):
 
     def _add_task(self, new: dict[str, Any]) -> Json:
         """Record a new call, and return its output if it is a wait whose outcome is certain."""
-        name, fields = new["name"], new.get("task", {"wait": {}})
+        name = new["name"]
+        fields = new.get("task", {"wait": {}})
         if "wait" in fields:
             self._unknown.update([name] if fields.keys() & {"approve", "awaits"} else [])
             return {"state": self._server.get_state()} if fields["wait"].get("state") else {"time": time.time()}
@@ -152,12 +157,15 @@ def preview_calls(
         get_state: Returns the workflow's encoded state.
     """
     assert workflow.function is not None
-    function, arguments = workflow.function, DefinitionBuilder(workflow.function).to_arguments(workflow.params)
-    server, runs = _Server(predict, get_state, SimpleQueue()), list[_SimulatedRun]()
+    function = workflow.function
+    arguments = DefinitionBuilder(workflow.function).to_arguments(workflow.params)
+    server = _Server(predict, get_state, SimpleQueue())
+    runs = list[_SimulatedRun]()
 
     def execute(scratch: str) -> None:
         try:
-            runs.append(run := _SimulatedRun(workflow, server, scratch))
+            run = _SimulatedRun(workflow, server, scratch)
+            runs.append(run)
             ACTIVE_RUNNER.set(run)
             error = run.run(function, (), arguments)[1]
             problem = error and convert_user_error(error, get_code(function.function).co_filename).problems[0]
@@ -167,7 +175,8 @@ def preview_calls(
 
     with TemporaryDirectory(prefix="warrener-") as scratch, chdir(workflow.directory), redirect_stdout(sys.stderr):
         threading.Thread(target=execute, args=(scratch,), daemon=True).start()
-        if isinstance(reason := server.stops.get(), Exception):
+        reason = server.stops.get()
+        if isinstance(reason, Exception):
             raise reason
     view = predict(runs[0].calls) if runs[0].calls else DryRunView(workflow=workflow.definition.name, tasks=[])
     return view.model_copy(update={"stopped_at": reason or None})

@@ -42,7 +42,8 @@ T = TypeVar("T")
 
 LEASE_S = 120.0
 _DRIVER_TASK = "executor"
-_MIN_POLL_S, _MAX_POLL_S = 0.02, 2.0
+_MIN_POLL_S = 0.02
+_MAX_POLL_S = 2.0
 _MAX_BATCH_BYTES = 1024 * 1024
 """Every job of a batch gets all of its pickles, so a call that is larger has its own package."""
 _REMOTE_PARALLELISM = 100
@@ -82,15 +83,20 @@ class ExecutorRun:
                 warn=log.warning,
                 pilots_option="pilots=4 to the Executor",
             )
-            self._stack, self._client, self.id = stack.pop_all(), connection.client, self._run.id
+            self._stack = stack.pop_all()
+            self._client = connection.client
+            self.id = self._run.id
         is_local = connection.state_dir is not None and connection.target == LOCAL_TARGET
         self.parallelism = max_workers or (system.count_cpus() if is_local else _REMOTE_PARALLELISM)
-        self._lock, self._wakeup = threading.RLock(), threading.Event()
+        self._lock = threading.RLock()
+        self._wakeup = threading.Event()
         self._futures: dict[str, Future[Any]] = {}
         """The futures that are not done, by the name of their task."""
         self._packages: dict[frozenset[str], FunctionPackage] = {}
-        self._name_counts, self._new_calls = Counter[str](), deque[_Call]()
-        self._transfers, self._commands = SimpleQueue[Callable[[], None] | None](), deque[Callable[[], None]]()
+        self._name_counts = Counter[str]()
+        self._new_calls = deque[_Call]()
+        self._transfers = SimpleQueue[Callable[[], None] | None]()
+        self._commands = deque[Callable[[], None]]()
         """The work for each of the two threads."""
         self._result: RunResult | None = None
         """How the run is to end, once the executor has been shut down."""
@@ -124,7 +130,8 @@ class ExecutorRun:
             if (package := self._packages.get(imports)) is None:
                 package = self._packages[imports] = FunctionPackage(None, directory=self._directory, imports=imports)
             self._name_counts[base] += 1
-            future = self._futures[name := f"{base}-{self._name_counts[base]}"] = Future[Any]()
+            name = f"{base}-{self._name_counts[base]}"
+            future = self._futures[name] = Future[Any]()
             future.add_done_callback(partial(self._forget, name))
             self._new_calls.append(_Call(name, function, content, package))
         self._transfers.put(self._upload)
@@ -172,7 +179,8 @@ class ExecutorRun:
                     self._poll_until_shut_down()
                 except Exception as error:  # noqa: BLE001 - the futures raise it
                     with self._lock:
-                        self._result, names = "failed", [*self._futures]
+                        self._result = "failed"
+                        names = [*self._futures]
                     for name in names:
                         self._complete(name, None, error)
                 self._run.finish(self._result or "failed", "its executor was shut down")
@@ -207,7 +215,9 @@ class ExecutorRun:
 
     def _upload(self) -> None:
         """Upload the first of the new calls, together with those after it that can share its package."""
-        calls, new, size_bytes = list[_Call](), self._new_calls, 0
+        calls = list[_Call]()
+        new = self._new_calls
+        size_bytes = 0
         while new and len(calls) < MAX_TASKS_PER_DRIVE:
             size_bytes += len(new[0].pickle)
             if calls and (new[0].package is not calls[0].package or size_bytes > _MAX_BATCH_BYTES):
@@ -215,7 +225,8 @@ class ExecutorRun:
             calls.append(new.popleft())
         if not (calls := [call for call in calls if call.name in self._futures]):
             return
-        package, pickles = calls[0].package, ConstantStore()
+        package = calls[0].package
+        pickles = ConstantStore()
         pickles.files.update((call.function.replace(":", "/"), call.pickle) for call in calls)
         try:
             upload = package.build(pickles)

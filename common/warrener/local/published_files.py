@@ -107,13 +107,16 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
     from warrener.packaging.uploads import get_digest_cache
     from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches
 
-    client.download_file(run, RESULT_LIST, download := scratch / "download")
-    results, store = ResultList.from_bytes(download.read_bytes()), DirectoryStore(scratch, get_digest_cache())
+    download = scratch / "download"
+    client.download_file(run, RESULT_LIST, download)
+    results = ResultList.from_bytes(download.read_bytes())
+    store = DirectoryStore(scratch, get_digest_cache())
     if (to := normalize_path(results.to) or ".") != "." and not is_inner_path(to):
         raise OSError(f"{to[:200]!r} is outside that directory")
     while True:
         try:
-            with open_delivery(destination := directory / to, store, directory) as delivery:
+            destination = directory / to
+            with open_delivery(destination, store, directory) as delivery:
                 delivery.place(results.entries, results.run)
             break
         except ContentNeededError as error:
@@ -131,7 +134,8 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
     result = PublishResult(
         str(destination), results.entries, delivery.changed, delivery.removed, backups, delivery.superseded, others
     )
-    paths, leftovers = [str(destination / entry.path) for entry in result.list_files()], result.list_leftovers()
+    paths = [str(destination / entry.path) for entry in result.list_files()]
+    leftovers = result.list_leftovers()
     shown = [str(destination / name) for name in leftovers[:5]]
     return PublishedFiles(str(destination), paths, 0, shown, len(leftovers), result.list_warnings())
 

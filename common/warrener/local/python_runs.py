@@ -35,7 +35,8 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
     try:
         _check_caller(workflow)
         params = _bind(workflow, args, kwargs)
-        directory, options = Path(inspect.getfile(workflow.function)).parent, dict(workflow.run_options)
+        directory = Path(inspect.getfile(workflow.function)).parent
+        options = dict(workflow.run_options)
         options.pop("in_process", None)
         is_remote = is_target_remote(directory, options.get("profile"), options.get("target"))
         loaded = load_python_workflow(workflow, read_params=lambda _: params, is_remote=is_remote)

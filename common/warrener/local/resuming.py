@@ -172,8 +172,12 @@ class RunStarter:
             supply_env: Gives a run this command's variables, if the server has lost its own.
         """
         self._supply_env = supply_env
-        self._is_target_chosen, self._target_description = is_target_chosen, target_description
-        self._follower, self._client, self._workflow, self._options = follower, follower.client, workflow, options
+        self._is_target_chosen = is_target_chosen
+        self._target_description = target_description
+        self._follower = follower
+        self._client = follower.client
+        self._workflow = workflow
+        self._options = options
         self._identity = self._client.get_identity() if self._client.has_api_token else None
         self._owner = options.get("owner") or (self._identity.user if self._identity else get_default_owner())
         self._place = _digest(self._owner, workflow.directory.resolve())
@@ -231,12 +235,14 @@ class RunStarter:
                     )
                 self._retire_abandoned()
                 key = self._build_key(self._nonce if force else previous.id if previous else "first")
-                if (run := self._submit(key, jobs, force=force, detach=detach)).new:
+                run = self._submit(key, jobs, force=force, detach=detach)
+                if run.new:
                     return StartedRun(run.id, key, is_new=True)
                 # An identical command on another host was faster. The lock file is not this command's to keep.
                 self._locks.release()
                 self._locks.remove(key)
-                previous, force = self._client.get_status(run.id, max_tasks=0), False
+                previous = self._client.get_status(run.id, max_tasks=0)
+                force = False
 
     def finish(self, run: StartedRun) -> None:
         """Record that the end of a run has been seen, so that the same command starts a new run."""
@@ -321,7 +327,8 @@ class RunStarter:
 
     def _find_changed_uploads(self, run: RunDetailView) -> str:
         """Name the source files that differ from those that were uploaded for a run, which its workers cannot tell."""
-        client, workflow = self._client, self._workflow
+        client = self._client
+        workflow = self._workflow
         code = (
             {} if client.is_embedded else client.get_workflow(run.workflow, project=run.project, source_run=run.id).code
         )

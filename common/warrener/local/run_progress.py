@@ -36,7 +36,8 @@ MAX_FOLLOWED_TASKS = 200
 """The number of tasks in an update. In a larger run, failed and running tasks come first."""
 MAX_OUTPUT_TASKS = 100
 """The number of tasks and items whose output is shown."""
-MAX_TASK_LINES, MAX_RUN_LINES = 200, 1_000
+MAX_TASK_LINES = 200
+MAX_RUN_LINES = 1_000
 """The number of output lines that are shown for one attempt, and for the whole run."""
 MAX_LINE_CHARS = 1_000
 MAX_REPEATED_CALLS = 10
@@ -48,9 +49,12 @@ _POLL_S = 1.0
 _QUIET_POLL_FRACTION = 0.1
 _MAX_QUIET_POLL_S = 5.0
 """While a run neither changes nor prints, a long poll lasts for this fraction of that time, up to this limit."""
-_MIN_PAUSE_S, _MAX_PAUSE_S, _PAUSE_PER_TASK_S = 0.2, 1.0, 0.0001
+_MIN_PAUSE_S = 0.2
+_MAX_PAUSE_S = 1.0
+_PAUSE_PER_TASK_S = 0.0001
 """The pause after an update grows while a run keeps changing, and with the tasks that the server has to count."""
-_EXPLAIN_AFTER_S, _EXPLAIN_EVERY_S = 3.0, 5.0
+_EXPLAIN_AFTER_S = 3.0
+_EXPLAIN_EVERY_S = 5.0
 _SLOW_BUILD_S = 10.0
 _MAX_EXPLAINED = 5
 _COUNTS_EVERY_S = 10.0
@@ -112,7 +116,8 @@ def list_own_tasks(run: RunDetailView) -> list[TaskView]:
 
 def list_top_level_tasks(run: RunDetailView) -> list[TaskView]:
     """Like `list_own_tasks`, but the calls of a workflow function's map are one entry if the run lists them all."""
-    tasks, maps = list_own_tasks(run), defaultdict[str, list[TaskView]](list)
+    tasks = list_own_tasks(run)
+    maps = defaultdict[str, list[TaskView]](list)
     if run.omitted:
         return tasks
     for task in (task for task in tasks if "[" in task.name):
@@ -149,7 +154,8 @@ def count_progress(run: RunDetailView) -> tuple[int, int]:
     for task in list_own_tasks(run):
         size = task.items.size if task.items else 1
         ended = sum(task.items.counts.get(state, 0) for state in FINAL_TASK_STATES) if task.items else 0
-        done, total = done + (size if task.state in FINAL_TASK_STATES else ended), total + size
+        done = done + (size if task.state in FINAL_TASK_STATES else ended)
+        total = total + size
     return done, total
 
 
@@ -205,7 +211,9 @@ class RunFollower:
         """
         self.client = client
         self._on_progress = on_progress or (lambda _: None)
-        self._is_observed, self._show_output, self._check_server = on_progress is not None, show_output, check_server
+        self._is_observed = on_progress is not None
+        self._show_output = show_output
+        self._check_server = check_server
 
     def notify(self, message: str) -> None:
         """Pass a message for the user to the progress callback."""
@@ -228,8 +236,11 @@ class RunFollower:
             run: The full ID of the run.
             output_since: The output of tasks that ended before this time is left out.
         """
-        output, waits = _OutputReader(self.client, output_since), _WaitExplainer(self.client)
-        etag, pause_s, polled_s = "", _MIN_PAUSE_S, time.monotonic()
+        output = _OutputReader(self.client, output_since)
+        waits = _WaitExplainer(self.client)
+        etag = ""
+        pause_s = _MIN_PAUSE_S
+        polled_s = time.monotonic()
         changed_s = polled_s
 
         def poll() -> RunDetailView:
@@ -281,10 +292,12 @@ class _AttemptOutput:
         page = client.get_log_page(
             self.run, self.task, attempt=self.attempt, stdout_start=self.offsets[0], stderr_start=self.offsets[1]
         )
-        self.offsets, self.is_open = (page.next_stdout, page.next_stderr), page.open
+        self.offsets = (page.next_stdout, page.next_stderr)
+        self.is_open = page.open
         lines: list[str] = []
         for chunk in page.chunks:
-            stream, text = chunk.stream, chunk.text
+            stream = chunk.stream
+            text = chunk.text
             *complete, rest = (self.partial_lines[stream] + text).split("\n")
             lines += complete
             self.partial_lines[stream] = rest[-10 * MAX_LINE_CHARS :] if "\r" in rest else rest[: 10 * MAX_LINE_CHARS]
@@ -299,7 +312,8 @@ def clean_output_line(line: str) -> str:
 
 def read_log_tail(client: Client, run: str, task: TaskView, count: int) -> list[str]:
     """Return the last lines that the latest attempt of a task has printed, without control characters."""
-    reader, lines = _AttemptOutput(run, task.name, task.attempt), list[str]()
+    reader = _AttemptOutput(run, task.name, task.attempt)
+    lines = list[str]()
     while reader.is_open and task.attempt:
         before = reader.offsets
         lines = [*lines, *reader.read(client)][-count:]
@@ -312,7 +326,8 @@ class _OutputReader:
     """Collects what the tasks of a run print, up to the limits of this module."""
 
     def __init__(self, client: Client, since: datetime | None) -> None:
-        self._client, self._since = client, since
+        self._client = client
+        self._since = since
         self._attempts: dict[tuple[str, int], _AttemptOutput] = {}
         self._finished: set[str] = set()
         """The maps that have nothing more to read."""
@@ -326,7 +341,9 @@ class _OutputReader:
 
     def take(self) -> tuple[list[OutputLine], list[str]]:
         """Return the lines and the notices that were collected since the previous call."""
-        taken, self._lines, self._notices = (self._lines, self._notices), [], []
+        taken = (self._lines, self._notices)
+        self._lines = []
+        self._notices = []
         return taken
 
     def read(self, run: RunDetailView) -> None:
@@ -368,7 +385,8 @@ class _OutputReader:
 
     def _add_call(self, run: str, task: TaskView) -> None:
         function = get_function_name(task.name)
-        if task.name in (shown := self._shown_calls[function]) or len(shown) < MAX_OUTPUT_ITEMS:
+        shown = self._shown_calls[function]
+        if task.name in shown or len(shown) < MAX_OUTPUT_ITEMS:
             shown.add(task.name)
             self._add_task(run, task)
         else:
@@ -511,13 +529,15 @@ class _WaitExplainer:
             with suppress(NotFoundError):
                 reasons[name], is_stuck = self._explain(run.id, blocked[name])
                 stuck = stuck | {name} if is_stuck else stuck - {name}
-        self.reasons, self.stuck = {name: reason for name, reason in reasons.items() if reason}, stuck
+        self.reasons = {name: reason for name, reason in reasons.items() if reason}
+        self.stuck = stuck
 
     def _explain(self, run: str, task: TaskView | None) -> tuple[str, bool]:
         """Return why a task or the run is waiting, or an empty string, and whether it is stuck."""
         if task is None:
             return self._client.explain_run(run).explanation, False
-        prefix, part = "", task
+        prefix = ""
+        part = task
         if task.items is not None and task.state is TaskState.DEFERRED:
             states = [*_UNSTARTED_STATES, TaskState.DEFERRED, TaskState.WAITING]
             items = self._client.list_tasks(run, group=task.name, state=states, limit=MAX_OUTPUT_ITEMS).tasks
@@ -559,7 +579,9 @@ class ProgressPrinter:
             show_tasks: Whether to print a line when a task starts or ends. Notices and problems are always printed.
             show_waits: Whether to print why a task or the run makes no progress. Stuck tasks are always reported.
         """
-        self._stream, self._show_tasks, self._show_waits = stream, show_tasks, show_waits
+        self._stream = stream
+        self._show_tasks = show_tasks
+        self._show_waits = show_waits
         self._states: dict[str, str] = {}
         self._counts: dict[str, tuple[str, float]] = {}
         self._explained: set[tuple[str, int, str]] = set()
@@ -612,7 +634,8 @@ class ProgressPrinter:
         return task.name in shown
 
     def _describe_task(self, task: TaskView) -> Iterator[str]:
-        state, has_ended = get_display_state(task), task.state in FINAL_TASK_STATES
+        state = get_display_state(task)
+        has_ended = task.state in FINAL_TASK_STATES
         counts = format_map_progress(task.items) if task.items else ""
         line = f"{task.name} {state.replace('_', ' ')}"
         if (has_ended or state == TaskState.RUNNING) and self._states.get(task.name) != state:

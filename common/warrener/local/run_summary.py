@@ -238,7 +238,8 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
     task = client.get_task(run.id, failure.task)
     message = task.message or task.cause or task.state
     first, *others = message.strip().split("\n")
-    reason, details = shorten_reason(first), [*map(clean_output_line, others)]
+    reason = shorten_reason(first)
+    details = [*map(clean_output_line, others)]
     tail = read_log_tail(client, run.id, task, _MAX_TRACEBACK_LINES)
     driver_error = next((one.message for one in run.tasks if one.is_driver and task.is_call), None)
     caller = re.match(r"(\S+:\d+): ", driver_error or "")

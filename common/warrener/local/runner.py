@@ -197,7 +197,8 @@ def _create_starter(
 ) -> RunStarter:
     if connection.is_embedded:
         _reject_other_targets(workflow, connection.target)
-    state_dir, options = connection.state_dir or Settings.read().state, options | {"target": connection.target}
+    state_dir = connection.state_dir or Settings.read().state
+    options = options | {"target": connection.target}
     return RunStarter(
         follower,
         workflow,

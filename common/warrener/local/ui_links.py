@@ -52,7 +52,8 @@ def describe_run_page(client: Client, run: str, stream: TextIO) -> list[str]:
 
 def format_tunnel_hint(base_url: str) -> str:
     """Return how to reach a loopback address from the other end of this SSH session, or else an empty string."""
-    connection, url = os.environ.get("SSH_CONNECTION", "").split(), urlsplit(base_url)
+    connection = os.environ.get("SSH_CONNECTION", "").split()
+    url = urlsplit(base_url)
     if not connection or url.hostname not in ("127.0.0.1", "::1", "localhost") or url.port is None:
         return ""
     destination = socket.gethostname()

@@ -40,7 +40,8 @@ from warrener.messages.run_files import MAX_CLEANED_RUNS, CleanupOrder, FreedSpa
 _BATCH_KEYS = 500
 _MAX_PROBLEMS = 20
 _OWNERS_OBJECT = "owners"
-_EVICTION_INTERVAL_S, _EVICTION_AGE_S = 3600.0, 7 * 86_400.0
+_EVICTION_INTERVAL_S = 3600.0
+_EVICTION_AGE_S = 7 * 86_400.0
 
 
 @runtime_checkable
@@ -54,7 +55,8 @@ class CleanableHost(Protocol):
 
 class _OwnSite:
     def __init__(self, stores: SiteFiles) -> None:
-        self._site, self._owner = stores.site, stores.owner
+        self._site = stores.site
+        self._owner = stores.owner
 
     async def survey_site(self, project: str) -> SiteSurvey:
         return await run_in_thread(survey_site, self._site, project, self._owner)
@@ -65,7 +67,9 @@ class _OwnSite:
 
 async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> RunFileResponse:
     """Answer a request to `survey`, `clean` or `measure`. Raise `OSError` if a manifest or a store is unreadable."""
-    project, order, own_site = request.project, request.cleanup, _OwnSite(stores)
+    project = request.project
+    order = request.cleanup
+    own_site = _OwnSite(stores)
     files = stores.open(project, _refuse_to_wait)
     places: list[tuple[str, ContentStore, CleanableHost | None]] = [
         (str(stores.site.root.absolute()), LocalStore(files.local), own_site)
@@ -77,7 +81,8 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
         return RunFileResponse(runs=random.sample([*runs], min(len(runs), MAX_CLEANED_RUNS)))
     if stores.storage is not None:
         places.append((stores.storage.url, stores.storage.get_store(project), None))
-    if (store := host.get_store(project)).name not in {known.name for _, known, _ in places}:
+    store = host.get_store(project)
+    if store.name not in {known.name for _, known, _ in places}:
         places.append((store.name, store, None))
     if order is None:
         return await _measure(request.layers, files, {name: store for name, store, _ in places})
@@ -86,10 +91,12 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
     kept, response.tasks[:] = await _mark(request.layers, files)
     others = (await own_site.survey_site(project)).other_owners  # Their manifests may refer to any of the stores.
     for name, store, site in places:
-        owners, offset_s = others, 0.0
+        owners = others
+        offset_s = 0.0
         if site is not None:
             survey = await site.survey_site(project)
-            owners, offset_s = survey.other_owners or others, survey.time_s - time.time()
+            owners = survey.other_owners or others
+            offset_s = survey.time_s - time.time()
         elif stores.storage is not None and name == stores.storage.url:
             owners = await register_bucket_owner(stores.storage, order.installation)
         if owners:
@@ -111,7 +118,8 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
 
 
 async def _measure(layers: Sequence[Layer], files: RunFiles, stores: Mapping[str, ContentStore]) -> RunFileResponse:
-    groups, sizes = dict[str, str](), defaultdict[tuple[str, str], list[int]](list)
+    groups = dict[str, str]()
+    sizes = defaultdict[tuple[str, str], list[int]](list)
     for task, group in groupby(layers, attrgetter("task")):
         groups |= dict.fromkeys((await _mark([*group], files))[0], str(task))
     for name, store in stores.items():
@@ -122,7 +130,8 @@ async def _measure(layers: Sequence[Layer], files: RunFiles, stores: Mapping[str
 
 async def _mark(layers: Sequence[Layer], files: RunFiles) -> tuple[set[str], list[int]]:
     """Return the keys of manifests and of all that they list, and the `task` of some missing required ones."""
-    kept, missing = {layer.manifest for layer in layers}, set[int]()
+    kept = {layer.manifest for layer in layers}
+    missing = set[int]()
     for start in range(0, len(layers), _BATCH_KEYS):
         batch = layers[start : start + _BATCH_KEYS]
         found = await files.load_manifests({layer.manifest for layer in batch}, are_inputs=True)

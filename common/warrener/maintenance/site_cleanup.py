@@ -31,7 +31,8 @@ RunVerdict = Literal["finished", "expired", "deleted", "unknown"]
 """Whether a finished run is kept, is not kept, is being deleted with its logs, or is not in the database."""
 
 _RUN_PATTERN = re.compile(r"([0-9a-hjkmnp-tv-z]{16})(?:-\d{1,9}-\d{1,9})?")
-_ENVIRONMENT_PATTERN, _CODE_PATTERN = re.compile(r"[0-9a-f]{32}"), re.compile(r"[0-9a-f]{64}")
+_ENVIRONMENT_PATTERN = re.compile(r"[0-9a-f]{32}")
+_CODE_PATTERN = re.compile(r"[0-9a-f]{64}")
 _UNRECORDED_USE_S = 7 * 86_400.0
 """How long an environment counts as used after its usage markers have disappeared."""
 _UNUSED_DIGEST_S = 90 * 86_400.0
@@ -74,7 +75,8 @@ class SiteCleanupResult(NamedTuple):
 
 def register_owner(site: SiteLayout, owner: str) -> None:
     """Record that an installation keeps files in a directory. `owner` identifies it, and is shown to people."""
-    if not (path := _get_owner_path(site, owner)).exists():
+    path = _get_owner_path(site, owner)
+    if not path.exists():
         site.root.mkdir(mode=0o700, parents=True, exist_ok=True)
         path.parent.mkdir(exist_ok=True)
         path.write_bytes(os.fsencode(owner))
@@ -123,8 +125,10 @@ def clean_site(site: SiteLayout, plan: SiteCleanupPlan) -> SiteCleanupResult:
 
 class _Cleanup:
     def __init__(self, site: SiteLayout, plan: SiteCleanupPlan) -> None:
-        self._site, self._plan = site, plan
-        self.store, self.result = open_store(site, plan.project), SiteCleanupResult({}, [])
+        self._site = site
+        self._plan = plan
+        self.store = open_store(site, plan.project)
+        self.result = SiteCleanupResult({}, [])
 
     def delete(self, kind: str, paths: list[Path], before_s: float, remove: Callable[[], bool] | None = None) -> None:
         """Count and delete an item, unless it has changed since a time. `remove` replaces the plain deletion."""
@@ -138,7 +142,8 @@ class _Cleanup:
             self.result.errors.append(f"cannot delete {paths[0]}: {error.strerror or error}")
 
     def clean_run(self, run: RunId, paths: list[Path]) -> None:
-        site, plan = self._site, self._plan
+        site = self._site
+        plan = self._plan
         view = site.get_run_dir(run, plan.project)
         if plan.runs[run] == "finished":
             abandoned = [path for path in paths if path.parent in (site.work_dir, site.outputs_dir)]

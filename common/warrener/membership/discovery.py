@@ -55,7 +55,8 @@ async def discover_installation(membership: ClusterMembership, verifier: Dispatc
     if not isinstance(membership, SerfMembership):
         raise InvalidSettingsError("WARRENER_GOSSIP: discovering the installation's addresses requires a Serf agent")
     unverified: set[str] = set()
-    backoff, logged = Backoff(max_s=_MAX_BACKOFF_S), False
+    backoff = Backoff(max_s=_MAX_BACKOFF_S)
+    logged = False
     while True:
         try:
             for member, payload in await membership.query(DISCOVERY_QUERY, within=_QUERY_TIMEOUT):

@@ -164,7 +164,8 @@ def split_into_batches(
         size = get_size(item)
         if batch and (len(batch) == max_items or batch_size + size > max_size):
             yield batch
-            batch, batch_size = [], 0
+            batch = []
+            batch_size = 0
         batch.append(item)
         batch_size += size
     if batch:

@@ -26,13 +26,15 @@ _NONCE_BYTES = 12
 
 def encrypt(key: str, project: str, name: str, value: str) -> str:
     """Encrypt a secret with a symmetric key."""
-    cipher, nonce = ChaCha20Poly1305(bytes.fromhex(key)), os.urandom(_NONCE_BYTES)
+    cipher = ChaCha20Poly1305(bytes.fromhex(key))
+    nonce = os.urandom(_NONCE_BYTES)
     return b64encode(nonce + cipher.encrypt(nonce, value.encode(), f"{project}/{name}".encode())).decode()
 
 
 def decrypt(key: str, project: str, name: str, ciphertext: str) -> str:
     """Reverse `encrypt`. Raise `ValueError` if an argument is not the same."""
-    cipher, data = ChaCha20Poly1305(bytes.fromhex(key)), b64decode(ciphertext)
+    cipher = ChaCha20Poly1305(bytes.fromhex(key))
+    data = b64decode(ciphertext)
     try:
         return cipher.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], f"{project}/{name}".encode()).decode()
     except InvalidTag:
@@ -46,7 +48,8 @@ def get_public_key(private_key: str) -> str:
 
 def seal(public_key: str, project: str, name: str, value: str) -> str:
     """Encrypt a secret for the owner of a public key."""
-    sender = get_public_key(ephemeral := os.urandom(32).hex())
+    ephemeral = os.urandom(32).hex()
+    sender = get_public_key(ephemeral)
     return f"{sender}:{encrypt(_exchange(ephemeral, public_key, sender), project, name, value)}"
 
 

@@ -13,7 +13,8 @@ from warrener.core.field_types import MAX_INT32, MessageText, SanitizeForStorage
 from warrener.core.json_utils import Json
 from warrener.messages.base import DigestText, MessageModel
 
-MAX_KEY_FILES, MAX_KEY_FILE_NAME_CHARS = 100, 200
+MAX_KEY_FILES = 100
+MAX_KEY_FILE_NAME_CHARS = 200
 """The maximum number of inputs that the reason for a cache miss can name, and the maximum length of their names."""
 MAX_LAYERS = 4_000
 """The maximum number of manifests in one dispatch. More are first combined by a `MergeRequest`."""

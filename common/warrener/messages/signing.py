@@ -145,8 +145,9 @@ class SchedulerKeys:
 
     def for_restores(self, restore_numbers: Iterable[int]) -> SchedulerKeys:
         """Return the keys to use after backups were restored, given the installation's restore numbers in order."""
-        *previous, claims = self.claims, *(self.claims.for_restore(number) for number in restore_numbers)
-        return replace(self, claims=claims, previous_claim_keys=tuple(previous))
+        restored = [self.claims.for_restore(number) for number in restore_numbers]
+        keys = (self.claims, *restored)
+        return replace(self, claims=keys[-1], previous_claim_keys=keys[:-1])
 
 
 def create_keys(directory: Path) -> None:

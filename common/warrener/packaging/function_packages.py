@@ -106,12 +106,15 @@ class FunctionPackage:
         entry: Path | None = None, directory: Path | None = None, imports: Iterable[str] = (),
     ) -> None:  # fmt: skip
         directory = directory or (Path.cwd() if entry is None else entry.absolute().parent)
-        name, self._files, used = function and _get_import_name(function), dict[str, bytes](), {*imports}
+        name = function and _get_import_name(function)
+        self._files = dict[str, bytes]()
+        used = {*imports}
         locate = cache(partial(_locate_module, directory if entry is None else entry.absolute().parent))
         start = dict(_iter_start_files([function] if function and name else [], entry, locate))
         if function and name is None:
             name, content, pickled = pickle_function(function)
-            self._files[name.replace(":", "/")], used = content, used | pickled
+            self._files[name.replace(":", "/")] = content
+            used = used | pickled
         self.name = name or ""
         try:
             self._modules = modules = find_modules(start, locate, used)
@@ -167,7 +170,8 @@ class FunctionPackage:
 def _get_import_name(function: Function) -> str | None:
     """Return `module:qualname` for a function, or `None` if importing that name would not give the function."""
     plain = inspect.unwrap(function)
-    module, qualname = getattr(plain, "__module__", None), getattr(plain, "__qualname__", "<unnamed>")
+    module = getattr(plain, "__module__", None)
+    qualname = getattr(plain, "__qualname__", "<unnamed>")
     namespace = vars(sys.modules[module]) if module in sys.modules else getattr(plain, "__globals__", {})
     if module is None or inspect.ismethod(plain) or get_module_name(module) == "__main__":
         return None
@@ -360,7 +364,8 @@ def pickle_function(function: Function) -> tuple[str, bytes, frozenset[str]]:
     Returns:
         Its name for a job, the content of the file with that name, and the modules that it needs.
     """
-    used, script = set[str](), get_module_name("__main__")
+    used = set[str]()
+    script = get_module_name("__main__")
 
     def reduce(item: Any) -> Any:
         if isinstance(item, types.CodeType):
@@ -434,7 +439,8 @@ class _Fingerprints:
         self, functions: Mapping[str, str], imports: Iterable[str]
     ) -> tuple[dict[str, list[ast.stmt]], set[str]]:
         """Return the statements that some functions and imports can reach, and the modules that count entirely."""
-        covered, pending = dict[str, list[ast.stmt]](), [*imports]
+        covered = dict[str, list[ast.stmt]]()
+        pending = [*imports]
         for name, tree in self.trees.items():
             if name in functions or any(isinstance(node, ast.ClassDef) for node in tree.body):
                 covered[name] = _select_statements(tree, functions.get(name))
@@ -479,7 +485,8 @@ def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]
     """Return the top-level statements of a module that can affect one of its functions, or its classes."""
     body = [node for node in tree.body if not _is_main_block(node)]
     optional = [node for node in body if isinstance(node, _FUNCTION_NODES) and _has_no_effect(node)]
-    selected, names = {*body}.difference(optional), {function}
+    selected = {*body}.difference(optional)
+    names = {function}
     new = [*selected]
     while True:
         names |= {getattr(node, "id", None) or getattr(node, "attr", None) for top in new for node in ast.walk(top)}

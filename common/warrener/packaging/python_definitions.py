@@ -70,8 +70,10 @@ class DefinitionBuilder:
     """Builds the definition of one workflow. Every method raises `InvalidWorkflowError` with the user's line."""
 
     def __init__(self, workflow: WorkflowFunction[..., Any]) -> None:
-        self._workflow, self._settings = workflow, workflow.settings
-        self._location, self._parameters = locate_function(workflow.function), list_parameters(workflow.function)
+        self._workflow = workflow
+        self._settings = workflow.settings
+        self._location = locate_function(workflow.function)
+        self._parameters = list_parameters(workflow.function)
         self._declarations: dict[str, Json] = {}
         self._undeclared: dict[str, ValueError] = {}
         """Why each of the other parameters can be given only from Python."""
@@ -85,7 +87,8 @@ class DefinitionBuilder:
     def file(self) -> Path | None:
         """The file that defines the workflow, or None in a notebook or the REPL."""
         namespace = inspect.unwrap(self._workflow.function).__globals__
-        return Path(file).absolute() if (file := namespace.get("__file__")) and Path(file).is_file() else None
+        file = namespace.get("__file__")
+        return Path(file).absolute() if file and Path(file).is_file() else None
 
     @property
     def directory(self) -> Path:
@@ -121,7 +124,8 @@ class DefinitionBuilder:
         if arguments is not None:
             given = self.to_params({name: value for name, value in arguments.items() if name not in fixed})
             declared = {name: spec for name, spec in self.declare_params().items() if name in declarations}
-            self._convert_each(params := resolve_params(declared, given), WorkflowParameter.from_json)
+            params = resolve_params(declared, given)
+            self._convert_each(params, WorkflowParameter.from_json)
         package = FunctionPackage(self._workflow, entry=self.file, directory=self.directory)
         software = self._read_software_files(package)
         self._check_task_options(package, software)
@@ -150,7 +154,8 @@ class DefinitionBuilder:
 
     def _encode_constants(self, arguments: Mapping[str, Any], constants: ConstantStore) -> dict[str, Json]:
         """Return the encoded form of those arguments that cannot be parameters."""
-        encoder, fixed = Encoder(constants, for_definition=True), dict[str, Json]()
+        encoder = Encoder(constants, for_definition=True)
+        fixed = dict[str, Json]()
         for name, parameter in self._parameters.items():
             if name not in arguments:
                 if name in self._undeclared and parameter.default is inspect.Parameter.empty:
@@ -176,10 +181,12 @@ class DefinitionBuilder:
 
     def _read_software_files(self, package: FunctionPackage) -> dict[str, Json]:
         """Return the contents of the requirements files that options name, which a worker may be unable to read."""
-        software, reader = dict[str, Json](), ConfinedFileReader(self.directory)
+        software = dict[str, Json]()
+        reader = ConfinedFileReader(self.directory)
         for location, options in [*self._iter_options(package), *(("", one) for one in package.list_keywords())]:
             for name in (name for name in ("pip", "conda") if options.get(name)):
-                problems, value = list[ValidationProblem](), to_json(options[name])
+                problems = list[ValidationProblem]()
+                value = to_json(options[name])
                 inlined = inline_software_files({"defaults": {name: value}}, reader, problems)["defaults"][name]
                 if problems and location:
                     raise InvalidWorkflowError([f"{location}: {name}: {problem.message}" for problem in problems])
@@ -190,7 +197,8 @@ class DefinitionBuilder:
     def _iter_options(self, package: FunctionPackage) -> Iterator[tuple[str, Mapping[str, Any]]]:
         """Yield the task options in the decorators of the packaged modules, each after its line."""
         for item in (self._workflow, *package.list_decorated()):
-            location, settings = f"{locate_function(item.function)}: {item.__name__}", dict[str, Any](item.settings)
+            location = f"{locate_function(item.function)}: {item.__name__}"
+            settings = dict[str, Any](item.settings)
             if isinstance(item, WorkflowFunction):
                 yield from ((location, settings.get(name) or {}) for name in ("defaults", "driver"))
             else:
@@ -224,7 +232,8 @@ class DefinitionBuilder:
         })  # fmt: skip
 
     def _build_schedule(self) -> dict[str, Json] | None:
-        schedule, name = self._settings.get("schedule"), self._settings.get("logical_date")
+        schedule = self._settings.get("schedule")
+        name = self._settings.get("logical_date")
         if schedule is None:
             for option in ("logical_date", "zone"):
                 if self._settings.get(option) is not None:
@@ -241,7 +250,8 @@ class DefinitionBuilder:
         return fields | drop_empty({"zone": self._settings.get("zone")})
 
     def _build_dataset_trigger(self) -> dict[str, Json] | None:
-        patterns, all_params = [], []
+        patterns = []
+        all_params = []
         for path in as_list(self._settings.get("on")):
             dataset, *segments = path.split("/")
             params = {}
@@ -249,7 +259,8 @@ class DefinitionBuilder:
                 match [*iter_fields(segment)]:
                     case [("", str(name), "")]:
                         convert = {int: " | int", float: " | float"}.get(self._get_type(name, "on"), "")
-                        params[name], segments[n] = f"{{{{ announcement.segments[{n}]{convert} }}}}", "*"
+                        params[name] = f"{{{{ announcement.segments[{n}]{convert} }}}}"
+                        segments[n] = "*"
                     case fields if any(name is not None for _, name, _ in fields):
                         raise ValueError('on: a placeholder must be a whole segment, as in "sales/{day}"')
             patterns.append("/".join([dataset, *segments]))
@@ -266,7 +277,8 @@ class DefinitionBuilder:
     def _convert_each(
         self, values: Mapping[str, Any], convert: Callable[[WorkflowParameter, Any], Any]
     ) -> dict[str, Any]:
-        converted, problems = {}, []
+        converted = {}
+        problems = []
         for name, value in values.items():
             try:
                 converted[name] = convert(self._parameters[name], value)

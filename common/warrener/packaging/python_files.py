@@ -58,7 +58,8 @@ def select_workflows(
 
 def find_module_file(name: str) -> Path | None:
     """Return the file of a module in the current project, or of an installed one. Nothing is imported."""
-    root, (top, *parts) = find_project_root(None), name.split(".")
+    root = find_project_root(None)
+    (top, *parts) = name.split(".")
     spec = PathFinder.find_spec(top, [str(Path.cwd()), str(root), str(root / "src")])
     spec = spec if spec and spec.origin else importlib.util.find_spec(top) or spec
     for part in parts:
@@ -70,9 +71,11 @@ def import_file(path: Path) -> ModuleType:
     """Import a file afresh, under the name that it has in its package, and make its neighbours importable."""
     read_source_file(path, str(path))
     file = path.absolute()
-    root, parts = file.parent, [] if file.stem == "__init__" else [file.stem.replace(".", "_")]
+    root = file.parent
+    parts = [] if file.stem == "__init__" else [file.stem.replace(".", "_")]
     while (root / "__init__.py").is_file() and root.name.isidentifier():
-        root, parts = root.parent, [root.name, *parts]
+        parts = [root.name, *parts]
+        root = root.parent
     name = ".".join(parts)
     if not is_user_file(str(file)) and str(root) in sys.path:  # It is installed.
         return importlib.import_module(name)

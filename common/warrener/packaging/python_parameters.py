@@ -64,7 +64,8 @@ class WorkflowParameter:
 
     def describe(self) -> dict[str, Json]:
         """Return the details of the tag `data`: the type, and for the web UI's form, the fields of a dataclass."""
-        details, cls = {"as": describe_type(self.hint)}, get_main_type(self.hint)
+        details = {"as": describe_type(self.hint)}
+        cls = get_main_type(self.hint)
         if dataclasses.is_dataclass(cls):
             hints = get_field_types(cls)
             with suppress(SerializationError):
@@ -98,7 +99,8 @@ def _is_equivalent(converted: Any, given: Any) -> bool:
 
 def list_parameters(function: Callable[..., Any]) -> dict[str, WorkflowParameter]:
     """Return the parameters of a workflow function by name, or raise `InvalidWorkflowError`."""
-    hints, found = get_field_types(inspect.unwrap(function)), {}
+    hints = get_field_types(inspect.unwrap(function))
+    found = {}
     for name, parameter in inspect.signature(function).parameters.items():
         problem = None
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
@@ -115,7 +117,8 @@ def list_parameters(function: Callable[..., Any]) -> dict[str, WorkflowParameter
 
 def list_alternatives(hint: Any) -> list[Any]:
     """Return the members of a union, or else the type itself, without `Annotated`, `NewType` and aliases."""
-    origin, arguments = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    arguments = typing.get_args(hint)
     if origin is typing.Annotated:
         return list_alternatives(arguments[0])
     if origin in (typing.Union, UnionType):

@@ -36,12 +36,14 @@ def list_call_sources(modules: Mapping[str, bytes], directory: str) -> list[Entr
     tasks = {
         node.name for node in functions if any(_list_names(one) & {"task", "workflow"} for one in node.decorator_list)
     }
-    jobs, outputs = dict[str, dict[str, Json]](), set[str]()
+    jobs = dict[str, dict[str, Json]]()
+    outputs = set[str]()
     for tree in trees:
         assignments = (node for node in tree.body if isinstance(node, ast.Assign))
         constants = {ast.unparse(node.targets[0]): node.value for node in assignments}
         for call in (node for node in ast.walk(tree) if isinstance(node, ast.Call)):
-            if not (names := _list_names(call.func)) & {"shell", "task", *tasks}:
+            names = _list_names(call.func)
+            if not names & {"shell", "task", *tasks}:
                 continue
             values = {keyword.arg: keyword.value for keyword in call.keywords}
             outputs.update(_iter_texts([values.pop("outputs", None)], constants))

@@ -146,7 +146,8 @@ def list_tree_files(directory: Path, *, skip: Collection[Path] = (), strict: boo
     """
     lines = _ignore_lines(directory / IGNORE_FILE)
     patterns = [*_ALWAYS_EXCLUDED, *(line.strip().rstrip("/") for line in lines if not line.startswith("#"))]
-    ignored, pending = set[str](), [directory]
+    ignored = set[str]()
+    pending = [directory]
     with nullcontext() if strict else suppress(InvalidRequestError):
         ignored = list_git_ignored(directory)
     while pending:

@@ -102,9 +102,12 @@ def read_directory(directory: Path, commit: str = "") -> Upload:
     Raises:
         InvalidRequestError: If a file cannot be uploaded, or if there is none.
     """
-    directory, entries, contents = Path(os.path.realpath(directory)), list[Entry](), dict[str, bytes]()
+    directory = Path(os.path.realpath(directory))
+    entries = list[Entry]()
+    contents = dict[str, bytes]()
     try:
-        for name in sorted(names := {*list_tree_files(directory)}):
+        names = {*list_tree_files(directory)}
+        for name in sorted(names):
             real = Path(os.path.realpath(directory / name))
             if (
                 not real.is_relative_to(directory)
@@ -117,7 +120,8 @@ def read_directory(directory: Path, commit: str = "") -> Upload:
             mode = real.stat().st_mode
             if commit:
                 content = real.read_bytes()
-                contents[digest := hashlib.sha256(content).hexdigest()] = content
+                digest = hashlib.sha256(content).hexdigest()
+                contents[digest] = content
                 mode = 0o755 if mode & stat.S_IXUSR else 0o644
                 entries.append(Entry(name, "file", mode, _FIXED_MTIME_NS, len(content), digest))
             else:
@@ -149,7 +153,8 @@ def replace_directory(
     from warrener.workflows.sources import list_directory_uses
     from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 
-    directory, base = str(definition.directory), upload or Upload(Manifest())
+    directory = str(definition.directory)
+    base = upload or Upload(Manifest())
     sources = Manifest(_add_digests(list_needed_sources(definition, param_sets, base.modules)))
     if not (sources or base.paths or definition.definition.get("publish") or list_directory_uses(definition)):
         return definition.definition, upload
@@ -161,7 +166,8 @@ def replace_directory(
         f"{'.'.join(map(str, use.path))}: {use.subject}"
         for use in list_directory_uses(WorkflowDefinition.parse(fields))
     ]
-    to = str(publish.get("to", "results")) if isinstance(publish := fields.get("publish"), dict) else "results"
+    publish = fields.get("publish")
+    to = str(publish.get("to", "results")) if isinstance(publish, dict) else "results"
     problems += (
         [f"publish: {to} is outside the workflow's directory"] if ".." in to.split("/") and not is_url(to) else []
     )
@@ -184,7 +190,8 @@ def list_needed_sources(
     from warrener.workflows.sources import list_sources
 
     # With this `code`, parameters that name files in the directory are relative, as they will be on the workers.
-    directory, found = str(definition.directory), dict[str, Entry]()
+    directory = str(definition.directory)
+    found = dict[str, Entry]()
     code = {**(definition.definition.get("code") or {}), "digest": "0" * 64, "directory": directory}
     relative = WorkflowDefinition.parse(update_fields(definition.definition, {"code": code}))
     try:
@@ -211,7 +218,8 @@ def find_changed_source(needed: Iterable[Entry], uploaded: Manifest, directory: 
     for entry in (entry for entry in uploaded if entry.digest and not is_selected(entry.path, FUNCTIONS_DIR)):
         if is_selected(entry.path, PARAM_FILES_DIR):
             continue  # It has come from a browser.
-        if not (path := directory / entry.path).is_file():
+        path = directory / entry.path
+        if not path.is_file():
             return entry.path
         [current] = _add_digests([Entry(entry.path, "file", path.stat().st_mode & 0o777, source=str(path.resolve()))])
         if current.identity != entry.identity:

@@ -71,12 +71,14 @@ def convert_user_error(error: BaseException, filename: str) -> InvalidWorkflowEr
     frames[:] = [frame for frame in frames if frame.filename == filename or is_user_file(frame.filename)]
     lines = traceback.format_exception_only(error)
     if isinstance(error, SyntaxError) and error.filename:
-        location, summary = format_line(error.filename, error.lineno), f"{type(error).__name__}: {error.msg}"
+        location = format_line(error.filename, error.lineno)
+        summary = f"{type(error).__name__}: {error.msg}"
     else:
         location = format_line(frames[-1].filename, frames[-1].lineno) if frames else filename
         # The errors of the decorators already begin with their location.
         prefix = f"{frames[-1].filename}:{frames[-1].lineno}: " if frames else "\0"
-        summary, lines = "".join(lines).strip().replace(prefix, "", 1), []
+        summary = "".join(lines).strip().replace(prefix, "", 1)
+        lines = []
     details = "".join([*frames.format(), *lines[:-1]])
     return InvalidWorkflowError([f"{location}: {summary}\n{details}".rstrip()])
 
@@ -84,7 +86,8 @@ def convert_user_error(error: BaseException, filename: str) -> InvalidWorkflowEr
 def format_user_traceback(error: BaseException) -> str:
     """Return the traceback of an exception and of its causes, without the frames of Warrener."""
     trace = error.__traceback__  # Its first frame is the one that has caught it.
-    pending = [summary := traceback.TracebackException(type(error), error, trace and trace.tb_next)]
+    summary = traceback.TracebackException(type(error), error, trace and trace.tb_next)
+    pending = [summary]
     while pending:
         item = pending.pop()
         item.stack[:] = [frame for frame in item.stack if not frame.filename.startswith(_INTERNAL_PREFIXES)]
@@ -106,7 +109,8 @@ def list_replay_warnings(function: Callable[..., Any]) -> list[str]:
         node = pending.pop()
         pending += () if getattr(node, "decorator_list", None) else ast.iter_child_nodes(node)  # It may be a task.
         if isinstance(node, ast.Call):
-            top, *attributes = (name := ast.unparse(node.func)).split(".")
+            name = ast.unparse(node.func)
+            top, *attributes = name.split(".")
             called = plain.__globals__.get(top)
             for attribute in attributes:
                 called = getattr(called, attribute, None) if isinstance(called, ModuleType | type) else None

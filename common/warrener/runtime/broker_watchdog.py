@@ -83,7 +83,9 @@ class BrokerWatchdog:
         route: ProbeRoute | None = None,
     ) -> None:
         self._route = route
-        self._broker, self._service_name, self._rng = broker, service_name, rng
+        self._broker = broker
+        self._service_name = service_name
+        self._rng = rng
         self._config = config or BrokerWatchdogConfig()
         token = new_token(rng)
         self._topic = f"probe.{token}"
@@ -115,7 +117,9 @@ class BrokerWatchdog:
             tasks.create_task(self._monitor(tasks))
 
     def _record_probe(self) -> None:
-        self._last_probe_s, self._failure_count, self._last_error = _now_s(), 0, ""
+        self._last_probe_s = _now_s()
+        self._failure_count = 0
+        self._last_error = ""
 
     async def _receive_probes(self) -> None:
         if self._route is not None:

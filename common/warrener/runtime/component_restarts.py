@@ -18,7 +18,8 @@ async def run_with_restarts(component: str, work: Callable[[], Awaitable[None]])
     Without this, one failing component would stop the whole service, and would do so again after every restart for as
     long as the cause persists.
     """
-    backoff, before = Backoff(initial_s=1, max_s=60), count_cancellations()
+    backoff = Backoff(initial_s=1, max_s=60)
+    before = count_cancellations()
     while True:
         try:
             await work()

@@ -78,7 +78,9 @@ def arm(point: str | None, action: Callable[[], None] = _exit_process) -> None:
         )
     if count and (not count.isdecimal() or int(count) < 1):
         raise InvalidSettingsError(f"{CRASH_AT_VARIABLE}: the count {count!r} must be a positive integer")
-    _armed, _hits_left, _crash_action = name, int(count or 1), action
+    _armed = name
+    _hits_left = int(count or 1)
+    _crash_action = action
 
 
 def register_crash_points(points: dict[str, str]) -> None:

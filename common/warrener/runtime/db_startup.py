@@ -13,7 +13,8 @@ log = structlog.get_logger(__name__)
 
 async def migrate_when_available(store: Store, *, shards: int, secrets_public_key: str = "") -> InstallationInfo:
     """Wait until the database is available, and migrate its schema to this version. A scheduler also stores its key."""
-    backoff, warned = Backoff(), False
+    backoff = Backoff()
+    warned = False
     while True:
         try:
             installation = await store.migrate(shards=shards)

@@ -98,7 +98,10 @@ class HealthChecker:
         optional: frozenset[str] = frozenset(),
         probe_age_s: Callable[[], float | None] = lambda: None,
     ) -> None:
-        self._service, self._name, self._checks, self._optional = service, name, checks, optional
+        self._service = service
+        self._name = name
+        self._checks = checks
+        self._optional = optional
         self._probe_age_s = probe_age_s
         self._up_since = datetime.now(UTC)
         self._cache: TtlCache[dict[str, DependencyHealth]] = TtlCache(lambda _: _CACHE_TTL_S)

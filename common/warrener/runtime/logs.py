@@ -60,7 +60,8 @@ def configure_logs(level: str = "info", *, stream: TextIO | None = None) -> None
 
 def set_level(level: str) -> None:
     """Set the log level."""
-    root, new_level = logging.getLogger(), logging.getLevelNamesMapping()[level.upper()]
+    root = logging.getLogger()
+    new_level = logging.getLevelNamesMapping()[level.upper()]
     # Records from a user's function go into its task's log regardless of this level, so the root logger must pass them.
     root.setLevel(min(logging.INFO, new_level))
     for handler in root.handlers:

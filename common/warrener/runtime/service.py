@@ -27,7 +27,9 @@ from warrener.runtime.crash_points import arm_from_environment
 from warrener.runtime.gc_tuning import end_service_imports, set_gc_thresholds
 from warrener.runtime.logs import configure_logs
 
-EXIT_OK, EXIT_TRY_AGAIN, EXIT_REFUSED = 0, 1, 2
+EXIT_OK = 0
+EXIT_TRY_AGAIN = 1
+EXIT_REFUSED = 2
 
 _GC_INTERVAL_S = 180.0
 """The interval between full garbage collections.

@@ -35,7 +35,8 @@ MAX_EXCERPT_BYTES = 4096
 
 MAX_SUBJECT_LENGTH = 200
 
-MAX_SUMMARIZED_PARAMS, MAX_PARAM_LENGTH = 10, 100
+MAX_SUMMARIZED_PARAMS = 10
+MAX_PARAM_LENGTH = 100
 """The number of parameters in a summary, and the number of characters of each value."""
 
 

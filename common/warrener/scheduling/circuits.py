@@ -9,7 +9,8 @@ from warrener.core.pools import qualify_name, split_name
 from warrener.core.task_queues import get_queue_app, get_queue_target
 
 FAULT_THRESHOLD = 5
-INITIAL_PROBE_DELAY, MAX_PROBE_DELAY = timedelta(seconds=5), timedelta(minutes=5)
+INITIAL_PROBE_DELAY = timedelta(seconds=5)
+MAX_PROBE_DELAY = timedelta(minutes=5)
 CIRCUIT_NAME_PATTERN = r"^(target|external|host):[a-z0-9\[][a-z0-9.:\]_-]{0,200}(@[a-z0-9_+-]{1,1000})?$"
 
 
@@ -68,6 +69,7 @@ def get_circuit_name(pool_queue: str) -> str | None:
     worker pool has its own circuits, so the queue `job.hpc@lab` is guarded by `target:hpc@lab`.
     """
     pool, task_queue = split_name(pool_queue)
-    app, target = get_queue_app(task_queue), get_queue_target(task_queue)
+    app = get_queue_app(task_queue)
+    target = get_queue_target(task_queue)
     name = f"external:{app}" if app else target and f"target:{target}"
     return name and qualify_name(pool, name)

@@ -52,7 +52,8 @@ T = TypeVar("T", int, str)
 
 def find_downstream(start: Iterable[T], get_successors: Callable[[T], Iterable[T]]) -> set[T]:
     """Return the start tasks and all tasks that can be reached from them through `get_successors`."""
-    found, pending = set[T](), list(start)
+    found = set[T]()
+    pending = list(start)
     while pending:
         n = pending.pop()
         if n not in found:

@@ -50,7 +50,8 @@ def validate_partition_path(path: str, *, allow_wildcards: bool = False) -> str:
 
 def matches_partition(pattern: str, path: str) -> bool:
     """Return whether a path matches a pattern or lies below a match. In the pattern, `*` matches any one segment."""
-    expected, segments = pattern.split("/"), path.split("/")
+    expected = pattern.split("/")
+    segments = path.split("/")
     return len(expected) <= len(segments) and all(
         expected_segment in ("*", segment) for expected_segment, segment in zip(expected, segments, strict=False)
     )

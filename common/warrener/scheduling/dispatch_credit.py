@@ -84,13 +84,16 @@ def weight_demands(slots: int, demands: Mapping[str, int], weights: Mapping[str,
 
     A scheduler with weight zero has no waiting tasks, and keeps the slots that it is using.
     """
-    remaining, weight, weighted_demands = float(slots), sum(weights.values()), dict[str, int]()
+    remaining = float(slots)
+    weight = sum(weights.values())
+    weighted_demands = dict[str, int]()
     for name in sorted(demands, key=lambda name: (weights[name] and demands[name] / weights[name], name)):
         part = min(
             demands[name], remaining * weights[name] / max(weight, weights[name]) if weights[name] else remaining
         )
         weighted_demands[name] = max(round(100 * part), min(1, demands[name]))
-        remaining, weight = remaining - part, weight - weights[name]
+        remaining = remaining - part
+        weight = weight - weights[name]
     return weighted_demands
 
 
@@ -130,15 +133,14 @@ def divide_strict_slots(slots: int, allocations: Mapping[str, UnreservedSlotShar
     is below its share.
     """
     deficits = {name: max(0, allocation.share - allocation.taken) for name, allocation in allocations.items()}
-    free, total_deficit, assigned = (
-        max(0, slots - sum(allocation.taken for allocation in allocations.values())),
-        sum(deficits.values()),
-        {},
-    )
+    free = max(0, slots - sum(allocation.taken for allocation in allocations.values()))
+    total_deficit = sum(deficits.values())
+    assigned = {}
     for name in sorted(allocations, key=lambda name: (allocations[name].idle_since_s, name)):
         part = math.ceil(free * deficits[name] / max(1, total_deficit))
         assigned[name] = min(allocations[name].share, allocations[name].taken + part)
-        free, total_deficit = free - part, total_deficit - deficits[name]
+        free = free - part
+        total_deficit = total_deficit - deficits[name]
     return assigned
 
 

@@ -52,7 +52,8 @@ class JoinMode(StrEnum):
     ALL_DONE = "all_done"
 
 
-S, V = TaskState, DependencyVerdict
+S = TaskState
+V = DependencyVerdict
 
 
 class EdgeCondition(NamedTuple):
@@ -64,15 +65,18 @@ class EdgeCondition(NamedTuple):
     """If `on` is `case`, the cases of which the upstream switch must choose one."""
 
 
-ON_SUCCEEDED, ON_SKIPPED = EdgeCondition("succeeded"), EdgeCondition("skipped")
-ON_FAILED, ON_DONE = EdgeCondition("failed"), EdgeCondition("done")
+ON_SUCCEEDED = EdgeCondition("succeeded")
+ON_SKIPPED = EdgeCondition("skipped")
+ON_FAILED = EdgeCondition("failed")
+ON_DONE = EdgeCondition("done")
 FAILURE_CONDITIONS = (ON_FAILED, ON_DONE)
 """The conditions that a failed upstream task satisfies, and that a failure handler therefore uses."""
 ON_EACH = EdgeCondition("each")
 """The condition of an edge between two maps, where each item depends on the corresponding upstream item."""
 ON_FINISHED = EdgeCondition("finished")
 """An internal condition that only waits for the upstream task. Users cannot write it."""
-ON_ANY_PRODUCER, ON_NOT_FAILED = EdgeCondition("any_producer"), EdgeCondition("not_failed")
+ON_ANY_PRODUCER = EdgeCondition("any_producer")
+ON_NOT_FAILED = EdgeCondition("not_failed")
 """The conditions of edges that are inferred from files. Both tolerate that the upstream task is skipped.
 
 At least one of a task's `ON_ANY_PRODUCER` edges must succeed. `ON_NOT_FAILED` is for a writer that the task can do

@@ -22,7 +22,8 @@ LIMIT_FAMILY_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,62}\*")
 MAX_LIMIT_VALUE = 1_000_000
 MAX_LIMITS_PER_TASK = 8
 """The maximum number of limits that one task may use."""
-KEEP_FOR_ATTEMPT, KEEP_FOR_TASK = "attempt", "task"
+KEEP_FOR_ATTEMPT = "attempt"
+KEEP_FOR_TASK = "task"
 QUOTA_PREFIX = "quota:"
 """The prefix of the limit on one owner's tasks, followed by the owner's name. It is unlimited unless a quota is set."""
 PROJECT_PREFIX = "project:"
@@ -77,7 +78,8 @@ def parse_rate(text: str, burst: int | None = None) -> StartRateLimit:
     found = re.fullmatch(r"([1-9][0-9]{0,5})/(.{1,30})", text.strip())
     if found is None:
         raise ValueError(f"{text[:40]!r} is not a rate; write a number of starts per period, such as 100/1m")
-    starts, per = int(found[1]), found[2]
+    starts = int(found[1])
+    per = found[2]
     per_s = parse_duration(per if per[0].isdigit() else f"1{per}").total_seconds()
     if per_s < 1:
         raise ValueError("the period of a rate must be 1s or more")

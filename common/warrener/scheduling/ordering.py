@@ -77,7 +77,9 @@ class QueueTimeAssigner:
             if self._queued_at <= now < self._open_until:
                 self._only_run = None
             else:
-                self._queued_at, self._open_until, self._only_run = now, now + ARRIVAL_WINDOW, run
+                self._queued_at = now
+                self._open_until = now + ARRIVAL_WINDOW
+                self._only_run = run
         return self._queued_at
 
     def assign_lifo(self, now: datetime, starvation_timeout: timedelta) -> datetime:

@@ -17,7 +17,8 @@ FIRST_MEMORY_BYTES: Final = 1024**3
 """What `memory: auto` requests if the task has no history and its target has no default."""
 MAX_MEMORY_RETRIES: Final = 12
 _MIN_MEMORY_BYTES: Final = 256 * 1024**2
-_MEMORY_MARGIN, _TIME_MARGIN = 1.25, 1.5
+_MEMORY_MARGIN = 1.25
+_TIME_MARGIN = 1.5
 _TIME_STEPS_S: Final = ((600, 60), (3600, 300), (math.inf, 1800))
 
 

@@ -41,7 +41,8 @@ JITTER = 0.1
 
 def format_duration(seconds: float) -> str:
     """Format a number of seconds as a duration such as `1h30m`."""
-    parts, remaining_s = [], seconds
+    parts = []
+    remaining_s = seconds
     for unit, length_s in (("d", 86_400), ("h", 3_600), ("m", 60)):
         number, remaining_s = divmod(remaining_s, length_s)
         parts += [f"{number:.0f}{unit}"] if number else []
@@ -208,7 +209,8 @@ class RetryResourceGrowth(BaseModel):
         if growth is None or times == 0:
             return initial
         maximum = self._get_maximum(resource)
-        before, current = _compute_step(growth, initial, times - 1), _compute_step(growth, initial, times)
+        before = _compute_step(growth, initial, times - 1)
+        current = _compute_step(growth, initial, times)
         return None if current is None or before is None or before >= maximum else min(current, maximum)
 
     def _get_maximum(self, resource: GrowableResource) -> float:

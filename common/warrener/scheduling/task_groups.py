@@ -160,7 +160,8 @@ def _merge_declared(tasks: Sequence[GroupableTask], needs: Sequence[Sequence[int
     """Merge the tasks that have the same `group`, without creating cycles. Return the resulting parts by level."""
     labels = [task.policy.group for task in tasks]
     task_levels = _compute_levels(needs)
-    parts, levels = [_Part([position]) for position in range(len(tasks))], task_levels
+    parts = [_Part([position]) for position in range(len(tasks))]
+    levels = task_levels
     split: set[str | None] = set()
     while any(labels):
         by_key: dict[Hashable, _Part] = {}
@@ -193,8 +194,11 @@ def _index_parts(parts: Sequence[_Part]) -> dict[int, int]:
 
 def _compute_levels(needs: Sequence[Sequence[int]] | Sequence[set[int]]) -> list[int]:
     """Return the length of the longest path to each node, or -1 if the node is in a cycle or depends on one."""
-    successors, unmet, levels = build_successor_lists(needs), [len(own) for own in needs], [-1] * len(needs)
-    current, level = [node for node, count in enumerate(unmet) if not count], 0
+    successors = build_successor_lists(needs)
+    unmet = [len(own) for own in needs]
+    levels = [-1] * len(needs)
+    current = [node for node, count in enumerate(unmet) if not count]
+    level = 0
     while current:
         following = []
         for node in current:
@@ -203,7 +207,8 @@ def _compute_levels(needs: Sequence[Sequence[int]] | Sequence[set[int]]) -> list
                 unmet[successor] -= 1
                 if not unmet[successor]:
                     following.append(successor)
-        current, level = following, level + 1
+        current = following
+        level = level + 1
     return levels
 
 
@@ -271,7 +276,8 @@ def _build_edges(
 
 def _remove_implied_edges(edges: Sequence[GroupEdge]) -> list[GroupEdge]:
     """Return the transitive reduction of sorted edges."""
-    reachable, kept = defaultdict[int, set[int]](set), []
+    reachable = defaultdict[int, set[int]](set)
+    kept = []
     for edge in sorted(edges, key=lambda edge: (-edge.upstream, edge.downstream)):
         if edge.downstream not in reachable[edge.upstream]:
             reachable[edge.upstream] |= {edge.downstream, *reachable[edge.downstream]}
@@ -289,14 +295,18 @@ def _name_groups(tasks: Sequence[GroupableTask], parts: Sequence[_Part]) -> Iter
     used = {*declared, *(task.name for task in tasks)}
     for part in parts:
         members = [tasks[position] for position in part.positions]
-        first, label = members[0], part.label
+        first = members[0]
+        label = part.label
         if len(members) == 1:
-            name, is_exact = first.name, first.name not in declared or label == first.name
+            name = first.name
+            is_exact = first.name not in declared or label == first.name
             is_exact = is_exact and declared[name] <= 1
         elif label is not None:
-            name, is_exact = label, declared[label] == len(members)
+            name = label
+            is_exact = declared[label] == len(members)
         else:
-            name, is_exact = _describe_names([task.name for task in members]), False
+            name = _describe_names([task.name for task in members])
+            is_exact = False
         if not is_exact:
             candidates = [
                 name,

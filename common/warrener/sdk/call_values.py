@@ -56,11 +56,13 @@ class OutputIndex(Generic[T]):
     """Finds the calls that write a path. An output with a `*` counts as the directory in which its pattern starts."""
 
     def __init__(self) -> None:
-        self._writers, self._below = dict[str, list[T]](), dict[str, list[T]]()
+        self._writers = dict[str, list[T]]()
+        self._below = dict[str, list[T]]()
         self._beside = dict[str, list[T]]()
 
     def add(self, call: T, paths: Iterable[str]) -> None:
-        for path in (paths := [*paths]):
+        paths = [*paths]
+        for path in paths:
             stem = to_relative(path)
             while stem != (stem := os.path.splitext(stem)[0]):
                 self._beside.setdefault(stem, []).append(call)
@@ -142,7 +144,9 @@ class CallValues:
     """
 
     def __init__(self, host: ValueHost, directory: str, fetched_dir: str, pickle_key: str) -> None:
-        self._host, self._fetched_dir, self.pickle_key = host, os.path.realpath(fetched_dir), pickle_key
+        self._host = host
+        self._fetched_dir = os.path.realpath(fetched_dir)
+        self.pickle_key = pickle_key
         self._store = _RecordingStore(directory, fetched_dir)
         self._fetched = ValueStore(fetched_dir)
         self._shared: dict[str, tuple[object, dict[str, Any]] | None] = {}
@@ -161,7 +165,8 @@ class CallValues:
             def __deepcopy__(self, _: object) -> Any:
                 return self
 
-        OutputPath.__module__, OutputPath.__name__ = "pathlib", type(Path()).__name__
+        OutputPath.__module__ = "pathlib"
+        OutputPath.__name__ = type(Path()).__name__
         self.create_path: Callable[[str], Path] = OutputPath
 
     # ── Arguments ──
@@ -204,7 +209,8 @@ class CallValues:
             for_definition=True,
             pickle_key=self.pickle_key,
         )
-        nodes, limit = {}, UNLIMITED if is_inline else INLINE_ITEM_BYTES
+        nodes = {}
+        limit = UNLIMITED if is_inline else INLINE_ITEM_BYTES
         for name, value in arguments.items():
             nodes[name] = encoder.encode(value, limit, name=f"the argument {name}" if name else "the result")
         self._store.written = []
@@ -253,7 +259,8 @@ class CallValues:
 
         nodes = _replace_tags(arguments["nodes"], fill)
         if not is_inline:
-            self._store.written, encoder = values, Encoder(self._store)
+            encoder = Encoder(self._store)
+            self._store.written = values
             nodes = {name: encoder.shrink(self._attach_files(node), INLINE_BYTES) for name, node in nodes.items()}
             self._store.written = []
         return {name: {TAG: "result", VALUE: _escape_templates(node)} for name, node in nodes.items()}, values
@@ -267,7 +274,8 @@ class CallValues:
                 return None
             full = os.path.abspath(path)
             stats = (os.stat(os.path.join(os.path.dirname(full), name)) for name in list_tree(full))
-            version, known = [(one.st_ino, one.st_size, one.st_ctime_ns) for one in stats], self._shared[path]
+            version = [(one.st_ino, one.st_size, one.st_ctime_ns) for one in stats]
+            known = self._shared[path]
             if known is None or known[0] != version:
                 known = self._shared[path] = version, self._store.add_path(full, link=False)
             self._store.written.append(get_digest(known[1]))
@@ -299,14 +307,16 @@ class CallValues:
         if not os.path.exists(path) or hash_tree(path) != get_digest(node[VALUE]):
             self._host.fetch(node, source)
             os.makedirs(os.path.dirname(path), exist_ok=True)
-            if os.path.isdir(stored := self._fetched.locate(node[VALUE])):
+            stored = self._fetched.locate(node[VALUE])
+            if os.path.isdir(stored):
                 shutil.copytree(stored, path, copy_function=shutil.copyfile, dirs_exist_ok=True)
             else:
                 shutil.copyfile(stored, path)
 
     def decode(self, node: Any, source: Source | None, *, restore: bool) -> Any:
         """Return the Python value of a task's result. See `adopt` for `restore`."""
-        references = [*iter_references(node := self.adopt(node, source, restore=restore))]
+        node = self.adopt(node, source, restore=restore)
+        references = [*iter_references(node)]
         if references and source is not None:
             self._host.fetch(node, source)
         try:

@@ -78,7 +78,8 @@ def describe_type(annotation: Any) -> Any:  # noqa: PLR0911 - one case for each 
     """Return the description of a type annotation, or `None` if values of that type need no conversion."""
     import typing
 
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if origin is typing.Annotated:
         return describe_type(arguments[0])
     if hasattr(annotation, "__supertype__") or type(annotation).__name__ == "TypeAliasType":

@@ -43,7 +43,9 @@ T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
 
 # These flags of code objects are also in `inspect`, which takes longer to import than a short task takes to run.
-_GENERATOR_FLAG, _COROUTINE_FLAG, _ASYNC_GENERATOR_FLAG = 0x20, 0x80, 0x200
+_GENERATOR_FLAG = 0x20
+_COROUTINE_FLAG = 0x80
+_ASYNC_GENERATOR_FLAG = 0x200
 
 
 class _Mappable(Protocol[T_contra, R_co]):
@@ -65,7 +67,8 @@ class DecoratedFunction(Generic[P, R_co]):
 
     def __init__(self, function: Callable[..., Any], settings: Any) -> None:
         update_wrapper(self, function)  # type: ignore[arg-type]
-        self.function, self.settings = function, settings
+        self.function = function
+        self.settings = settings
 
     def __reduce__(self) -> str | tuple[Any, ...]:
         """Pickle this by its name if another process can import it, and otherwise by its function."""
@@ -286,7 +289,8 @@ def workflow(function: Any = None, /, **options: Unpack[WorkflowOptions]) -> Any
         TypeError: If there is no such option, or if the function cannot be a workflow.
     """
     validate_option_names(options, WorkflowOptions)
-    validate_option_names(defaults := options.get("defaults") or {}, TaskOptions)
+    defaults = options.get("defaults") or {}
+    validate_option_names(defaults, TaskOptions)
     if name := next((name for name in WORKER_OPTIONS if name in defaults), None):
         raise _build_error(f"{name} cannot be a default, because a worker finds its functions by it; set it in @task")
     if function is None:

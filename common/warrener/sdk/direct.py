@@ -14,7 +14,9 @@ R = TypeVar("R")
 
 class _FinishedFuture(Future[Any]):
     def __init__(self, value: Any, error: Exception | None) -> None:
-        self._value, self.error, self.is_retrieved = value, error, False
+        self._value = value
+        self.error = error
+        self.is_retrieved = False
 
     def result(self) -> Any:
         if (error := self.exception()) is not None:
@@ -33,14 +35,16 @@ class DirectRunner:
     """A `Runner` without retries, caching, environments or durability. The workflow starts without a state."""
 
     def __init__(self) -> None:
-        self._state, self._futures = dict[str, Any](), list[_FinishedFuture]()
+        self._state = dict[str, Any]()
+        self._futures = list[_FinishedFuture]()
 
     def call(self, request: Request) -> Any:
         options = replace_futures(request.options, _get_result)
         args, kwargs = replace_futures((request.args, request.kwargs), _get_result)
         if request.kind in ("shell", "wait"):  # These need more of Warrener than the host of a job may have.
             return load_launcher("direct_call")(request._replace(options=options, kwargs=kwargs))
-        context, first = copy_context(), len(self._futures)
+        context = copy_context()
+        first = len(self._futures)
         context.run(ACTIVE_RUNNER.set, self if request.kind == "workflow" else None)
         result = context.run(request.subject.function, *args, **kwargs)
         if inspect.isawaitable(result):

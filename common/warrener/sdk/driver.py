@@ -105,7 +105,8 @@ class _Window:
     """Limits how many calls of a map are active."""
 
     def __init__(self, size: int) -> None:
-        self.free, self.waiting = size, deque[Call]()
+        self.free = size
+        self.waiting = deque[Call]()
 
 
 class _Coroutine:
@@ -124,11 +125,13 @@ class _Coroutine:
         self.last: Call | None = parent.last if parent else None
         """The task for which it has waited last."""
         self.outstanding: dict[Call, None] = {}
-        self.failures, self.awaited_files = list[Call](), list[Call]()
+        self.failures = list[Call]()
+        self.awaited_files = list[Call]()
         self.thread: threading.Thread | None = None
         self.baton = threading.Semaphore(0)
         self.is_queued = self.is_interrupted = self.has_returned = False
-        self.missing_ends, self.location = 0, ""
+        self.missing_ends = 0
+        self.location = ""
 
 
 class Call:
@@ -143,12 +146,23 @@ class Call:
     """
 
     def __init__(self, request: Request, name: str, number: int, owner: _Coroutine) -> None:
-        self.request, self.name, self.number, self.owner = request, name, number, owner
-        self.kind, self.group, self.signature, self.summary, self.location = request.kind, "", "", "", ""
+        self.request = request
+        self.name = name
+        self.number = number
+        self.owner = owner
+        self.kind = request.kind
+        self.group = ""
+        self.signature = ""
+        self.summary = ""
+        self.location = ""
         self.fields: dict[str, Any] = {}
         self.arguments: dict[str, Any] = {}
-        self.needs, self.sources, self.after = list[Call](), list[Call](), list[Call]()
-        self.previous, self.effects, self.follows_new_work = owner.last, owner.effects, owner.follows_new_work
+        self.needs = list[Call]()
+        self.sources = list[Call]()
+        self.after = list[Call]()
+        self.previous = owner.last
+        self.effects = owner.effects
+        self.follows_new_work = owner.follows_new_work
         self.conflict = ""
         self.builder: FieldBuilder | None = None
         self.window: _Window | None = None
@@ -180,7 +194,8 @@ class Call:
 
 class _CallFuture(Future[Any]):
     def __init__(self, driver: Driver, call: Call) -> None:
-        self._driver, self.call = driver, call
+        self._driver = driver
+        self.call = call
         self._values: list[Any] = []
 
     def __repr__(self) -> str:
@@ -219,8 +234,12 @@ class Driver:
     def __init__(
         self, host: Host, values: CallValues, run_id: str, software: Mapping[str, Any], *, has_workers: bool = True
     ) -> None:
-        self._has_workers, self._pid = has_workers, os.getpid()
-        self._host, self._values, self._run_id, self._software = host, values, run_id, software
+        self._has_workers = has_workers
+        self._pid = os.getpid()
+        self._host = host
+        self._values = values
+        self._run_id = run_id
+        self._software = software
         self._entries = deque[Mapping[str, Any]]()
         self._position = self._ends = 0
         """How many entries have been applied, and how many of them were ends."""
@@ -229,17 +248,22 @@ class Driver:
         self._cancelled_at: int | None = None
         self._is_frozen = False
         self._calls: dict[str, Call] = {}
-        self._unrecorded, self._to_cancel = dict[Call, None](), dict[Call, None]()
-        self._ended, self._held = deque[Call](), 0
-        self._name_counts, self._signature_counts = {DRIVER_TASK: 1}, Counter[str]()
+        self._unrecorded = dict[Call, None]()
+        self._to_cancel = dict[Call, None]()
+        self._ended = deque[Call]()
+        self._held = 0
+        self._name_counts = {DRIVER_TASK: 1}
+        self._signature_counts = Counter[str]()
         self._item_counts = Counter[tuple[str, str]]()
-        self._outputs, self._delivery_lock = OutputIndex[Call](), threading.RLock()
+        self._outputs = OutputIndex[Call]()
+        self._delivery_lock = threading.RLock()
         self._delivered: dict[str, list[Call]] = {}
         """The paths that have been copied to the function's directory, each with the calls that had written it."""
         self._versions: dict[str, object] = {}
         self._main = self._current = _Coroutine(None)
         self._main.thread = threading.current_thread()
-        self._runnable, self._coroutine_count = deque[_Coroutine](), 1
+        self._runnable = deque[_Coroutine]()
+        self._coroutine_count = 1
         self._state: Future[Any] | None = None
         self._generators: dict[int, object] = {}
         self._cleanups: list[tuple[BaseException, str]] = []
@@ -322,19 +346,22 @@ class Driver:
             me.prefix, me.defaults = outer
 
     def submit(self, request: Request) -> Future[Any]:
-        base, key = self._get_base_name(request), "" if request.options.get("name") else self._get_output_key(request)
+        base = self._get_base_name(request)
+        key = "" if request.options.get("name") else self._get_output_key(request)
         name = self._make_item_name(self._qualify(base), key) if key else self._make_name(base)
         return _CallFuture(self, self._add(request, name))
 
     def submit_map(self, requests: Sequence[Request], items: Sequence[Any]) -> list[Future[Any]]:
         if not requests:
             return []
-        first, me = requests[0], self._get_coroutine()
+        first = requests[0]
+        me = self._get_coroutine()
         size = apply_defaults(me.defaults, first.options).get("max_parallel")
         size = _MAX_COROUTINES if first.kind == "workflow" else size
         if size is not None and (type(size) is not int or size < 1):
             raise ValueError(f"max_parallel must be a positive integer, got {size!r}")
-        name, window = self._make_name(self._get_base_name(first)), _Window(size) if size else None
+        name = self._make_name(self._get_base_name(first))
+        window = _Window(size) if size else None
         keys = _list_item_keys(items) or [self._get_output_key(request) or str(n) for n, request in enumerate(requests)]
         calls = (
             self._add(request, self._make_item_name(name, key), name, window)
@@ -343,9 +370,12 @@ class Driver:
         return [_CallFuture(self, call) for call in calls]
 
     def gather(self, futures: Sequence[Future[Any]]) -> list[Any]:
-        self.wait(calls := [future.call for future in futures])
-        for call in (failed := [call for call in calls if not call.has_succeeded]):
-            call.is_retrieved, call.failed_with = True, failed
+        calls = [future.call for future in futures]
+        self.wait(calls)
+        failed = [call for call in calls if not call.has_succeeded]
+        for call in failed:
+            call.is_retrieved = True
+            call.failed_with = failed
         return [future.result() for future in futures]
 
     def as_completed(self, futures: Sequence[Future[R]]) -> Iterator[Future[R]]:
@@ -374,9 +404,11 @@ class Driver:
         """Block until some calls have ended, and order the function's later calls after them."""
         me = self._get_coroutine()
         self._block_on(me, calls)
-        seen, pending = list[Call](), [*calls]
+        seen = list[Call]()
+        pending = [*calls]
         while pending:
-            if me not in (call := pending.pop()).seen_by:
+            call = pending.pop()
+            if me not in call.seen_by:
                 call.seen_by.add(me)
                 seen.append(call)
                 me.follows_new_work |= call.follows_new_work
@@ -515,23 +547,28 @@ class Driver:
     def _add(self, request: Request, name: str, group: str = "", window: _Window | None = None) -> Call:
         me = self._get_coroutine()
         call = Call(request, name, len(self._calls), me)
-        call.group, call.window, call.location = group, window, self._host.locate_caller()
+        call.group = group
+        call.window = window
+        call.location = self._host.locate_caller()
         if call.kind == "workflow":
             call.coroutine = _Coroutine(me)
-            call.signature, call.coroutine.prefix = name, f"{name}."
+            call.signature = name
+            call.coroutine.prefix = f"{name}."
             call.coroutine.defaults = apply_defaults(me.defaults, request.subject.settings.get("defaults") or {})
         else:
             self._prepare(call)
         if (handled := sys.exc_info()[1]) is not None and call.kind != "wait":
             self._cleanups.append((handled, name))
-        self._calls[name], me.outstanding[call] = call, None
+        self._calls[name] = call
+        me.outstanding[call] = None
         self._held += 1
         self._start_after(call, call.needs)
         return call
 
     def _prepare(self, call: Call) -> None:
         """Record a call's arguments as they are now, and find the futures among them."""
-        request, defaults = call.request, call.owner.defaults
+        request = call.request
+        defaults = call.owner.defaults
         options = apply_defaults({} if call.kind == "wait" else defaults, request.options)
         needs = [*iter_leaves(options.pop("needs", None))]
         if not all(isinstance(need, Future) for need in needs):
@@ -657,7 +694,8 @@ class Driver:
         _check_conflicts(call.sources)
 
     def _start(self, call: Call) -> None:
-        call.is_started, self._held = True, self._held - 1
+        call.is_started = True
+        self._held = self._held - 1
         call.follows_new_work |= any(need.follows_new_work for need in call.needs)
         if call.window is not None:
             call.window.free -= 1
@@ -669,7 +707,9 @@ class Driver:
         self._wake(call.coroutine)
 
     def _finish(self, call: Call, end: Mapping[str, Any], error: BaseException | None = None) -> None:
-        call.end, call.error, call.arguments = {**end, "order": self._position}, error, {}
+        call.end = {**end, "order": self._position}
+        call.error = error
+        call.arguments = {}
         self._held -= not call.is_started
         for pending in (call.owner.outstanding, self._unrecorded, self._to_cancel):
             pending.pop(call, None)
@@ -698,7 +738,8 @@ class Driver:
         if (window := call.window) is not None and call.is_started:
             window.free += 1
             while window.waiting and window.free:
-                if (waiting := window.waiting.popleft()).end is None:
+                waiting = window.waiting.popleft()
+                if waiting.end is None:
                     self._start(waiting)
         callbacks, call.on_end = call.on_end, []
         for callback in callbacks:
@@ -715,7 +756,8 @@ class Driver:
             result = replace_futures(workflow.function(*args, **kwargs), lambda future: future.result())
         finally:
             self.wait([*me.outstanding])
-        for call in (failed := [call for call in me.failures if not call.is_retrieved]):
+        failed = [call for call in me.failures if not call.is_retrieved]
+        for call in failed:
             call.failed_with = failed
         if failed and (error := self.get_error(failed[0])) is not None:
             note = f"{failed[0].location}: the workflow has not asked for the result of {failed[0].name}"
@@ -730,7 +772,8 @@ class Driver:
             call.value = self._execute(call.request.subject, call.request.args, call.request.kwargs)
         except BaseException as raised:  # noqa: BLE001 - its future raises it
             error = raised
-        call.follows_new_work, call.coroutine.has_returned = call.coroutine.follows_new_work, True
+        call.follows_new_work = call.coroutine.follows_new_work
+        call.coroutine.has_returned = True
         self._coroutine_count -= 1
         self._finish(call, {"state": "succeeded" if error is None else "failed"}, error)
         self._pass_baton()
@@ -779,8 +822,10 @@ class Driver:
                 self._step()
             else:
                 self._runnable.popleft()
-        previous, following = self._current, self._runnable.popleft()
-        self._current, following.is_queued = following, False
+        previous = self._current
+        following = self._runnable.popleft()
+        self._current = following
+        following.is_queued = False
         assert following.thread is not None
         if following.thread.ident is None:
             following.thread.start()
@@ -796,7 +841,8 @@ class Driver:
             self._host.end_turn(self._build_turn())
             return
         self._is_frozen |= self._position == self._cancelled_at
-        entry, self._position = self._entries.popleft(), self._position + 1
+        entry = self._entries.popleft()
+        self._position = self._position + 1
         self._host.set_replaying(is_replaying=self.is_replaying)
         if "calls" in entry:
             for recorded in entry["calls"]:
@@ -826,7 +872,8 @@ class Driver:
             self._to_cancel[call] = None
 
     def _build_turn(self) -> dict[str, Any]:
-        calls, size_bytes = list[dict[str, Any]](), 0
+        calls = list[dict[str, Any]]()
+        size_bytes = 0
         for call in self._unrecorded:
             if len(calls) == MAX_TURN_CALLS or size_bytes > _MAX_TURN_BYTES:
                 break
@@ -847,7 +894,8 @@ class Driver:
         described: dict[str, Any] = {"name": call.name, "signature": call.signature, "summary": call.summary}
         if call.is_cancelled:
             return described
-        task, values = dict(call.fields), list[str]()
+        task = dict(call.fields)
+        values = list[str]()
         try:
             if call.kind == "task":
                 is_inline = bool(call.request.options.get("worker"))
@@ -903,7 +951,8 @@ def _add_effects(effects: list[Call], call: Call) -> list[Call]:
 def _read_version(path: str) -> object:
     """Return a value that changes when a regular file is replaced, or None if there is no such file."""
     with suppress(OSError):
-        if stat.S_ISREG((stats := os.lstat(path)).st_mode):
+        stats = os.lstat(path)
+        if stat.S_ISREG(stats.st_mode):
             return stats.st_ino, stats.st_size, stats.st_mtime_ns
     return None
 

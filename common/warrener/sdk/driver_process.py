@@ -43,7 +43,8 @@ from warrener.sdk.job import (
 )
 from warrener.sdk.random_streams import seed_workflow
 
-REQUESTS_PIPE, REPLIES_PIPE = "to-driver", "from-driver"
+REQUESTS_PIPE = "to-driver"
+REPLIES_PIPE = "from-driver"
 """The names of the pipes in the `results` directory of the job."""
 _MAX_WRITE_BYTES = 4096
 """macOS announces data in a named pipe only when a write has finished, so each write must fit into the pipe."""
@@ -54,7 +55,9 @@ class DriverProcess:
     """The `Host` of a driver on a worker. `request` is the description of its job."""
 
     def __init__(self, call: FunctionCall, request: dict[str, Any]) -> None:
-        self._call, self._request, self._pid = call, request, os.getpid()
+        self._call = call
+        self._request = request
+        self._pid = os.getpid()
         self._acquire, self._release = os.pipe()  # A byte in it is a lock that also holds for forked processes.
         os.write(self._release, b".")
         directory = os.path.dirname(request["values"])
@@ -64,7 +67,8 @@ class DriverProcess:
         self._replies = open(os.open(os.path.join(directory, REPLIES_PIPE), os.O_RDWR), "wb")  # noqa: SIM115
         with open(os.path.join(request["code"], CATALOG_FILE), "rb") as file:
             self._catalog = json.load(file)
-        self._streams, self._is_muted = (os.dup(1), os.dup(2)), False
+        self._streams = (os.dup(1), os.dup(2))
+        self._is_muted = False
         values = CallValues(
             self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"]
         )
@@ -96,9 +100,11 @@ class DriverProcess:
         self._finish(end)
 
     def _locate_error(self, error: BaseException) -> str:
-        location, trace = "", error.__traceback__
+        location = ""
+        trace = error.__traceback__
         while trace is not None:
-            if (filename := trace.tb_frame.f_code.co_filename).startswith(self._request["code"]):
+            filename = trace.tb_frame.f_code.co_filename
+            if filename.startswith(self._request["code"]):
                 location = f"{self._call.get_display_name(filename)}:{trace.tb_lineno}: "
             trace = trace.tb_next
         return location
@@ -145,8 +151,10 @@ class DriverProcess:
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         function = task.function
-        fingerprints, plain = self._catalog["fingerprints"], inspect.unwrap(function)
-        name, found = f"{plain.__module__}:{plain.__qualname__}", None
+        fingerprints = self._catalog["fingerprints"]
+        plain = inspect.unwrap(function)
+        name = f"{plain.__module__}:{plain.__qualname__}"
+        found = None
         with suppress(SerializationError):
             found = None if plain.__module__ == "__main__" else find_object(name, may_import=False)
         if found is not task.function and getattr(found, "function", None) is not task.function:
@@ -189,7 +197,8 @@ class DriverProcess:
             os.write(self._release, b".")
 
     def _read(self) -> dict[str, Any]:
-        if not (line := self._requests.readline()).endswith(b"\n"):
+        line = self._requests.readline()
+        if not line.endswith(b"\n"):
             os._exit(0)
         message: dict[str, Any] = json.loads(line)
         return message

@@ -22,7 +22,9 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-TAG, VALUE, PREVIEW = "$type", "value", "preview"
+TAG = "$type"
+VALUE = "value"
+PREVIEW = "preview"
 VALUES_DIR = ".values"
 """The directory of a task's outputs, or of a code package, that holds the stored values."""
 CONTENT_FILE = "value"
@@ -138,7 +140,8 @@ def to_readable(node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of 
         if isinstance(node, dict):
             return {key: to_readable(item) for key, item in node.items()}
         return [to_readable(item) for item in node] if isinstance(node, list) else node
-    if isinstance(preview := node.get(PREVIEW), dict):
+    preview = node.get(PREVIEW)
+    if isinstance(preview, dict):
         return f"<{preview.get('title')!s:.100}>"
     if (value_format := node.get("format", tag)) in ("npy", "pandas", "polars", "pyarrow"):
         return "<an array>" if value_format == "npy" else "<a table>"

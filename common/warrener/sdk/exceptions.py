@@ -27,7 +27,8 @@ def encode_exception(error: BaseException, traceback_text: str, pickle_key: str)
         fields["message"] = _clean(str(error)[:_MAX_TEXT_LENGTH])
     for cause in (error.__cause__, None):
         with suppress(Exception):  # The exception may hold a connection, for example.
-            if len(data := pickling.dump((error, cause), _reduce)) <= _MAX_PICKLE_BYTES:
+            data = pickling.dump((error, cause), _reduce)
+            if len(data) <= _MAX_PICKLE_BYTES:
                 return fields | {"pickle": binascii.b2a_base64(pickling.sign(pickle_key, data) + data).decode()}
     return fields
 
@@ -55,7 +56,9 @@ def build_exception(
     end: Mapping[str, Any], command: str, pickle_key: str, *, is_trusted: bool = False
 ) -> BaseException:
     """Return the exception for the `CallEnd` of a call that has failed. `command` is its script, if it has one."""
-    cause, message, encoded = end.get("cause"), str(end.get("message")), end.get("exception")
+    cause = end.get("cause")
+    message = str(end.get("message"))
+    encoded = end.get("exception")
     if isinstance(encoded, dict) and (error := _decode(encoded, pickle_key, is_trusted=is_trusted)) is not None:
         note = f"\nIt was raised by the task {end['name']}:\n{encoded.get('traceback')}".rstrip()
         vars(error)["__notes__"] = [*getattr(error, "__notes__", ()), note]
@@ -76,11 +79,13 @@ def _decode(encoded: Mapping[str, Any], pickle_key: str, *, is_trusted: bool) ->
     with suppress(Exception):
         error, cause = pickling.load(binascii.a2b_base64(encoded["pickle"]), pickle_key, is_trusted=is_trusted)
         if isinstance(error, BaseException):
-            error.__cause__, error.__suppress_context__ = cause, False
+            error.__cause__ = cause
+            error.__suppress_context__ = False
             return error
     for name in encoded.get("classes", ()):
         with suppress(Exception):  # A worker must not choose what the driver imports.
-            if issubclass(cls := find_object(name, may_import=False), BaseException):
+            cls = find_object(name, may_import=False)
+            if issubclass(cls, BaseException):
                 created: BaseException = _create(cls, (encoded.get("message", ""),))
                 return created
     return None

@@ -33,7 +33,8 @@ def list_file_versions(directory: str) -> dict[str, str]:
     Symlinks are not followed, and `__pycache__` is left out. A huge tree is listed only in part, from the top.
     """
     versions: dict[str, str] = {}
-    pending, remaining = [] if os.path.islink(directory) else [""], _MAX_ENTRIES
+    pending = [] if os.path.islink(directory) else [""]
+    remaining = _MAX_ENTRIES
     for prefix in pending:
         with suppress(OSError), os.scandir(os.path.join(directory, prefix)) as entries:
             for entry in entries:
@@ -82,10 +83,16 @@ class FileWatcher:
         self._private = [] if os.getcwd() in self._roots else [os.getcwd()]
         self._ignored = [own_dir, os.path.realpath(own_dir), "/dev", "/proc", "/sys"]
         self._ignored += [path for path in (sys.prefix, sys.base_prefix) if not _get_name(workflow_dir or "", [path])]
-        self._declared, self._inputs = [*map(self._shorten, declared)], {*map(self._shorten, inputs)}
-        self._arguments, self._read, self._searched, self._missed = set[str](), set[str](), set[str](), set[str]()
-        self._written, self._tested = set[str](), set[str]()
-        self._phase, self._started_s = "import", time.time() - _CLOCK_SLACK_S
+        self._declared = [*map(self._shorten, declared)]
+        self._inputs = {*map(self._shorten, inputs)}
+        self._arguments = set[str]()
+        self._read = set[str]()
+        self._searched = set[str]()
+        self._missed = set[str]()
+        self._written = set[str]()
+        self._tested = set[str]()
+        self._phase = "import"
+        self._started_s = time.time() - _CLOCK_SLACK_S
         self.on_use: Callable[..., None] | None = None
         sys.addaudithook(self._record)
 
@@ -185,7 +192,8 @@ class FileWatcher:
         return not any(part[0] == "." for part in parents) and not any(part.endswith(_CODE_SUFFIXES) for part in parts)
 
     def _shorten(self, path: str) -> str:
-        return _get_name(path := os.path.abspath(path), [*self._private, *self._roots]) or path
+        path = os.path.abspath(path)
+        return _get_name(path, [*self._private, *self._roots]) or path
 
     def _is_covered(self, name: str) -> bool:
         """Return whether the task's inputs or outputs include all that a path or a pattern can match."""
@@ -230,7 +238,8 @@ def _add(paths: set[str], path: str) -> None:
 
 
 def _truncate(names: Sequence[str]) -> list[str]:
-    kept, size_bytes = list[str](), 0
+    kept = list[str]()
+    size_bytes = 0
     for name in (name.encode("utf-8", "replace").decode()[:1_000] for name in names):
         if (size_bytes := size_bytes + len(json.dumps(name)) + 1) > _MAX_REPORT_BYTES and kept:
             break
@@ -249,7 +258,8 @@ def _iter_paths(kwargs: Mapping[str, Any]) -> Iterator[Any]:
     pathlib: Any = sys.modules.get("pathlib")
     pending = [*kwargs.values()] if pathlib else []
     while pending:
-        if type(value := pending.pop()) in (str, int, float):
+        value = pending.pop()
+        if type(value) in (str, int, float):
             continue
         if isinstance(value, pathlib.Path):
             yield value

@@ -144,7 +144,8 @@ class CurrentRun:
     """
 
     def __init__(self, run_id: str, load_state: Callable[[], dict[str, Any]]) -> None:
-        self.id, self._load_state = run_id, load_state
+        self.id = run_id
+        self._load_state = load_state
 
     @property
     def state(self) -> dict[str, Any]:
@@ -212,9 +213,11 @@ def replace_futures(value: Any, replace: Callable[[Future[Any]], Any]) -> Any:
         is_record = hasattr(type(item), "__dataclass_fields__") and hasattr(item, "__dict__")
         if not (is_record or isinstance(item, (list, tuple, dict))) or id(item) in outer:
             return item
-        parts, inner = vars(item) if is_record else item, outer | {id(item)}
+        parts = vars(item) if is_record else item
+        inner = outer | {id(item)}
         pairs = parts.items() if isinstance(parts, dict) else enumerate(parts)
-        if not (changed := {key: new for key, part in pairs if (new := visit(part, inner)) is not part}):
+        changed = {key: new for key, part in pairs if (new := visit(part, inner)) is not part}
+        if not changed:
             return item
         if isinstance(item, tuple):
             return tuple.__new__(type(item), [changed.get(n, part) for n, part in enumerate(item)])

@@ -19,7 +19,9 @@ class EnvironmentSnapshot:
     """The environment variables and the current directory, before a workflow function runs."""
 
     def __init__(self) -> None:
-        self._variables, self._directory, self._assigned = dict(os.environ), os.getcwd(), set[str]()  # noqa: PTH109
+        self._variables = dict(os.environ)
+        self._directory = os.getcwd()  # noqa: PTH109
+        self._assigned = set[str]()
         sys.addaudithook(self._record)
 
     def _record(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -51,7 +53,8 @@ class GlobalsSnapshot:
     def __init__(self, is_user_file: Callable[[str], bool]) -> None:
         namespaces = [vars(module) for module in [*sys.modules.values()] if type(module) is type(sys)]
         own = (one for one in namespaces if is_user_file(getattr(one.get("__loader__"), "path", "")))
-        self._contents, self._is_user_file = {id(one): _list_variables(one) for one in own}, is_user_file
+        self._contents = {id(one): _list_variables(one) for one in own}
+        self._is_user_file = is_user_file
         self._reads: dict[Callable[..., Any], list[tuple[dict[str, Any], str]]] = {}
 
     def find_changed(self, function: Callable[..., Any]) -> str | None:
@@ -59,7 +62,8 @@ class GlobalsSnapshot:
         if function not in self._reads:
             self._reads[function] = [*_iter_global_reads(function, self._is_user_file)]
         for namespace, name in self._reads[function]:
-            before, now = self._contents.get(id(namespace)), _list_contents(namespace.get(name))
+            before = self._contents.get(id(namespace))
+            now = _list_contents(namespace.get(name))
             if before is not None and [*map(id, before.get(name, ()))] != [*map(id, now)]:
                 return name
         return None
@@ -85,7 +89,8 @@ def _iter_global_reads(
     function: Callable[..., Any], is_user_file: Callable[[str], bool]
 ) -> Iterator[tuple[dict[str, Any], str]]:
     """Yield the global variables that a function and the user's functions that it calls read."""
-    pending, seen = [inspect.unwrap(function)], set[CodeType]()
+    pending = [inspect.unwrap(function)]
+    seen = set[CodeType]()
     while pending:
         current = pending.pop()
         if type(current) is not FunctionType or current.__code__ in seen:

@@ -88,7 +88,10 @@ class _PackageFinder:
     """
 
     def __init__(self, code: str, origins: dict[str, str], directory: str, *, is_private: bool) -> None:
-        self._code, self._origins, self._directory, self._is_private = code, origins, directory, is_private
+        self._code = code
+        self._origins = origins
+        self._directory = directory
+        self._is_private = is_private
 
     def find_spec(self, name: str, path: Any = None, _target: Any = None) -> Any:
         base = name.replace(".", "/")
@@ -103,14 +106,16 @@ class FunctionCall:
     """One call of a function. `load` prepares the process for it."""
 
     def __init__(self, request: dict[str, Any]) -> None:
-        self._request, self._code = request, request["code"]
+        self._request = request
+        self._code = request["code"]
         self._arguments = os.path.join(request["support"], VALUES_DIR)
         self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)])
         self._decoder = Decoder(
             self._store, pickle_key=request["pickle_key"], trusted_dir=os.path.join(self._code, VALUES_DIR)
         )
         self._is_private = request["is_private"]
-        self._started_s, self._directory = time.time() - _CLOCK_SLACK_S, os.getcwd()
+        self._started_s = time.time() - _CLOCK_SLACK_S
+        self._directory = os.getcwd()
         self._location = request["task" if request["function"].startswith(PICKLED_MODULE) else "function"]
         self._origins: dict[str, str] = {}
         self.is_retryable = True
@@ -155,7 +160,8 @@ class FunctionCall:
             import asyncio
 
             result = asyncio.run(_await(result))
-        files, limit = watcher.finish(), INLINE_ITEM_BYTES if request["is_item"] else INLINE_BYTES
+        files = watcher.finish()
+        limit = INLINE_ITEM_BYTES if request["is_item"] else INLINE_BYTES
         try:
             encoder = Encoder(self._store, capture_path=self._capture_path, pickle_key=request["pickle_key"])
             node = encoder.encode(result, limit, name="result")
@@ -200,7 +206,8 @@ class FunctionCall:
         if not self._is_private:
             os.chdir(self._request["directory"])
             self._directory = os.environ["PWD"] = os.getcwd()
-        if os.path.exists(path := os.path.join(self._code, ORIGINS_FILE)):
+        path = os.path.join(self._code, ORIGINS_FILE)
+        if os.path.exists(path):
             with open(path, "rb") as file:
                 self._origins = json.load(file)
         own = {name.partition("/")[0].removesuffix(".py") for name in self._origins}
@@ -214,7 +221,8 @@ class FunctionCall:
         module, _, name = self._request["function"].partition(":")
         if module != PICKLED_MODULE:
             return find_object(self._request["function"])
-        wanted, found = name.partition("_f")[0], get_python_tag()
+        wanted = name.partition("_f")[0]
+        found = get_python_tag()
         if wanted != found:
             self.is_retryable = False
             raise SerializationError(
@@ -272,7 +280,8 @@ class FunctionCall:
         import fcntl
         import hashlib
 
-        directory, task = os.path.join(self._request["site"], "digests"), self._request["task"]
+        directory = os.path.join(self._request["site"], "digests")
+        task = self._request["task"]
         with suppress(OSError):  # A container may not see the site.
             os.makedirs(directory, mode=0o700, exist_ok=True)
             name = f"returned-{hashlib.sha256(os.fsencode(os.path.realpath(path))).hexdigest()}"
@@ -390,14 +399,18 @@ def main() -> None:
     if "WARRENER_PRELOAD" in os.environ:
         importlib.import_module("warrener.sdk.preload").serve(main)
         os._exit(0)
-    parts, output, process = list[str](), os.environ["WARRENER_OUTPUT"], os.getpid()
+    parts = list[str]()
+    output = os.environ["WARRENER_OUTPUT"]
+    process = os.getpid()
     while (name := f"{CALL_ENV_PREFIX}{len(parts)}") in os.environ:
         parts.append(os.environ.pop(name))
-    call = FunctionCall(request := json.loads("".join(parts)))
+    request = json.loads("".join(parts))
+    call = FunctionCall(request)
     try:
         if request.get("is_driver"):
             importlib.import_module("warrener.sdk.driver_process").DriverProcess(call, request).run()
-        answer, details = call.run(), ""
+        answer = call.run()
+        details = ""
     except BaseException as error:
         if os.getpid() != process:
             raise  # This is a child that the function has forked.

@@ -42,7 +42,8 @@ def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) ->
                 return _restore_code, (self.dispatch_table[CodeType](item)[1], *_get_source(item))
             return super().reducer_override(item) if reduced is NotImplemented else reduced
 
-    Pickler(buffer := io.BytesIO(), protocol=5).dump(value)
+    buffer = io.BytesIO()
+    Pickler(buffer, protocol=5).dump(value)
     return buffer.getvalue()
 
 
@@ -52,7 +53,8 @@ def _get_source(code: CodeType) -> tuple[str, int, list[str]]:
     import linecache
 
     last = max((line for _, line in dis.findlinestarts(code) if line), default=0)
-    lines = linecache.getlines(name := code.co_filename)[code.co_firstlineno - 1 : last]
+    name = code.co_filename
+    lines = linecache.getlines(name)[code.co_firstlineno - 1 : last]
     if not (name.startswith("<") and ": " in name):  # Otherwise it has been pickled before.
         is_file = name.endswith(".py") and "ipykernel" not in name
         function = getattr(code, "co_qualname", code.co_name).partition(".")[0]
@@ -101,7 +103,8 @@ def load(signed: bytes, key: str, *, is_trusted: bool) -> Any:
         def find_class(self, module: str, name: str) -> Any:
             return super().find_class("__main__" if module == script else module, name)
 
-    (file := io.BytesIO(signed)).seek(_MAC_BYTES)
+    file = io.BytesIO(signed)
+    file.seek(_MAC_BYTES)
     try:
         return Unpickler(file).load()
     except Exception as error:

@@ -40,7 +40,9 @@ def serve(main: Callable[[], None]) -> None:
     If this process cannot be forked safely, it exits without announcing itself, and the jobs start afresh.
     """
     script, attempts, modules = json.loads(os.environ.pop(PRELOAD_VARIABLE))
-    search_path, descriptors, versions = [*sys.path], os.listdir("/dev/fd"), _list_versions(sys.path)
+    search_path = [*sys.path]
+    descriptors = os.listdir("/dev/fd")
+    versions = _list_versions(sys.path)
     for name in ("cloudpickle", "hmac", "traceback", "warrener.sdk.decorators", "warrener.sdk.exceptions", *modules):
         with suppress(ImportError):  # The name may be that of a class. Otherwise the job reports the error.
             importlib.import_module(name)

@@ -16,7 +16,9 @@ from typing import Any
 
 from warrener.sdk.encoding import PREVIEW, PREVIEWED_TAGS, VALUE, get_tag
 
-_MAX_ROWS, _MAX_COLUMNS, _MAX_CELL_CHARS = 10, 20, 200
+_MAX_ROWS = 10
+_MAX_COLUMNS = 20
+_MAX_CELL_CHARS = 200
 _MAX_PARTS = 20
 """How many items of a container are examined."""
 _MAX_CPU_S = 1.0
@@ -47,7 +49,8 @@ def _add_to_parts(node: Any, value: Any, max_bytes: int) -> int:
             return max_bytes - size_bytes
         inner = node[VALUE] if tag else node
         if tag and isinstance(value, dict):
-            inner, value = [item for _, item in inner], [*value.values()]
+            inner = [item for _, item in inner]
+            value = [*value.values()]
         if isinstance(inner, (dict, list)) and tag != "file":
             for key in [*inner][:_MAX_PARTS] if isinstance(inner, dict) else range(len(inner))[:_MAX_PARTS]:
                 part = getattr(value, key) if tag and isinstance(key, str) else value[key]
@@ -56,7 +59,8 @@ def _add_to_parts(node: Any, value: Any, max_bytes: int) -> int:
 
 
 def _describe(value: Any) -> dict[str, Any]:
-    package, title = type(value).__module__.partition(".")[0], type(value).__name__
+    package = type(value).__module__.partition(".")[0]
+    title = type(value).__name__
     if package in ("numpy", "pandas", "polars", "pyarrow") and hasattr(value, "shape"):
         title += " of " + " \N{MULTIPLICATION SIGN} ".join(f"{length:,}" for length in value.shape)
     elif isinstance(value, list):
@@ -88,7 +92,8 @@ def _read_head(value: Any, package: str) -> list[Any]:
         head = head[:, None] if head.ndim == 1 else head[:, :_MAX_COLUMNS]
         return [range(head.shape[1]), [head.dtype] * head.shape[1], *head]
     if all(isinstance(item, dict) for item in head):
-        return [columns := [*head[0]][:_MAX_COLUMNS], [], *([item.get(name) for name in columns] for item in head)]
+        columns = [*head[0]][:_MAX_COLUMNS]
+        return [columns, [], *([item.get(name) for name in columns] for item in head)]
     return [["item"], [], *([item] for item in head)]
 
 

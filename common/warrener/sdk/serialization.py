@@ -97,8 +97,11 @@ class Encoder:
         for_definition: bool = False,
         pickle_key: str = "",
     ) -> None:
-        self._store, self._get_placeholder, self._capture_path = store, get_placeholder, capture_path
-        self._for_definition, self._pickle_key = for_definition, pickle_key
+        self._store = store
+        self._get_placeholder = get_placeholder
+        self._capture_path = capture_path
+        self._for_definition = for_definition
+        self._pickle_key = pickle_key
         self._get_class_name = functools.cache(_find_class_name)
 
     def encode(self, value: Any, limit: int = INLINE_BYTES, *, name: str = "value") -> Any:
@@ -152,7 +155,8 @@ class Encoder:
             return self._write("text", lambda file: file.writelines(c.encode("utf-8", "surrogatepass") for c in chunks))
         if self._is_safe(text):
             return text, size
-        return {TAG: "escaped", VALUE: (escaped := _quote(text).replace("{", "\\u007b"))}, len(_quote(escaped)) + 30
+        escaped = _quote(text).replace("{", "\\u007b")
+        return {TAG: "escaped", VALUE: escaped}, len(_quote(escaped)) + 30
 
     def _is_safe(self, text: str) -> bool:
         return not (_UNSAFE_TEXT.search(text) or (self._for_definition and ("{{" in text or "{%" in text)))
@@ -164,7 +168,8 @@ class Encoder:
         self, items: Iterable[Any], limit: int, encode: Callable[[Any, int], Sized] | None = None
     ) -> Sized:
         """Encode a list. If it turns out to be large, the rest is written one item at a time, to save memory."""
-        encode_item, item_limit = encode or self._encode, limit
+        encode_item = encode or self._encode
+        item_limit = limit
 
         def iter_encoded() -> Iterator[Sized]:
             for index, item in enumerate(items):
@@ -175,7 +180,9 @@ class Encoder:
                         error.place.append(f"[{index}]")
                     raise
 
-        encoded, nodes, size = iter_encoded(), [], 2
+        encoded = iter_encoded()
+        nodes = []
+        size = 2
         for node, item_size in encoded:
             nodes.append(node)
             size += item_size
@@ -183,13 +190,17 @@ class Encoder:
                 break
         if size <= limit or self._has_placeholder(nodes):
             return nodes, size
-        item_limit, length, is_nested, has_shared = max(limit, _LINE_BYTES), 0, False, False
+        item_limit = max(limit, _LINE_BYTES)
+        length = 0
+        is_nested = False
+        has_shared = False
 
         def write(file: IO[bytes]) -> None:
             nonlocal length, is_nested, has_shared
             for node in itertools.chain(nodes, (node for node, _ in encoded)):
                 line = _dump(node)
-                length, is_nested = length + 1, is_nested or '"stored"' in line
+                length = length + 1
+                is_nested = is_nested or '"stored"' in line
                 has_shared = has_shared or _SHARED_KEY_END in line
                 file.write(line.encode() + b"\n")
 
@@ -207,14 +218,17 @@ class Encoder:
 
     def _encode_pair(self, pair: tuple[Any, Any], limit: int) -> Sized:
         try:
-            (key, key_size), (item, item_size) = self._encode(pair[0], limit), self._encode(pair[1], limit)
+            (key, key_size) = self._encode(pair[0], limit)
+            (item, item_size) = self._encode(pair[1], limit)
         except _UnsupportedError as error:
             error.place.append(f"[{pair[0]!r:.60}]")
             raise
         return [key, item], key_size + item_size + 3
 
     def _encode_fields(self, fields: dict[str, Any], limit: int, place: str = ".{}") -> Sized:
-        nodes, sizes, total = {}, {}, 2
+        nodes = {}
+        sizes = {}
+        total = 2
         for key, item in fields.items():
             try:
                 nodes[key], sizes[key] = self._encode(item, limit)
@@ -231,7 +245,8 @@ class Encoder:
 
     def _store_node(self, node: Any) -> Sized:
         """Store a value that is already encoded."""
-        nested, is_list = any(iter_references(node)), isinstance(node, list)
+        nested = any(iter_references(node))
+        is_list = isinstance(node, list)
         text = "".join(f"{_dump(item)}\n" for item in node) if is_list else _dump(node)
         details = {"length": is_list and len(node), "nested": nested, "has_shared": _SHARED_KEY_END in text}
         return self._write("lines" if is_list else "json", lambda file: file.write(text.encode()), **details)
@@ -247,7 +262,8 @@ class Encoder:
 
     def _encode_binary(self, value_format: str, writer: Writer, size: int, limit: int) -> Sized:
         if size < limit // 2:
-            writer(buffer := io.BytesIO())
+            buffer = io.BytesIO()
+            writer(buffer)
             text = binascii.b2a_base64(buffer.getvalue(), newline=False).decode()
             if len(text) <= limit:
                 return {TAG: value_format, VALUE: text}, len(text) + 30
@@ -298,7 +314,8 @@ class Encoder:
         return {**node, "class": re.sub(r"[^\w.]", "", name)}, size + len(name) + 12
 
     def _encode_object(self, value: Any, kind: Any, limit: int) -> Sized:
-        tag, details = get_class_tag(kind), {}
+        tag = get_class_tag(kind)
+        details = {}
         if tag is None or (name := self._get_class_name(kind)) is None:
             return self._pickle(value, limit)
         if tag == "enum":
@@ -308,7 +325,8 @@ class Encoder:
             except _UnsupportedError:
                 return self._tag(tag, member, limit, **{"class": name, "name": member})
         if tag == "namedtuple":
-            fields, details = value._asdict(), {"fields": list(value._fields)}
+            fields = value._asdict()
+            details = {"fields": list(value._fields)}
         elif tag == "dataclass":
             names = [name for name in _list_dataclass_fields(kind) if hasattr(value, name)]
             fields = {**{name: getattr(value, name) for name in names}, **getattr(value, "__dict__", {})}
@@ -345,7 +363,8 @@ def _list_dataclass_fields(cls: Any) -> list[str]:
 
 
 def _wrap(tag: str, inner: Sized, **details: Any) -> Sized:
-    node, size = {TAG: tag, VALUE: inner[0]}, inner[1] + len(tag) + 22
+    node = {TAG: tag, VALUE: inner[0]}
+    size = inner[1] + len(tag) + 22
     for name, detail in details.items():
         if detail is not None:
             node[name] = detail
@@ -422,8 +441,11 @@ class Decoder:
         trusted_dir: str = "",
         trusts_all: bool = False,
     ) -> None:
-        self._store, self._may_import = store, may_import
-        self._pickle_key, self._trusted_dir, self._trusts_all = pickle_key, trusted_dir, trusts_all
+        self._store = store
+        self._may_import = may_import
+        self._pickle_key = pickle_key
+        self._trusted_dir = trusted_dir
+        self._trusts_all = trusts_all
         self._classes: dict[tuple[str, str], Any] = {}
 
     def decode_definition(self, node: Any) -> Any:
@@ -467,7 +489,8 @@ class Decoder:
 
     def _load(self, reference: dict[str, Any]) -> Any:
         value_format = reference.get("format")
-        with open(path := self._store.locate(reference), "rb") as file:
+        path = self._store.locate(reference)
+        with open(path, "rb") as file:
             if value_format == "pickle":
                 is_constant = bool(self._trusted_dir) and path.startswith(os.path.realpath(self._trusted_dir) + os.sep)
                 return pickling.load(file.read(), self._pickle_key, is_trusted=self._trusts_all or is_constant)
@@ -513,7 +536,8 @@ class Decoder:
 
     def _find_class(self, tag: str, name: str) -> Any:
         if (tag, name) not in self._classes:
-            if get_class_tag(cls := find_object(name, may_import=self._may_import)) != tag:
+            cls = find_object(name, may_import=self._may_import)
+            if get_class_tag(cls) != tag:
                 raise SerializationError(f"{name} is not a class of the kind {tag}")
             self._classes[tag, name] = cls
         return self._classes[tag, name]

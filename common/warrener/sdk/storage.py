@@ -78,13 +78,16 @@ class ValueStore:
 
     def contains(self, digest: str) -> bool:
         """Return whether the store's own directory has a value."""
-        return os.path.isdir(path := os.path.join(self.directory, digest)) and bool(os.listdir(path))
+        path = os.path.join(self.directory, digest)
+        return os.path.isdir(path) and bool(os.listdir(path))
 
     def locate(self, reference: dict[str, Any]) -> str:
         """Return the path of a stored value's file. Raises `MissingValueError` if it does not exist."""
-        digest, name = get_digest(reference), get_entry_name(reference)
+        digest = get_digest(reference)
+        name = get_entry_name(reference)
         for directory in map(os.path.realpath, self._search_path):
-            if os.path.exists(path := os.path.join(directory, digest, name)):
+            path = os.path.join(directory, digest, name)
+            if os.path.exists(path):
                 return path
         raise MissingValueError(
             f"the stored value {digest[:12]} is not in {self.directory}; if the run's files were cleaned up, "
@@ -94,7 +97,8 @@ class ValueStore:
     def write(self, writer: Writer) -> str:
         """Store what `writer` writes to the file that it is given, and return the digest."""
         with self.create_staging_dir() as staging:
-            with open(path := os.path.join(staging, CONTENT_FILE), "wb") as file:
+            path = os.path.join(staging, CONTENT_FILE)
+            with open(path, "wb") as file:
                 writer(file)
             return self.commit(staging, hash_file(path))
 
@@ -107,13 +111,15 @@ class ValueStore:
         """
         name = os.path.basename(path)
         with self.create_staging_dir() as staging:
-            copy_tree(path, stored := os.path.join(staging, name), link=link)
+            stored = os.path.join(staging, name)
+            copy_tree(path, stored, link=link)
             return build_reference(self.commit(staging, hash_tree(stored)), "file", name=name)
 
     @contextlib.contextmanager
     def create_staging_dir(self) -> Iterator[str]:
         """Yield an empty directory for `commit`. It is removed if it has not been committed."""
-        os.makedirs(staging := os.path.join(self.directory, f".new-{os.urandom(8).hex()}"))
+        staging = os.path.join(self.directory, f".new-{os.urandom(8).hex()}")
+        os.makedirs(staging)
         try:
             yield staging
         finally:
@@ -129,7 +135,8 @@ class ValueStore:
             return digest
         for parent, _, names in os.walk(staging):
             for path in (os.path.join(parent, name) for name in names):
-                if (status := os.stat(path)).st_nlink == 1:
+                status = os.stat(path)
+                if status.st_nlink == 1:
                     os.chmod(path, status.st_mode & 0o555)
         try:
             os.rename(staging, target)
@@ -152,7 +159,8 @@ def iter_all_references(node: Any, open_value: Callable[[dict[str, Any]], IO[byt
 
     A reference is yielded before its file is opened, so the caller can fetch the file in between.
     """
-    pending, seen = list(iter_references(node)), set()
+    pending = list(iter_references(node))
+    seen = set()
     while pending:
         reference = pending.pop()
         if (digest := get_digest(reference)) not in seen:

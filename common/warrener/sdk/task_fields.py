@@ -74,7 +74,8 @@ def to_json(value: Any) -> Any:
     if value is None:
         return None
     if isinstance(value, timedelta):
-        return int(seconds) if (seconds := value.total_seconds()).is_integer() else seconds
+        seconds = value.total_seconds()
+        return int(seconds) if seconds.is_integer() else seconds
     if isinstance(value, Mapping):
         return {key: to_json(item) for key, item in value.items() if item is not None}
     return [to_json(item) for item in value] if isinstance(value, (list, tuple)) else to_plain_json(value)
@@ -160,7 +161,9 @@ class FieldBuilder:
     def __init__(
         self, options: Mapping[str, Any], values: Mapping[str, Any], resolve: Callable[[Future[Any]], Any]
     ) -> None:
-        self._options, self._values, self._resolve = options, values, resolve
+        self._options = options
+        self._values = values
+        self._resolve = resolve
         self._used_names: set[str] = set()
         self.words: set[str] = set()
 
@@ -179,7 +182,8 @@ class FieldBuilder:
     def build_task_fields(self) -> dict[str, Any]:
         """Return the fields for the options that apply to every kind of task."""
         get = self._get_option
-        cache, limits = to_json(get("cache")), to_json(get("limits"))
+        cache = to_json(get("cache"))
+        limits = to_json(get("limits"))
         if isinstance(cache, dict) and "key" in cache:
             cache["key"] = escape(self._format(cache["key"]))
         units = limits.items() if isinstance(limits, dict) else ((name, 1) for name in as_list(limits))
@@ -200,7 +204,8 @@ class FieldBuilder:
 
     def build_job_fields(self, software: Mapping[str, Any]) -> dict[str, Any]:
         """Return the fields of a job, without its command. `software` has the contents of requirements files."""
-        get, fields = self._get_option, self.build_task_fields()
+        get = self._get_option
+        fields = self.build_task_fields()
         env = {name: _to_text(value, "", f"env[{name!r}]") for name, value in (get("env") or {}).items()}
         secrets = {name: f"secret://{secret}" for name, secret in (get("secrets") or {}).items()}
         files = {kind: _name_files(self.get_files(kind)) for kind in ("inputs", "outputs")}
@@ -223,14 +228,18 @@ class FieldBuilder:
         for literal, field, spec in iter_fields(command):
             if "{{" in previous[-1:] + literal:
                 raise ValueError("a command cannot contain two opening braces in a row; put a space between them")
-            script, plain, previous = script + literal, plain + literal, literal
+            script = script + literal
+            plain = plain + literal
+            previous = literal
             if field is None:
                 continue
             named = [(kind, name) for kind, groups in files.items() for name in groups if field in (name, kind)]
             if field not in files and len(named) + (field in self._values) > 1:
                 raise ValueError(f"{{{field}}} is ambiguous; use different names for values, inputs and outputs")
             if field in ("cpus", "memory", "memory_mib") and not (named or spec or field in self._values):
-                script, plain, previous = f"{script}{{{{ resources.{field} }}}}", f"{plain}1", ""
+                script = f"{script}{{{{ resources.{field} }}}}"
+                plain = f"{plain}1"
+                previous = ""
                 continue
             value = [files[kind][name] for kind, name in named] or _to_plain(self._get_value(field, files), spec)
             if isinstance(value, str) and OPTION_STRING_PATTERN.match(value):
@@ -241,9 +250,11 @@ class FieldBuilder:
                     )
                 value = [value]
             expressions = [f"{kind}[{quote(name)}]" for kind, name in named] or [_to_expression(value)]
-            self.words.update(texts := [str(leaf) for leaf in iter_leaves(value)])
+            texts = [str(leaf) for leaf in iter_leaves(value)]
+            self.words.update(texts)
             script += " ".join(f"{{{{ {expression} }}}}" for expression in expressions)
-            plain, previous = plain + " ".join(texts), ""
+            plain = plain + " ".join(texts)
+            previous = ""
         for unused in sorted(self._values.keys() - self._used_names - {"item"}):
             is_option = unused in TaskOptions.__annotations__
             advice = f"write shell.options({unused}=…)(…) for the option" if is_option else "remove it"

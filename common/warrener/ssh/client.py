@@ -167,7 +167,8 @@ class SshDestination:
     @property
     def known_hosts_name(self) -> str:
         """The name under which `ssh` looks up the host's key."""
-        name, port = self.get("hostname"), int(self.get("port"))
+        name = self.get("hostname")
+        port = int(self.get("port"))
         return self.get("hostkeyalias") or (name if port == DEFAULT_SSH_PORT else f"[{name}]:{port}")
 
     @property
@@ -199,7 +200,8 @@ class SshDestination:
             with suppress(OSError, RuntimeError):
                 parts.append(file.expanduser().read_bytes())
         agent = self.options.get("identityagent", ["SSH_AUTH_SOCK"])[0]
-        if "/" in (socket := os.environ.get(agent.removeprefix("$"), agent)):
+        socket = os.environ.get(agent.removeprefix("$"), agent)
+        if "/" in socket:
             with suppress(UnavailableError):
                 parts.append((await run_program(["ssh-add", "-L"], {"SSH_AUTH_SOCK": socket})).stdout)
         return compute_digest(*parts)
@@ -257,7 +259,8 @@ async def run_in_foreground(argv: Sequence[str]) -> int:
     with ExitStack() as stack:
         is_foreground = False
         with suppress(OSError):
-            stack.callback(os.close, terminal := os.open(os.ctermid(), os.O_RDWR))
+            terminal = os.open(os.ctermid(), os.O_RDWR)
+            stack.callback(os.close, terminal)
             is_foreground = os.tcgetpgrp(terminal) == os.getpgrp()
         if not is_foreground:
             return await (await asyncio.create_subprocess_exec(*argv)).wait()
@@ -298,7 +301,8 @@ def get_control_dir() -> Path:
     name = f"warrener-ssh-{os.geteuid()}"
     for parent in ("/tmp", "/var/tmp", "/dev/shm"):  # noqa: S108 - the owner and the mode are checked
         with suppress(OSError):
-            (directory := Path(parent, name)).mkdir(mode=0o700, exist_ok=True)
+            directory = Path(parent, name)
+            directory.mkdir(mode=0o700, exist_ok=True)
             found = directory.lstat()
             if stat.S_ISDIR(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & 0o077:
                 return directory

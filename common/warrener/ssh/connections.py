@@ -171,7 +171,8 @@ class SshConnectionPool:
         for session in sessions:
             await session.wait()
         while self._own_sockets:
-            if _is_listening(path := self._own_sockets.pop()):
+            path = self._own_sockets.pop()
+            if _is_listening(path):
                 with suppress(UnavailableError):
                     await run_program(["ssh", "-F", "/dev/null", "-S", str(path), "-O", "stop", "unused"])
 
@@ -214,8 +215,10 @@ class SshConnectionPool:
 
     async def _log_in(self, destination: SshDestination, file: FailedLoginFile) -> str:
         """Open a connection without prompting, and return its socket."""
-        host, login_id = destination.host, destination.login_id
-        credentials, failures = await destination.hash_credentials(), file.read()
+        host = destination.host
+        login_id = destination.login_id
+        credentials = await destination.hash_credentials()
+        failures = file.read()
         if time.time() < get_next_login_s(failures, credentials):
             raise _build_login_error(destination, failures, credentials)
         due_s = max(time.monotonic(), self._next_login_s.get(host, 0.0))  # The generic cell rate algorithm.
@@ -257,13 +260,17 @@ def _build_login_error(
 ) -> UnavailableError:
     own = [failure for failure in failures if failure.login_id == destination.login_id]
     output = own[-1].output if own else "too many other logins to it have failed"
-    address, problem = destination.address, f"cannot log in to {destination.address}: {output}"
+    address = destination.address
+    problem = f"cannot log in to {destination.address}: {output}"
     if _HOST_KEY_ERROR.search(output):
-        jump = f", and first that of the jump host {hops}" if (hops := destination.get("proxyjump")) else ""
+        hops = destination.get("proxyjump")
+        jump = f", and first that of the jump host {hops}" if hops else ""
         return UnavailableError(f"{problem}. Verify its host key with `warrener admin targets trust {address}`{jump}")
-    client, retry_at = destination.client, datetime.fromtimestamp(get_next_login_s(failures, credentials), UTC)
+    client = destination.client
+    retry_at = datetime.fromtimestamp(get_next_login_s(failures, credentials), UTC)
     where = " with the worker's user and settings" if client.directory or client.key else ""
-    keys = f", or renew the key in {keys_path}" if (keys_path := client.key or client.directory) else ""
+    keys_path = client.key or client.directory
+    keys = f", or renew the key in {keys_path}" if keys_path else ""
     return LoginRequiredError(
         destination.host,
         f"{problem}. Run `warrener admin targets login {address}` on {socket.gethostname()}{where}{keys}. "

@@ -33,7 +33,8 @@ class SshSession:
     """
 
     def __init__(self, process: asyncio.subprocess.Process, streams: Sequence[_Stream]) -> None:
-        self._process, self._streams = process, streams
+        self._process = process
+        self._streams = streams
         (_, self._stdin), (self.stdout, _), (self._stderr, _) = streams
         self.on_error_line: Callable[[str], None] = lambda _: None
         self.was_opened = False
@@ -54,7 +55,8 @@ class SshSession:
         argv = [*destination.build_argv(*(["-s"] if is_subsystem else []), *options, "-oLogLevel=DEBUG1"), command]
         # `ssh` hands its streams to the connection's process. With asyncio's own pipes, `wait` would depend on that.
         with ExitStack() as child_ends, ExitStack() as undo:
-            streams, ends = [], []
+            streams = []
+            ends = []
             for _ in range(3):
                 ours, theirs = socket.socketpair()
                 ends.append(child_ends.enter_context(theirs).fileno())
@@ -152,7 +154,8 @@ class _OneWayProtocol(asyncio.StreamReaderProtocol):
 
 
 async def _open_stream(end: socket.socket) -> _Stream:
-    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader(limit=_BUFFER_BYTES)
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader(limit=_BUFFER_BYTES)
     transport, protocol = await loop.create_unix_connection(lambda: _OneWayProtocol(reader), sock=end)
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 

@@ -26,7 +26,8 @@ class SftpSession:
     """Offers the methods of `asyncssh.SFTPClient`. A request that takes too long ends it, and raises `TimeoutError`."""
 
     def __init__(self, session: SshSession) -> None:
-        self._session, self._streams = session, _SessionAdapter(session)
+        self._session = session
+        self._streams = _SessionAdapter(session)
         self._client: asyncssh.SFTPClient | None = None
 
     @property
@@ -78,13 +79,16 @@ class _SessionAdapter:
     def __init__(self, session: SshSession) -> None:
         self._session = session
         self._first_bytes: bytes | None = None
-        self.channel, self.logger, self.is_closed = self, logger, False
+        self.channel = self
+        self.logger = logger
+        self.is_closed = False
         self.tasks: list[asyncio.Task[None]] = []
 
     async def readexactly(self, size: int) -> bytes:
         if self._first_bytes is None:  # Skip the output of the account's shell startup files.
             self._first_bytes = (await self._session.stdout.readuntil(_VERSION_REPLY))[-len(_VERSION_REPLY) - 4 :]
-        start, self._first_bytes = self._first_bytes[:size], self._first_bytes[size:]
+        start = self._first_bytes[:size]
+        self._first_bytes = self._first_bytes[size:]
         return start + await self._session.stdout.readexactly(size - len(start))
 
     def write(self, data: bytes) -> None:

@@ -42,7 +42,8 @@ class FailoverLeaseDirectory:
     """
 
     def __init__(self, directory: Path, orphan_after_s: float | None = None) -> None:
-        self.directory, self.orphan_after_s = directory.absolute(), orphan_after_s
+        self.directory = directory.absolute()
+        self.orphan_after_s = orphan_after_s
         self.token = 0
         """The fencing token that this process has acquired, or 0."""
         self._thread = ThreadPoolExecutor(1, "failover")
@@ -100,7 +101,8 @@ class FailoverLeaseDirectory:
     def _read_active_record(self, host: str) -> FailoverHeartbeatRecord:
         if host:
             self._register_standby(re.sub(r"[^\w.-]", "-", host).lstrip("."))
-        payload, age_s = b"", 0.0
+        payload = b""
+        age_s = 0.0
         try:
             with open_directory(self.directory) as dir_fd:
                 payload = read_regular_file("heartbeat", _MAX_RECORD_BYTES, dir_fd=dir_fd)

@@ -191,7 +191,8 @@ def create_attempt_dir(
             _create_private_dir(output_dir)
             _write_file(directory, "spec", spec_bytes, sync=True)
         return False  # Do not rewrite the inline files, because the job may have modified them.
-    write_job_files(job_dir := Path(job.directory), job.files)
+    job_dir = Path(job.directory)
+    write_job_files(job_dir, job.files)
     create_directories(job_dir, job.subdirectories)
     new = f"{os.path.dirname(directory)}/.new-{secrets.token_hex(8)}"
     for new_dir in (output_dir, new):

@@ -95,7 +95,8 @@ class ContainerUsageMonitor(runner.ResourceUsageMonitor):
 
     def attach(self, shell: int) -> None:
         """Start to measure the container of a shell, through its cgroup if the engine or the worker has made one."""
-        self._shell, self._started = shell, time.monotonic()
+        self._shell = shell
+        self._started = time.monotonic()
         self._next = self._started
         group = system.find_memory_cgroup(shell)
         if re.search(r"[0-9a-f]{64}", group) and group != system.find_memory_cgroup(os.getpid()):
@@ -110,7 +111,8 @@ class ContainerUsageMonitor(runner.ResourceUsageMonitor):
         read_bytes, written_bytes = system.read_io_bytes(self._shell)
         self._read_bytes += read_bytes
         self._written_bytes += written_bytes
-        self._shell, self._groups = 0, self._own_groups
+        self._shell = 0
+        self._groups = self._own_groups
 
     def add_process(self, used: resource.struct_rusage) -> None:
         """Ignore the client."""
@@ -267,7 +269,8 @@ class Container:
         self.shell = 0  # The PID of the container's shell, if it is visible on this host.
         self._shell_start_time = ""
         self._kill_pipe: tuple[int, ...] = ()
-        self._marker, self._held = b"\x1e" + self.name.encode() + b" ", b""
+        self._marker = b"\x1e" + self.name.encode() + b" "
+        self._held = b""
         parent = os.fsdecode(env.get(b"TMPDIR", b""))
         self.temp_dir = tempfile.mkdtemp(
             prefix="warrener-container-", dir=parent if os.access(parent, os.W_OK) else None
@@ -290,9 +293,11 @@ class Container:
         """Split standard error into output and reports, alternately. An incomplete report is kept for the next call."""
         pieces = re.split(re.escape(self._marker) + rb"(ready|missing|\d{1,3})\n", self._held + chunk)
         output, separator, rest = pieces[-1].rpartition(self._marker[:1])
-        tail, length = separator + rest, len(self._marker)
+        tail = separator + rest
+        length = len(self._marker)
         if chunk and separator and self._marker.startswith(tail[:length]) and len(tail) <= length + len("missing"):
-            pieces[-1], self._held = output, tail
+            pieces[-1] = output
+            self._held = tail
         else:
             self._held = b""
         return pieces
@@ -305,7 +310,8 @@ class Container:
         for pid in system.list_pids():
             with suppress(OSError):
                 if system.read_arguments(pid) == argv and system.read_user(pid) == os.getuid():
-                    self.shell, self._shell_start_time = pid, system.ProcessStatus(pid).start_time
+                    self.shell = pid
+                    self._shell_start_time = system.ProcessStatus(pid).start_time
                     self._kill_pipe = system.open_kill_pipe()
                     system.set_kill_pipe_owner(self._kill_pipe, self.shell)
                     return
@@ -414,16 +420,20 @@ class ContainerJobRunner(runner.JobRunner):
         os.dup2(self._container.client_stdin, 0)
         script = f'sleep {self._start_delay_s}; exec "$@"' if self._start_delay_s else 'exec "$@"'
         self._argv = [*map(os.fsencode, (*self._engine.launcher, "/bin/sh", "-c", script, "sh", *self._client_argv))]
-        self._env, self._directory = self._get_client_env(), b"/"
+        self._env = self._get_client_env()
+        self._directory = b"/"
         if self._engine.is_apptainer:
             self._env[f"{self._engine.program.upper()}_TMPDIR".encode()] = os.fsencode(self._container.temp_dir)
         else:  # The engine's helpers must not count as processes of the job.
-            self._marker, self._usage = 0, ContainerUsageMonitor({})
+            self._marker = 0
+            self._usage = ContainerUsageMonitor({})
         super()._exec_command(runner, out, err, error_write_fd)
 
     def _supervise(self) -> None:
         """Supervise a step. A failed start is repeated once, or for a while if the daemon does not answer."""
-        deadline, retries, self._start_delay_s = time.monotonic() + ENGINE_TIMEOUT_S, 1, 0
+        deadline = time.monotonic() + ENGINE_TIMEOUT_S
+        retries = 1
+        self._start_delay_s = 0
         while True:
             super()._supervise()
             if self._is_batch_job and self._stop_reason is None:
@@ -434,7 +444,8 @@ class ContainerJobRunner(runner.JobRunner):
             if DAEMON_DOWN_PATTERN.search(self._start_error) and time.monotonic() < deadline:
                 if not self._start_delay_s:
                     super()._record(1, f"note: waiting for {self._engine.program}: {self._start_error}\n".encode())
-                self._start_delay_s, retries = 2, 1
+                self._start_delay_s = 2
+                retries = 1
             elif retries:
                 self._engine.adapt_to(self._start_error)
                 retries -= 1
@@ -490,7 +501,8 @@ class ContainerJobRunner(runner.JobRunner):
                 time.sleep(runner.LEFTOVER_GRACE_S)
             self._usage.detach()
             container.close_stdin()
-            self._end_at, self._kill_at = None, self._kill_at or time.monotonic() + ENGINE_TIMEOUT_S
+            self._end_at = None
+            self._kill_at = self._kill_at or time.monotonic() + ENGINE_TIMEOUT_S
 
     def _build_script(self, container: Container) -> bytes:
         """Return the script that runs the step. It is one compound command, so no part of a truncated script runs."""
@@ -521,7 +533,8 @@ class ContainerJobRunner(runner.JobRunner):
         if container is not None and container.exit_code is not None:
             return
         processes = container.list_processes() if container else []
-        self._stop_reason, self._kill_at = reason, time.monotonic() + (grace_s if processes else 0)
+        self._stop_reason = reason
+        self._kill_at = time.monotonic() + (grace_s if processes else 0)
         for pid in processes:
             runner.send_signal(pid, signal.SIGTERM)
             runner.send_signal(pid, signal.SIGCONT)
@@ -539,7 +552,8 @@ class ContainerJobRunner(runner.JobRunner):
         self._usage.detach()
         container.kill()
         super()._close()
-        self._container, client_code = None, self._get_exit_code()
+        client_code = self._get_exit_code()
+        self._container = None
         if container.unsent:
             with suppress(KeyError, ValueError):
                 self._poll.unregister(container.stdin)
@@ -566,7 +580,8 @@ def expand_input(pattern: str) -> dict[str, str]:
     pending = [(Path(path), Path(source)) for path, source in mounts.items()]
     for path, source in pending:
         if source.is_symlink():
-            place, origin = Path(os.path.normpath(path.parent / source.readlink())), Path(os.path.realpath(source))
+            place = Path(os.path.normpath(path.parent / source.readlink()))
+            origin = Path(os.path.realpath(source))
             if not (origin.is_file() or origin.is_dir()) or origin in source.parents:
                 continue
             if not any(str(one) in mounts for one in (place, *place.parents)):

@@ -85,7 +85,8 @@ def become_runner(worker_fd: int, is_current: Callable[[], bool]) -> None:
 
 def run_attempts(worker: socket.socket, is_current: Callable[[], bool]) -> None:
     """Run one attempt after another, for as long as this process can be reused."""
-    wakeup, settings = runner.set_up_process(), system.read_inherited_settings()
+    wakeup = runner.set_up_process()
+    settings = system.read_inherited_settings()
     while (request := receive(worker)) and is_current() and (report := run_attempt(*request, wakeup)):
         os.chdir("/")  # This must precede the check for signals. See `attempt_dir.pin_runner`.
         runner.redirect_to_null(0)  # The command shared this open file, including its flags and locks.

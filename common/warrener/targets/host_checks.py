@@ -97,7 +97,8 @@ async def run_command(
 
 async def _read_pipes(*fds: int) -> list[str]:
     """Read pipes until all are closed, and return up to `_MAX_OUTPUT_BYTES` of each."""
-    loop, buffers = asyncio.get_running_loop(), {fd: bytearray() for fd in fds}
+    loop = asyncio.get_running_loop()
+    buffers = {fd: bytearray() for fd in fds}
     closed = asyncio.Semaphore(0)
 
     def read(fd: int) -> None:
@@ -181,7 +182,8 @@ def evaluate_host(facts: HostDiagnostics, root: Path, now_s: float) -> Iterator[
         yield fault(subject, message, "choose a directory on another file system")
     if not facts.is_private:
         yield warning(subject, "other users on that host can access it", f"chmod 700 {root}")
-    if abs(skew_s := facts.now_s - now_s) > _MAX_CLOCK_SKEW_S:
+    skew_s = facts.now_s - now_s
+    if abs(skew_s) > _MAX_CLOCK_SKEW_S:
         message = (
             f"the target's clock is {abs(skew_s):,.0f} s {'ahead of' if skew_s > 0 else 'behind'} this "
             "host's; Warrener does not depend on it"

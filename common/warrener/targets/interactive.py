@@ -32,14 +32,16 @@ def run_interactively(job: Job) -> int:
     create_directories(Path(job.directory), job.subdirectories)
     terminal = {"TERM": os.environ.get("TERM", "dumb")}
     with TemporaryDirectory(prefix="warrener-debug-", ignore_cleanup_errors=True) as temp_dir:
-        (output_dir := Path(temp_dir, "out")).mkdir()
+        output_dir = Path(temp_dir, "out")
+        output_dir.mkdir()
         spec = parse_spec(encode_spec(job, output_dir / "output.json", ()))
         env = dict(record.partition(b"=")[::2] for record in spec["env"])
         own = {**(job.container.env if job.container else {}), **job.secrets, **terminal}
         own_env = {os.fsencode(name): os.fsencode(value) for name, value in own.items()}
         if job.container is None:
             return subprocess.call(job.argv, cwd=job.directory, env=env | own_env)  # noqa: S603 - the user's own job
-        engine, pipe = Engine(spec["container"][0]), output_dir / "start"
+        engine = Engine(spec["container"][0])
+        pipe = output_dir / "start"
         variables = [os.fsdecode(b"=".join(pair)) for pair in (engine.select_env(env) | own_env).items()]
         commands = (["cd", str(job.directory)], ["export", *variables], ["exec", *job.argv])
         offer_through_pipe(pipe, os.fsencode(" && ".join(map(shlex.join, commands))))
@@ -57,11 +59,13 @@ def _run_container(engine: Engine, mounts: list[tuple[str, str, bool]], env: dic
         return subprocess.run(argv, env=env, input=b"", capture_output=True, check=False)  # noqa: S603
 
     for _ in range(2):  # Only the error of a failed start tells which features the host lacks.
-        if not (trial := run_quietly(build("true"))).returncode:
+        trial = run_quietly(build("true"))
+        if not trial.returncode:
             try:
                 return subprocess.call(build(script, has_tty=os.isatty(0)), env=env)  # noqa: S603
             finally:
                 run_quietly(engine.build_remove_command(name))
-        engine.adapt_to(error := trial.stderr.decode(errors="replace"))
+        error = trial.stderr.decode(errors="replace")
+        engine.adapt_to(error)
     sys.stderr.write(f"warrener: {explain_start_error(engine.program, error)}")
     return trial.returncode

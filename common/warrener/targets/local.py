@@ -74,11 +74,13 @@ class RunnerPool:
     """
 
     def __init__(self, attempts: Path, command: Sequence[str] = (), env: Mapping[str, str] | None = None) -> None:
-        self._attempts, self._command = attempts, command
+        self._attempts = attempts
+        self._command = command
         # A Python from a module needs this variable. The worker's others may contain passwords.
         self._env = env or {name: os.environ[name] for name in os.environ.keys() & {"LD_LIBRARY_PATH"}}
         self._errors = [(os.POSIX_SPAWN_DUP2, 1, 2)] if command else []  # The jobs report those of their imports.
-        self._starting, self._is_usable = asyncio.Lock(), True
+        self._starting = asyncio.Lock()
+        self._is_usable = True
         self._socket: socket.socket | None = None
         self._pids: set[int] = set()
         self._idle: list[socket.socket] = []
@@ -266,7 +268,9 @@ class LocalTarget:
     def __init__(
         self, attempts: Path, cgroups: CgroupManager | None = None, lease_dir: FailoverLeaseDirectory | None = None
     ) -> None:
-        self._attempts, self._cgroups, self._lease_dir = attempts.absolute(), cgroups, lease_dir
+        self._attempts = attempts.absolute()
+        self._cgroups = cgroups
+        self._lease_dir = lease_dir
         self._runners: dict[AttemptRef, ProcessIdentity] = {}
         """The runners that this process knows. They are kept in memory, because a job could modify the records on disk.
         """
@@ -416,7 +420,8 @@ class LocalTarget:
             if ended is None or ref in self._kill_timers:  # A signal for this job may still be on its way.
                 connection.close()
                 return await self._wait_for_exit(ref, runner)
-            self._runners[ref], is_released = NO_PROCESS, True
+            self._runners[ref] = NO_PROCESS
+            is_released = True
             pool.release(connection)
             return ended
 
@@ -448,7 +453,8 @@ class LocalTarget:
         env = {name: value for name, value in job.env.items() if not name.startswith(_ATTEMPT_PREFIXES)}
         env["SHLVL"] = env.get("SHLVL", "").lstrip("0") or "1"  # Otherwise bash would run ~/.bashrc for the socket.
         env["WARRENER_PRELOAD"] = json.dumps([str(FORK_SERVER_SCRIPT), str(self._attempts), job.preload])
-        pools, key = self._preloaded_pools, (*job.argv, frozenset(env.items()))
+        pools = self._preloaded_pools
+        key = (*job.argv, frozenset(env.items()))
         if key not in pools and len(pools) >= MAX_PRELOADED_POOLS:
             unused = next((other for other, pool in pools.items() if not pool.is_starting), None)
             if unused is None:
@@ -496,7 +502,8 @@ async def stop_all_jobs(attempts: Path, is_selected: Callable[[JobHandle], bool]
     """
     target = LocalTarget(attempts)
     selected = filter(is_selected, await target.list_jobs())
-    for job in (jobs := [job for job in selected if disk.is_running(target.get_attempt_dir(job.ref))]):
+    jobs = [job for job in selected if disk.is_running(target.get_attempt_dir(job.ref))]
+    for job in jobs:
         await target.kill(job, "revoked")
     while jobs:
         states = await target.poll(jobs, STOP_TIMEOUT_S)

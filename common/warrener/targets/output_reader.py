@@ -72,7 +72,8 @@ class LocalOutputReader:
             for number, size in zip(later, sizes, strict=True):
                 if left < tail_bytes:
                     break
-                self._file_number, self._open = number - 1, False
+                self._file_number = number - 1
+                self._open = False
                 left -= size
 
     def read_result(self, max_bytes: int) -> bytes | None:
@@ -100,7 +101,8 @@ class LocalOutputReader:
 
     def _open_file(self, directory: int, number: int) -> list[JobOutputChunk]:
         """Switch to a file, and return empty chunks that report how many bytes were dropped before it."""
-        self._file_number, self._open = number, False
+        self._file_number = number
+        self._open = False
         try:
             with open_regular_fd(f"log.{number}", dir_fd=directory) as file:
                 first = _FIRST_LINE.match(os.read(file, 64))
@@ -108,7 +110,9 @@ class LocalOutputReader:
             return []
         if first is None:
             return []
-        self._open, self._offset, self._chunk_remaining = True, first.end(), 0
+        self._open = True
+        self._offset = first.end()
+        self._chunk_remaining = 0
         before, self._stream_offsets = self._stream_offsets, [int(count) for count in first.groups()]
         lost = [max(0, now - previous) for now, previous in zip(self._stream_offsets, before, strict=True)]
         return [JobOutputChunk(stream, b"", missing) for stream, missing in zip(_STREAMS, lost, strict=True) if missing]

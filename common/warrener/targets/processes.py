@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 from warrener.core import system
 
-_MIN_POLL_S, _MAX_POLL_S = 0.002, 0.5
+_MIN_POLL_S = 0.002
+_MAX_POLL_S = 0.5
 
 
 class ProcessIdentity(NamedTuple):

@@ -28,12 +28,14 @@ def hash_programs(names: Sequence[str], path: str, setup: Sequence[str], digests
         setup: The command prefix that runs the target's `init` lines and loads its modules, if it has any.
         digests: The worker's remembered digests.
     """
-    path, found = path or get_base_env(inherit_all=False)["PATH"], {}
+    path = path or get_base_env(inherit_all=False)["PATH"]
+    found = {}
     if setup:
         path = _get_path_probe(tuple(setup), path).read()
     for name in names:
         with suppress(OSError, ValueError):
-            if (program := find_program(name, path)).startswith("/"):
+            program = find_program(name, path)
+            if program.startswith("/"):
                 program = os.path.realpath(program) if os.path.islink(program) else program
                 # Opening a file makes an NFS client ask the server for its current status.
                 with open_regular_fd(program) as file:
@@ -46,7 +48,8 @@ def hash_programs(names: Sequence[str], path: str, setup: Sequence[str], digests
 def find_program(name: str, path: str) -> str:
     """Return the first executable file with a name in a search path, or an empty string. This blocks."""
     for directory in path.split(":"):
-        if os.access(program := f"{directory or '.'}/{name}", os.X_OK) and os.path.isfile(program):
+        program = f"{directory or '.'}/{name}"
+        if os.access(program, os.X_OK) and os.path.isfile(program):
             return program
     return ""
 
@@ -65,9 +68,11 @@ class _PathProbe:
     """
 
     def __init__(self, setup: tuple[str, ...], path: str) -> None:
-        self._setup, self._path = setup, path
+        self._setup = setup
+        self._path = path
         self._lock = threading.Lock()
-        self._starts, self._result = 0, path
+        self._starts = 0
+        self._result = path
 
     def read(self) -> str:
         starts = self._starts

@@ -108,7 +108,8 @@ class TargetProvider(ABC, AsyncCloseable):
             return None
         from warrener.targets.sandbox import Sandbox
 
-        (sandbox := Sandbox(self.settings)).verify()
+        sandbox = Sandbox(self.settings)
+        sandbox.verify()
         return sandbox
 
     @classmethod

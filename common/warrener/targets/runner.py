@@ -88,7 +88,8 @@ LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it
 BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
 TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
 PREEMPTION_QUERY_TIMEOUT_S = 30.0
-MIN_POLLED_GRACE_S, POLLS_PER_GRACE = 60, 4  # Polling for a shorter grace time would burden the controller.
+MIN_POLLED_GRACE_S = 60
+POLLS_PER_GRACE = 4  # Polling for a shorter grace time would burden the controller.
 IGNORES_SIGTERM_NOTE = (
     b"note: this job ignores SIGTERM, with which Slurm preempts jobs here, so that it can get its checkpoint signal; "
     b"if it stops its own processes with SIGTERM, use `checkpoint: {signal: TERM}`\n"
@@ -188,7 +189,9 @@ class JobOutputRecorder:
         """Close the current file."""
         if self._file >= 0:
             os.close(self._file)
-        self._file, self._size, self._text_bytes = -1, 0, 0
+        self._file = -1
+        self._size = 0
+        self._text_bytes = 0
 
     def _write(self, data: bytes) -> None:
         """Write all of the data, or none of it if an error occurs."""
@@ -261,16 +264,19 @@ class ResourceUsageMonitor:
         """Sample the memory usage if a sample is due, and return whether the runner must kill the job for it."""
         if now < self._next:
             return False
-        cpu_s, used_bytes = time.process_time(), self._measure_memory_bytes()
+        cpu_s = time.process_time()
+        used_bytes = self._measure_memory_bytes()
         self._peak_bytes = max(self._peak_bytes, used_bytes)
-        interval_s, is_over_limit = (now - self._started) / 5, False
+        interval_s = (now - self._started) / 5
+        is_over_limit = False
         if self._max_bytes != float("inf") and not self._groups:
             is_over_limit = used_bytes > self._max_bytes
             interval_s = min(interval_s, MEMORY_CHECK_INTERVAL_S)
         interval_s = 0.0 if is_over_limit else max(interval_s, (time.process_time() - cpu_s) / MAX_SAMPLING_LOAD)
         self._next = now + max(MIN_SAMPLE_INTERVAL_S, interval_s)
         # Processes are measured one after another, so one sample can be too high while they fork or exit.
-        must_kill, self._was_over_limit = is_over_limit and self._was_over_limit, is_over_limit
+        must_kill = is_over_limit and self._was_over_limit
+        self._was_over_limit = is_over_limit
         self._oom_kills += must_kill
         return must_kill
 
@@ -323,7 +329,8 @@ class OrphanedJobDetector:
     """Detects that no worker monitors a remote job any more, because the worker's heartbeat file stays unchanged."""
 
     def __init__(self, file: str, orphan_after_s: float) -> None:
-        self._file, self._orphan_after_s = file, orphan_after_s
+        self._file = file
+        self._orphan_after_s = orphan_after_s
         self._last_content = read_bytes(file, SPEC_BYTES)
         self._last_change = self._next = time.monotonic()
 
@@ -338,7 +345,8 @@ class OrphanedJobDetector:
         self._next = now + min(WORKER_CHECK_INTERVAL_S, self._orphan_after_s / 10) * (0.75 + os.urandom(1)[0] / 512)
         content = read_bytes(self._file, SPEC_BYTES)
         if content and content != self._last_content:
-            self._last_content, self._last_change = content, now
+            self._last_content = content
+            self._last_change = now
         return now - self._last_change >= self._orphan_after_s
 
 
@@ -412,7 +420,8 @@ def read_preemption_grace_s() -> int | None:
     """Return the grace time of this job's partition, or `None` if Slurm does not terminate jobs to preempt them."""
     partition = os.environ.get("SLURM_JOB_PARTITION", "")
     fields = dict(map(_split_pair, query_slurm("scontrol", "--all", "show", "partition", partition)))
-    modes, grace_s = fields.get(b"PreemptMode", b""), int(fields.get(b"GraceTime", 0))
+    modes = fields.get(b"PreemptMode", b"")
+    grace_s = int(fields.get(b"GraceTime", 0))
     return grace_s if b"CANCEL" in modes or b"REQUEUE" in modes else None
 
 
@@ -481,13 +490,15 @@ class JobRunner:
         self._no_children = True  # Whether all child processes have exited.
         self._started = self._ended = time.monotonic()
         self._kill_at: float | None = None
-        self._lease, self._max_suspension_s = read_lease(), float(spec.get("max_suspension_s", [b"0"])[0])
+        self._lease = read_lease()
+        self._max_suspension_s = float(spec.get("max_suspension_s", [b"0"])[0])
         self._stop_reason: str | None = None
         self._error: str | None = None
         self._reserved_fd = reserve_space()
         self._is_batch_job = self._is_suspended = self._ignores_sigterm = False
         self._pilot_usage: ResourceUsageMonitor | None = None
-        self._earlier_oom_kills, self._preemption_poll_s = 0, float("inf")
+        self._earlier_oom_kills = 0
+        self._preemption_poll_s = float("inf")
         self._preemption: StepPreemptionDetector | None = None
         self._last_running = self._started  # The latest time at which the job is known not to have been suspended.
         self._continued = float("-inf")  # When the last SIGCONT arrived.
@@ -499,7 +510,8 @@ class JobRunner:
 
     def run(self) -> str:
         """Run the attempt's steps in order, and write and return the exit report."""
-        has_lease, started = self._lease != float("inf"), time.monotonic()
+        has_lease = self._lease != float("inf")
+        started = time.monotonic()
         try:
             if not has_lease:
                 sync_paths(b".")
@@ -559,7 +571,8 @@ class JobRunner:
     def run_in_pilot(self, preemption: StepPreemptionDetector) -> bool:
         """Run the attempt in a batch job that other attempts share, and return whether that job is being preempted."""
         self._enter_batch_job()
-        self._preemption, self._pilot_usage = preemption, ResourceUsageMonitor({})
+        self._preemption = preemption
+        self._pilot_usage = ResourceUsageMonitor({})
         if "/step_batch" in system.find_memory_cgroup(os.getpid()):
             self._pilot_usage.include_container()  # With cgroup v1, the job's cgroup does not count the kills in it.
         self._earlier_oom_kills = self._pilot_usage.count_oom_kills()
@@ -569,17 +582,20 @@ class JobRunner:
     def _enter_batch_job(self) -> None:
         unset = self._env.pop(b"WARRENER_UNSET_ENV", b"").split()  # The server has them, but not the run's command.
         inherited = {name: value for name, value in os.environb.items() if name not in unset}
-        self._is_batch_job, self._env = True, {**inherited, **self._env}
+        self._is_batch_job = True
+        self._env = {**inherited, **self._env}
         for number in (signal.SIGTSTP, signal.SIGCONT, signal.SIGUSR1, signal.SIGUSR2):
             signal.signal(number, self._handle_batch_signal)
 
     def _handle_batch_signal(self, number: int, _frame: object) -> None:
         now = time.monotonic()
         if number == signal.SIGTSTP:  # Slurm announces SIGSTOP with this signal, which already stops the command.
-            self._is_suspended, self._last_running = True, now
+            self._is_suspended = True
+            self._last_running = now
         elif number == signal.SIGCONT:
             self._postpone_deadlines(now - max(self._last_running, self._continued, self._started))
-            self._is_suspended, self._continued = False, now
+            self._is_suspended = False
+            self._continued = now
         elif self._command and self._status is None:  # As with `sbatch --signal=B:USR1`, it is meant for the script.
             self._signal_command(number)
 
@@ -603,11 +619,13 @@ class JobRunner:
         while signal.SIGTERM not in RECEIVED_SIGNALS and time.monotonic() < until:
             time.sleep(MIN_SAMPLE_INTERVAL_S)
         if pilot and pilot.count_oom_kills() > self._earlier_oom_kills:
-            self._stop_reason, self._error = "", PILOT_MEMORY_MESSAGE
+            self._stop_reason = ""
+            self._error = PILOT_MEMORY_MESSAGE
         elif signal.SIGTERM in RECEIVED_SIGNALS or (
             (pilot or self._get_exit_code() == 0) and self._preemption and self._preemption.is_preempted()
         ):
-            self._stop_reason, self._error = "", EXTERNAL_STOP_MESSAGE
+            self._stop_reason = ""
+            self._error = EXTERNAL_STOP_MESSAGE
 
     def _check_killed_steps(self, earlier_memory_kills: int) -> None:
         """Fail a successful command if Slurm has reported a killed step.
@@ -620,7 +638,8 @@ class JobRunner:
         if (self._has_run_srun or not self._pilot_usage) and count_memory_kills() > earlier_memory_kills:
             self._status = signal.SIGKILL
             if self._pilot_usage:
-                self._stop_reason, self._error = "", PILOT_MEMORY_MESSAGE
+                self._stop_reason = ""
+                self._error = PILOT_MEMORY_MESSAGE
             else:
                 self._usage.record_oom_kill()
         elif self._has_abandoned_step:
@@ -674,7 +693,8 @@ class JobRunner:
         exit_text = str(128 - code if code < 0 else code) if ran else ""  # Report signals as shells do.
         self._env |= {b"WARRENER_MAIN_STATE": state.encode(), b"WARRENER_MAIN_EXIT": exit_text.encode()}
         self._stop_reason = self._error = None
-        self._started, self._timeout_s = time.monotonic(), self._after_timeout_s
+        self._started = time.monotonic()
+        self._timeout_s = self._after_timeout_s
         self._run_part("after")
         if self._stop_reason in (None, "timeout"):
             self._status, self._started, self._ended, self._stop_reason, self._error = end
@@ -828,7 +848,8 @@ class JobRunner:
 
     def _wait_for_lease(self) -> bool:
         """Suspend the job, and continue it when its lease is extended. Return False if it must be killed instead."""
-        since, suspended = time.monotonic(), self._suspend()
+        since = time.monotonic()
+        suspended = self._suspend()
         while suspended is not None and not read_text("stop") and signal.SIGTERM not in RECEIVED_SIGNALS:
             pause_s = time.monotonic() - since
             if self._has_lease():
@@ -869,7 +890,9 @@ class JobRunner:
     def _check_deadlines(self, now: float) -> None:
         if not self._has_lease():
             if not self._wait_for_lease():
-                self._stop_reason, self._kill_at, self._end_at = read_text("stop") or "lease", now, None
+                self._stop_reason = read_text("stop") or "lease"
+                self._kill_at = now
+                self._end_at = None
             return
         if self._end_at is not None and now >= self._end_at:
             self._end_at = None
@@ -886,7 +909,8 @@ class JobRunner:
 
     def _stop_after_checkpoint(self, reason: str) -> None:
         if self._checkpoint_signal and self._command:
-            self._stop_reason, self._end_at = reason, time.monotonic() + self._checkpoint_grace_s
+            self._stop_reason = reason
+            self._end_at = time.monotonic() + self._checkpoint_grace_s
             self._signal_command(self._checkpoint_signal)
         else:
             self._terminate(reason, self._grace_s)
@@ -942,7 +966,8 @@ class JobRunner:
                     return
                 self._usage.add_process(used)
                 if pid == self._command:
-                    self._status, self._ended = status, time.monotonic()
+                    self._status = status
+                    self._ended = time.monotonic()
         except ChildProcessError:
             self._no_children = self._no_children or not system.has_orphans()
 
@@ -996,7 +1021,8 @@ class JobRunner:
             os.close(pipe)
         for end in self._kill_pipe:
             os.close(end)
-        self._pipes, self._kill_pipe = [], ()
+        self._pipes = []
+        self._kill_pipe = ()
         if self._exec_error_pipe >= 0:
             os.set_blocking(self._exec_error_pipe, False)
             self._error = self._error or self._read_exec_error()
@@ -1017,10 +1043,8 @@ class JobRunner:
                 self._error = self._error or f"the job's output cannot be written to disk: {error.strerror}"
 
     def _format_report(self) -> str:
-        code, parts = (
-            self._get_exit_code(),
-            f', "parts": [{", ".join(self._part_results)}]' if len(self._parts) > 1 else "",
-        )
+        code = self._get_exit_code()
+        parts = f', "parts": [{", ".join(self._part_results)}]' if len(self._parts) > 1 else ""
         seconds = max(0.0, self._ended - self._started) if self._status is not None else 0.0
         return (
             f'{{"exit_code": {code}, "duration_s": {seconds:.3f}, '
@@ -1073,7 +1097,8 @@ class JobRunner:
         return f"{subject} cannot be {'entered' if step == 'chdir' else 'started'}: {_describe_errno(int(number))}"
 
 
-FILE_TYPE, REGULAR = 0o170000, 0o100000  # Defined here to avoid the import time of `stat`.
+FILE_TYPE = 0o170000
+REGULAR = 0o100000  # Defined here to avoid the import time of `stat`.
 
 
 def set_rlimit(kind: int, maximum: int) -> None:
@@ -1088,10 +1113,12 @@ def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
 
     `os.execvpe` is not used, because it would import a module for every job.
     """
-    missing, refused = None, None
+    missing = None
+    refused = None
     for directory in [b""] if b"/" in argv[0] else env.get(b"PATH", os.fsencode(os.defpath)).split(b":"):
         try:
-            os.stat(path := directory + b"/" + argv[0] if directory else argv[0])  # This fails sooner than `execve`.
+            path = directory + b"/" + argv[0] if directory else argv[0]
+            os.stat(path)  # This fails sooner than `execve`.
             os.execve(path, argv, env)  # noqa: S606 - running without a shell is intended
         except (FileNotFoundError, NotADirectoryError) as error:
             missing = error
@@ -1235,7 +1262,9 @@ def select_signal_receivers(command: int, number: int) -> list[int]:
     The shell of a script without a `trap` would die of a signal that is meant for its program. If no process has a
     handler, the programs that block or ignore the signal get it, because they may read it with `signalfd` or `sigwait`.
     """
-    receivers, masking, covered = [], [], set[int]()
+    receivers = []
+    masking = []
+    covered = set[int]()
     for pid in (command, *system.list_descendants(command)):
         status = system.ProcessStatus(pid)
         if status.parent in covered:

@@ -53,7 +53,8 @@ class Sandbox:
     """Builds the sandboxes of one worker. The constructor and the methods block."""
 
     def __init__(self, settings: Settings) -> None:
-        self._settings, self._access = settings, LocalAccess.from_settings(settings)
+        self._settings = settings
+        self._access = LocalAccess.from_settings(settings)
         self._program = shutil.which("bwrap") or "/usr/bin/bwrap"
         python = (sys.prefix, sys.base_prefix, site.getusersitepackages(), str(Path(__file__).parents[1]))
         self._software = [*map(Path, (*_SYSTEM_PATHS, *python)), Path("/etc/resolv.conf").resolve()]
@@ -118,7 +119,8 @@ class Sandbox:
             raise InvalidSettingsError(f"WARRENER_SANDBOX is set, but {problem}")
 
     def _find_conflict(self) -> str:
-        settings, roots = self._settings, [root.resolve() for root in self._access.readable]
+        settings = self._settings
+        roots = [root.resolve() for root in self._access.readable]
         if not settings.target_address.is_local:
             return f"the target {settings.target} starts jobs outside it; reach the cluster over SSH, or turn it off"
         for name in ("inherit_env", "trust_workflow_directories"):

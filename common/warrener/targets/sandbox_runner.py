@@ -32,10 +32,14 @@ class SandboxJobRunner(runner.JobRunner):
 
     def __init__(self, spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: int) -> None:
         super().__init__(spec, secrets, wakeup)
-        self._sandbox, self._status_pipe, self._status_end, self._reply = spec["sandbox"], -1, -1, b""
+        self._sandbox = spec["sandbox"]
+        self._status_pipe = -1
+        self._status_end = -1
+        self._reply = b""
 
     def _create_process(self, out: int, err: int) -> None:
-        (self._status_pipe, self._status_end), self._reply = os.pipe(), b""
+        (self._status_pipe, self._status_end) = os.pipe()
+        self._reply = b""
         records = [b"argv=" + word for word in self._argv] + [b"env=%s=%s" % pair for pair in self._env.items()]
         self._request = system.open_input_pipe(b"\0".join([*records, b""]))
         super()._create_process(out, err)
@@ -69,7 +73,8 @@ class SandboxJobRunner(runner.JobRunner):
             return
         self._reply += chunk
         if self._reply.strip().isdigit():
-            self._status, self._ended = int(self._reply) & 0xFFFF, time.monotonic()
+            self._status = int(self._reply) & 0xFFFF
+            self._ended = time.monotonic()
         if self._reply != b"\n" or not chunk:
             self._poll.unregister(self._status_pipe)
             os.close(self._status_pipe)

@@ -61,7 +61,8 @@ async def open_site_files(settings: Settings, site: SiteLayout) -> AsyncIterator
         return storage
 
     def open_store(project: str, name: str) -> ContentStore | None:
-        return None if (storage := get_storage(name)) is None else storage.get_store(project)
+        storage = get_storage(name)
+        return None if storage is None else storage.get_store(project)
 
     async with open_other_sites(settings) as sites, AsyncExitStack() as stack:
         yield SiteFiles(

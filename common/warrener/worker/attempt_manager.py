@@ -57,17 +57,20 @@ class RecentAttemptSet:
     def __init__(self) -> None:
         self._new = self._create_buckets()
         self._old = self._create_buckets()
-        self._new_count, self._since_s = 0, 0.0
+        self._new_count = 0
+        self._since_s = 0.0
 
     def add(self, ref: AttemptRef, now_s: float) -> None:
         if self._new_count >= MAX_RECENT_ATTEMPTS or now_s - self._since_s >= RECENT_ATTEMPT_TTL_S:
             self._old, self._new = self._new, self._create_buckets()
-            self._new_count, self._since_s = 0, now_s
+            self._new_count = 0
+            self._since_s = now_s
         self._new[hash(ref) % _RECENT_ATTEMPT_BUCKETS] += f"<{ref}>".encode()
         self._new_count += 1
 
     def __contains__(self, ref: AttemptRef) -> bool:
-        bucket, entry = hash(ref) % _RECENT_ATTEMPT_BUCKETS, f"<{ref}>".encode()
+        bucket = hash(ref) % _RECENT_ATTEMPT_BUCKETS
+        entry = f"<{ref}>".encode()
         return entry in self._new[bucket] or entry in self._old[bucket]
 
     @staticmethod
@@ -134,15 +137,17 @@ class AttemptManager:
         on_claim_result: Callable[[bool], None],
     ) -> None:
         """Create the manager. `on_claim_result` is called after each claim with whether a scheduler answered."""
-        self._identity, self._clock, self._spawn = instance.identity, instance.clock, instance.spawn
-        self._executor, self._slots, self._attempt_table, self._on_claim_result = (
-            executor,
-            slots,
-            attempt_table,
-            on_claim_result,
-        )
-        self._claims, self._leases = claims, leases
-        self._spooled_reports, self._log_sender = spooled_reports, log_sender
+        self._identity = instance.identity
+        self._clock = instance.clock
+        self._spawn = instance.spawn
+        self._executor = executor
+        self._slots = slots
+        self._attempt_table = attempt_table
+        self._on_claim_result = on_claim_result
+        self._claims = claims
+        self._leases = leases
+        self._spooled_reports = spooled_reports
+        self._log_sender = log_sender
         self.direct_reports = DirectCallReportSender(instance, log_sender, self._forget)
         self.secrets_key = PoolSecretsKey()
         self._runner = AttemptRunner(executor, instance.is_stopping)

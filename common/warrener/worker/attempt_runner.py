@@ -69,7 +69,8 @@ class AttemptRunner:
         self._finish(attempt)
 
     def _finish(self, attempt: ActiveAttempt) -> None:
-        assignment, result = attempt.assignment, attempt.result
+        assignment = attempt.assignment
+        result = attempt.result
         if result is not None:
             is_exception = result.cause is FailureCause.ERROR and attempt.dispatch.task_kind is TaskKind.CALL
             if is_exception and (text := results.format_traceback_for_log(result.message)):
@@ -165,11 +166,13 @@ def _get_after_timeout_s(body: Mapping[str, Json]) -> float:
 
 def add_details(result: results.AttemptResult, assignment: AssignedAttempt) -> None:
     """Add what an executor has recorded in its assignment to a result, and redact secrets from the message."""
-    result.usage, result.job = assignment.usage, assignment.job
+    result.usage = assignment.usage
+    result.job = assignment.job
     result.progress = to_progress_report(assignment.progress)
     result.is_uncacheable = assignment.is_uncacheable
     if result.outcome is AttemptOutcome.SUCCEEDED:
-        result.files, result.has_warning = assignment.files, bool(assignment.warning)
+        result.files = assignment.files
+        result.has_warning = bool(assignment.warning)
         warning = assignment.warning and f"warning: {assignment.warning}"
         result.message = "; ".join(filter(None, (warning, assignment.exit_summary)))
     elif result.outcome is AttemptOutcome.FAILED:
@@ -191,7 +194,8 @@ def _has_exceeded_timeout(attempt: ActiveAttempt) -> bool:
     A call may catch its cancellation and return a value late. Conversely, it may finish in time while the worker's loop
     is stalled, so that the timer fires before the loop sees the result.
     """
-    took_s, timeout_s = attempt.assignment.duration_s, attempt.dispatch.timeout_s
+    took_s = attempt.assignment.duration_s
+    timeout_s = attempt.dispatch.timeout_s
     return attempt.assignment.timed_out and took_s is not None and timeout_s is not None and took_s >= timeout_s
 
 

@@ -49,9 +49,13 @@ class ControlMessageHandler:
         heartbeats: HeartbeatSender,
         on_heartbeat_request: Callable[[], None],
     ) -> None:
-        self._instance, self._executor = instance, executor
-        self._heartbeats, self._heartbeat_request_callback = heartbeats, on_heartbeat_request
-        self._active_log_requests, self._active_file_requests, self._active_sensor_checks = 0, 0, 0
+        self._instance = instance
+        self._executor = executor
+        self._heartbeats = heartbeats
+        self._heartbeat_request_callback = on_heartbeat_request
+        self._active_log_requests = 0
+        self._active_file_requests = 0
+        self._active_sensor_checks = 0
         self._handled_tokens = deque[str](maxlen=1_000)
         self.duplicate_name_error = ""
         """The error with which this worker must exit because another worker has the same name, or an empty string."""

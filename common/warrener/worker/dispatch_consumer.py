@@ -49,9 +49,12 @@ class DispatchConsumer:
 
     def __init__(self, instance: WorkerInstanceContext, slots: SlotPool, on_queue_lost: Callable[[str], None]) -> None:
         """Create the consumer. `on_queue_lost` is called with the name of a task queue that has been deleted."""
-        self._instance, self._slots, self._queue_lost_callback = instance, slots, on_queue_lost
+        self._instance = instance
+        self._slots = slots
+        self._queue_lost_callback = on_queue_lost
         self._identity = instance.identity
-        pool, task_queues = self._identity.pool, self._identity.task_queues
+        pool = self._identity.pool
+        task_queues = self._identity.task_queues
         self._task_queues = {topology.get_dispatch_queue(name, pool).name: name for name in task_queues}
         self._addresses = {qualify_name(pool, name) for name in task_queues}
         self._pause_reasons: set[str] = set()
@@ -67,7 +70,8 @@ class DispatchConsumer:
     async def run(self, attempts: AttemptManager, subscribed: Callable[[], None]) -> None:
         """Consume dispatches until cancelled, and resubscribe if the subscription is lost."""
         queues = [QueueDeclaration(name, passive=True) for name in self._task_queues]
-        broker, publisher = self._instance.broker, self._instance.publisher
+        broker = self._instance.broker
+        publisher = self._instance.publisher
         while True:
             subscription = await publisher.retry_until_available(
                 lambda: broker.subscribe(queues, prefetch=self._get_prefetch(), on_queue_lost=self._on_lost)

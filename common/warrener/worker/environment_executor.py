@@ -35,12 +35,14 @@ class EnvironmentTaskExecutor:
     kind = TaskKind.ENV
 
     def __init__(self, provider: TargetProvider) -> None:
-        self._provider, self._sandbox = provider, provider.sandbox
+        self._provider = provider
+        self._sandbox = provider.sandbox
         self._checker = EnvironmentIntegrityChecker()
         self._builders: dict[str, EnvironmentBuilder] = {}
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
-        spec, started_s = assignment.parse_spec(EnvironmentTaskSpec), time.monotonic()
+        spec = assignment.parse_spec(EnvironmentTaskSpec)
+        started_s = time.monotonic()
         built = await (self._restore if spec.pinned_digest else self._build_when_reachable)(assignment, spec)
         if spec.to_request().manager != "modules" and not self._provider.default_image:
             if not self._provider.is_remote:
@@ -61,7 +63,8 @@ class EnvironmentTaskExecutor:
 
     async def _restore(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
         """Provide the software with which the run's earlier results were made, or raise `TaskFailedError`."""
-        run, name = assignment.dispatch.run, assignment.dispatch.task_name.removesuffix(RECREATE_SUFFIX)
+        run = assignment.dispatch.run
+        name = assignment.dispatch.task_name.removesuffix(RECREATE_SUFFIX)
         problem = "the software of the run's earlier results cannot be restored"
         advice = f"To repeat those jobs with the current versions: warrener rerun {run} --from {name}"
         try:
@@ -75,7 +78,8 @@ class EnvironmentTaskExecutor:
 
     async def _build_when_reachable(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
         """Build the environment, and start again whenever the connection to the target is lost."""
-        request, reason = spec.to_request(), ""
+        request = spec.to_request()
+        reason = ""
         builder = None if request.manager == "modules" else self._get_builder(request.manager)
         while True:
             try:
@@ -106,7 +110,8 @@ class EnvironmentTaskExecutor:
         """Pin an image for a target that pulls images itself. Nothing is built, so the environment has no directory."""
         from warrener.targets.environments.image_references import ImageReference
 
-        request, target = spec.to_request(), self._provider.settings.target_address.type
+        request = spec.to_request()
+        target = self._provider.settings.target_address.type
         if request.manager != "container":
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -145,7 +150,8 @@ class EnvironmentTaskExecutor:
 
             confine_container(assignment.dispatch)
         elif self._sandbox is not None:
-            scratch, environ = site.get_attempt_work_dir(assignment.ref), self._sandbox.select_env(is_installer=True)
+            scratch = site.get_attempt_work_dir(assignment.ref)
+            environ = self._sandbox.select_env(is_installer=True)
             agent = SandboxedEnvironmentAgent(
                 site.environments_dir, self._checker, self._sandbox.build_command, environ, scratch
             )

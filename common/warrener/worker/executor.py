@@ -130,7 +130,8 @@ class AssignedAttempt:
         down |= isinstance(reason, TargetOutage)
         if self.redact is not None:
             reason = self.redact(reason)
-        before, message = self.progress, shorten_reason(reason)
+        before = self.progress
+        message = shorten_reason(reason)
         self.progress = AttemptProgressSample(
             None, message, time.monotonic(), is_waiting=bool(reason), is_target_down=down
         )
@@ -255,7 +256,8 @@ class PoolSecretsKey:
     """The key with which schedulers encrypt secrets for this worker's pool. See `warrener.messages.encryption`."""
 
     def __init__(self) -> None:
-        self._key, self._is_known = "", asyncio.Event()
+        self._key = ""
+        self._is_known = asyncio.Event()
 
     def set(self, key: str) -> None:
         self._key = key

@@ -45,8 +45,10 @@ class WorkerPublisher:
     """
 
     def __init__(self, broker: Broker, pool: str, rng: Random, can_publish: Callable[[], bool]) -> None:
-        self._broker, self._can_publish = broker, can_publish
-        self._exchange, self._rng = get_upstream_exchange(pool), rng
+        self._broker = broker
+        self._can_publish = can_publish
+        self._exchange = get_upstream_exchange(pool)
+        self._rng = rng
         self._broker_down = False
         self._unroutable_keys: set[str] = set()
 
@@ -194,8 +196,11 @@ class WorkerInstanceContext:
     """The objects that all components of a running worker share: identity, broker, clock, publisher and task group."""
 
     def __init__(self, identity: WorkerIdentity, dependencies: WorkerDependencies) -> None:
-        self.identity, self.clock, self.rng = identity, dependencies.clock, dependencies.rng
-        self.broker, self.verifier = dependencies.broker, dependencies.verifier
+        self.identity = identity
+        self.clock = dependencies.clock
+        self.rng = dependencies.rng
+        self.broker = dependencies.broker
+        self.verifier = dependencies.verifier
         self.publisher = WorkerPublisher(
             dependencies.broker,
             identity.pool,
@@ -210,7 +215,8 @@ class WorkerInstanceContext:
 
     def attach_task_group(self, group: asyncio.TaskGroup) -> None:
         """Use a task group of the current task for all tasks that are spawned from now on."""
-        self._main, self._group = asyncio.current_task(), group
+        self._main = asyncio.current_task()
+        self._group = group
 
     def is_stopping(self) -> bool:
         """Return whether the worker is shutting down or has not started."""

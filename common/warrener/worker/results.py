@@ -147,7 +147,8 @@ def build_failure_from_error(error: BaseException, seconds: float) -> AttemptRes
                 result.output_bytes = 11 * len(result.output)
                 return result
             if error.exception is not None:
-                result.output, result.output_bytes = error.exception, MAX_OUTPUT_BYTES
+                result.output = error.exception
+                result.output_bytes = MAX_OUTPUT_BYTES
             result.blames_host = error.blames_host
         else:
             result = build_failure(FailureCause.ERROR, format_exception(error), seconds)
@@ -191,7 +192,8 @@ def _iter_causes(error: BaseException) -> Iterator[BaseException]:
         cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
         if cause is None:
             return
-        yield (error := cause)
+        error = cause
+        yield error
 
 
 def _format_user_frames(error: BaseException) -> str:

@@ -23,7 +23,8 @@ class JobResourcePool:
 
     def __init__(self, total: ResourceVector, gpus: Sequence[str]) -> None:
         self._total = self._free = total
-        self._gpus, self._assigned_gpus = gpus, set[str]()
+        self._gpus = gpus
+        self._assigned_gpus = set[str]()
 
     def can_fit(self, dispatch: Dispatch) -> bool:
         """Return whether the resources that a job requests are free."""
@@ -93,7 +94,8 @@ class SlotPool:
 
     def set_limits(self, *, by_load: int, limit: int | None) -> None:
         """Keep `by_load` slots empty and use at most `limit` slots."""
-        self._by_load, self._limit = by_load, limit
+        self._by_load = by_load
+        self._limit = limit
         self.update_capacity()
 
     def enqueue(self, batch: DispatchDelivery, dispatches: Iterable[Dispatch]) -> None:

@@ -111,7 +111,9 @@ class WorkerFailoverCoordinator:
     """Makes this worker the only active one among the workers with its name, by holding a lease at their target."""
 
     def __init__(self, store: FailoverStore, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
-        self._store, self._clock, self._name = store, clock, name
+        self._store = store
+        self._clock = clock
+        self._name = name
         self._record = WorkerFailoverLeaseRecord(
             host=host, lease_s=lease_s, process=tuple(get_current_process()), pid_namespace=system.get_pid_namespace()
         )
@@ -153,7 +155,8 @@ class WorkerFailoverCoordinator:
 
     async def _wait_as_standby(self) -> None:
         """Wait until the active role is free, and acquire it."""
-        silence, logged_host = ActiveWorkerDeathDetector(), ""
+        silence = ActiveWorkerDeathDetector()
+        logged_host = ""
         while True:
             try:
                 active_record = await self._store.read_active_record(self._record.host)

@@ -85,8 +85,11 @@ async def run_worker(
         if failover is not None:
             on_lost = partial(schedule_forced_exit, settings.stop_timeout, str(executor.kind))
             await stack.enter_async_context(failover.hold_active_role(on_lost))
-        name, verifier = get_worker_name(settings, executor.kind, apps), read_verifier(settings.keys_dir)
-        site, clock, rng = get_site(settings), SystemClock(), SystemRandom()
+        name = get_worker_name(settings, executor.kind, apps)
+        verifier = read_verifier(settings.keys_dir)
+        site = get_site(settings)
+        clock = SystemClock()
+        rng = SystemRandom()
         membership = await stack.enter_async_context(open_membership(settings.gossip))
         connection = await stack.enter_async_context(use_or_open_broker(broker, settings.broker_url, name=name))
         identity = WorkerIdentity(

@@ -42,7 +42,8 @@ class StoredEnvironments:
     kind = TaskKind.ENV
 
     def __init__(self, provider: TargetProvider, storage: Storage) -> None:
-        self._executor, self._storage = EnvironmentTaskExecutor(provider), storage
+        self._executor = EnvironmentTaskExecutor(provider)
+        self._storage = storage
         self._copies = LRUCache[tuple[RunId, str], Json](_MAX_REMEMBERED_COPIES)
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
@@ -62,7 +63,8 @@ class StoredEnvironments:
         """
         if (original := assignment.parse_spec(JobSpec).environment) is None or original.manager == "modules":
             return
-        dispatch, key = assignment.dispatch, _get_key(assignment.dispatch.project, original)
+        dispatch = assignment.dispatch
+        key = _get_key(assignment.dispatch.project, original)
         copy = self._copies.get((dispatch.run, key))
         if copy is None or not await run_in_thread(Path(copy["path"], copy["details"]["stamp"]).exists):
             with _use_storage(assignment):
@@ -73,7 +75,8 @@ class StoredEnvironments:
         assignment.dispatch = dispatch.model_copy(update={"body": {**dispatch.body, "environment": copy}})
 
     async def _build(self, assignment: AssignedAttempt, request: dict[str, Json], digest: str) -> Json:
-        dispatch, problem = assignment.dispatch, "this worker cannot build its own copy of the job's environment"
+        dispatch = assignment.dispatch
+        problem = "this worker cannot build its own copy of the job's environment"
         building = replace(assignment, dispatch=dispatch.model_copy(update={"body": request, "task_kind": self.kind}))
         check_dispatch(building.dispatch)
         building.log = lambda _stream, text, missing_bytes=0: assignment.log("stderr", text, missing_bytes)

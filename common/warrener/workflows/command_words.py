@@ -51,7 +51,9 @@ def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[Comm
 
 def list_stderr_targets(argv: Sequence[str], env: Mapping[str, str]) -> list[str]:
     """Return the relative paths to which a script redirects standard error, as in `2> a`, `&> a` or `> a 2>&1`."""
-    targets, operator, stdout = [], "", ""
+    targets = []
+    operator = ""
+    stdout = ""
     for token in _TOKEN_PATTERN.finditer(argv[-1].replace("\\\n", "")) if _is_script(argv) else ():
         if token.lastgroup == "separator":
             stdout = ""
@@ -72,16 +74,19 @@ def _is_script(argv: Sequence[str]) -> bool:
 def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
     """Return the possible paths in a shell script, without its comments."""
     commands: list[list[str]] = [[]]
-    operator, redirects = "", dict[str, CommandWord]()
+    operator = ""
+    redirects = dict[str, CommandWord]()
     for token in _TOKEN_PATTERN.finditer(script.replace("\\\n", "")):
         if (kind := token.lastgroup) == "separator":
             commands.append([])
         elif kind == "word" and not operator:
             commands[-1].append(_unquote(token[0], env))
         elif kind == "word" and operator.endswith(">>"):
-            redirects.setdefault(name := _unquote(token[0], env), CommandWord(name, use="append"))
+            name = _unquote(token[0], env)
+            redirects.setdefault(name, CommandWord(name, use="append"))
         elif kind == "word":
-            redirects[name] = CommandWord(name := _unquote(token[0], env), use="redirect")
+            name = _unquote(token[0], env)
+            redirects[name] = CommandWord(name, use="redirect")
         operator = token[0] if kind == "write" else ""
     return [word for command in commands for word in _split_command(command)] + [*redirects.values()]
 

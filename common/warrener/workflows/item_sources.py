@@ -60,8 +60,10 @@ async def read_page(
         TaskFailedError: If nothing matches, or a file is missing, invalid or not allowed.
         MissingContentError: If an output of an upstream task is no longer stored.
     """
-    source, version = spec.source, None
-    upstream, upload = await files.load(layers), await files.load_upload(source.code)
+    source = spec.source
+    version = None
+    upstream = await files.load(layers)
+    upload = await files.load_upload(source.code)
     entries: Mapping[str, Json]
     try:
         if source.files:
@@ -78,7 +80,8 @@ async def read_page(
             request = partial(list_url_glob_items, source, get_object_store(source.pattern))
             entries = await (retry_while_unavailable(request, report_wait) if report_wait else request())
         else:
-            report, can_wait = report_wait or (lambda _: None), report_wait is not None
+            report = report_wait or (lambda _: None)
+            can_wait = report_wait is not None
             remote = await list_remote_glob_items(source, site, report, wait_for_host=can_wait)
             entries = (
                 remote if remote is not None else await run_in_thread(list_glob_items, source, upstream, access, upload)
@@ -99,7 +102,8 @@ def get_page(entries: Mapping[str, Json], after: str, version: str | None = None
             if page and length + len(json.dumps(key)) > available_bytes:
                 return ListingPage(items=page, next=ListingCursor(after=after, version=version))
             page.append(entry)
-            after, available_bytes = key, available_bytes - length
+            after = key
+            available_bytes = available_bytes - length
     return ListingPage(items=page, next=None)
 
 
@@ -165,15 +169,14 @@ def _check_table_inputs(
     """Raise `TaskFailedError` if a row names an input that does not exist, and that no linked item may write."""
     if (task := spec.table_map) is None:
         return
-    fields, links = task["for_each"], list_links(task["for_each"])
+    fields = task["for_each"]
+    links = list_links(task["for_each"])
     unlinked = (text for text in fields.get("inputs", ()) if not any(text in link.inputs for link in links))
     paths = [ItemPath(text, task["known"]) for text in unlinked]
     if not paths or ("when" in fields and compile_expression(fields["when"]).references.is_deferred):
         return
-    tables, base = (
-        zip(spec.source.files, texts, strict=True),
-        _get_source_directory(spec.source, access, is_optional=True),
-    )
+    tables = zip(spec.source.files, texts, strict=True)
+    base = _get_source_directory(spec.source, access, is_optional=True)
     try:
         items = finish(build_items(task, {}, [None] * len(links), listed=tables, is_partial=True))
     except TemplateError:
@@ -219,12 +222,14 @@ def list_glob_items(
         OSError: If a directory cannot be examined.
     """
     pattern = normalize_path(to_star_pattern(spec.pattern))
-    paths, places = list[str](), list[str]()
+    paths = list[str]()
+    places = list[str]()
     if spec.in_run and upstream is not None and not is_external_path(pattern):
         depth = pattern.count("/") + 1
         paths += {"/".join(entry.path.split("/")[:depth]) for entry in upstream.select(pattern)}
         places.append("the outputs of the upstream tasks")
-    hint, sources = "", list[str]()
+    hint = ""
+    sources = list[str]()
     if upload is not None and not is_external_path(pattern):
         sources += upload.manifest.match(pattern)
         places.append("the uploaded files")

@@ -98,7 +98,8 @@ class SourceReader:
     """
 
     def __init__(self, access: LocalAccess, digests: DigestCache | None) -> None:
-        self.access, self._digests = access, digests
+        self.access = access
+        self._digests = digests
         self._known: dict[str, tuple[int, int, str]] = {}
         """The modification time, size and digest of each file that has been read."""
         self._directories: dict[tuple[str | None, int | None], Path] = {}
@@ -118,7 +119,8 @@ class SourceReader:
         """Return a path without its symlinks, and its status, if it exists. It need not be allowed."""
         if path not in self._found:
             parent, separator, name = path.rpartition("/")
-            self._found[path], parent = None, parent or separator or "."
+            self._found[path] = None
+            parent = parent or separator or "."
             with suppress(OSError, ValueError):
                 if self._real_dirs.get(parent, "") is None:
                     return None
@@ -134,7 +136,8 @@ class SourceReader:
 
     def resolve(self, path: str) -> str:
         """Return the result of `LocalAccess.resolve`, and raise its errors."""
-        return self.access.check(path, found[0] if (found := self.find(path)) else os.path.realpath(path))
+        found = self.find(path)
+        return self.access.check(path, found[0] if found else os.path.realpath(path))
 
     def list_entries(self, name: str, path: Path | str, *, root: Path | None = None) -> Iterator[Entry]:
         """Yield the file or directory at a path, and everything in it, without digests. The job calls it `name`.
@@ -144,7 +147,8 @@ class SourceReader:
         Raises:
             TaskFailedError: If a path is not allowed.
         """
-        found = self.find(path := str(path))
+        path = str(path)
+        found = self.find(path)
         path = path if root is not None else self.resolve(path)
         pending: list[tuple[str, str, os.stat_result, tuple[str, ...]]]
         pending = [(name, path, found[1] if found else os.stat(path), ())]
@@ -170,7 +174,8 @@ class SourceReader:
             return entry._replace(digest=compute_fast_digest(entry))
         if (known := self._known.get(entry.source)) is None:
             with open_resolved_fd(entry.source) as file:
-                digest, stats = self._digests.get_digest(file), os.fstat(file)
+                digest = self._digests.get_digest(file)
+                stats = os.fstat(file)
             known = self._known[entry.source] = stats.st_mtime_ns, stats.st_size, digest
         return Entry._make(entry[:3] + known + entry[6:])
 
@@ -184,7 +189,8 @@ class SourceReader:
 
     def list_companions(self, name: str, base: Path) -> list[str]:
         """Return the paths of the readable regular files `name.*`. A relative `name` is relative to `base`."""
-        directory, _, file_name = (path := _join(base, name)).rpartition("/")
+        path = _join(base, name)
+        directory, _, file_name = path.rpartition("/")
         if directory not in self._companions:
             self._companions[directory] = {}
             with suppress(OSError):
@@ -235,13 +241,17 @@ class InputResolver:
     def __init__(
         self, spec: JobSpec, upstream: FileView, reader: SourceReader, upload: UploadedFiles | None = None
     ) -> None:
-        self._spec, self._upstream, self._reader, self._upload = spec, upstream, reader, upload
+        self._spec = spec
+        self._upstream = upstream
+        self._reader = reader
+        self._upload = upload
         self._uploaded = _NO_FILES if upload is None else upload.manifest
         self._found: dict[str, Entry] = {}
         self._ignored: set[str] = set()
         self._named: list[str] = []
         self._is_private = True
-        self._declared, self._produced = PathPatterns(spec.inputs), PathPatterns(spec.produced)
+        self._declared = PathPatterns(spec.inputs)
+        self._produced = PathPatterns(spec.produced)
         self._produced_names = {*spec.produced}
         self._written = PathPatterns((*spec.outputs, *spec.files))
         self._upstream_outputs = PathPatterns(spec.upstream_outputs)
@@ -280,7 +290,9 @@ class InputResolver:
             TaskFailedError: If a declared input is missing or not allowed, or if an input has conflicting writers.
             OSError: If a file cannot be examined.
         """
-        spec, absolute, self._is_private = self._spec, list[str](), is_private
+        spec = self._spec
+        absolute = list[str]()
+        self._is_private = is_private
         if is_all := spec.gets_upstream or (is_private and not spec.inputs):
             earlier = (entry for entry in self._upstream.select(".") if not entry.tag or entry.task in direct)
         given = [entry for entry in earlier if (is_private or is_all) and entry.path.partition("/")[0] != _VALUES_DIR]
@@ -307,7 +319,8 @@ class InputResolver:
             if path not in spec.files and entry.base != CONFLICT
             if all(self._found[parent].kind == "directory" for parent in iter_parents(path) if parent in self._found)
         ]
-        named, conflicts = [*dict.fromkeys(self._named)], [entry.path for entry in given if _is_conflict(entry)]
+        named = [*dict.fromkeys(self._named)]
+        conflicts = [entry.path for entry in given if _is_conflict(entry)]
         return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), sorted(self._ignored), words, conflicts)
 
     def explain_failure(self, error_text: str) -> str:
@@ -439,9 +452,11 @@ class InputResolver:
         """Add the files that words name, and those that the scripts among them use in turn. Return all these words."""
         redirected = {normalize_path(word.text) for word in words if word.use in ("redirect", "append")}
         pending = [w for w in dict.fromkeys(words) if w.use != "read" or normalize_path(w.text) not in redirected]
-        seen, scanned = set(words), set[str]()
+        seen = set(words)
+        scanned = set[str]()
         while pending:
-            if (word := pending.pop()).use in ("redirect", "append"):
+            word = pending.pop()
+            if word.use in ("redirect", "append"):
                 self._add_redirected(word)
             for script in self._add_word(word) if word.use == "read" else ():
                 if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
@@ -509,7 +524,8 @@ class InputResolver:
         return added
 
     def _add_named_source(self, match: str, word: CommandWord) -> list[Entry]:
-        path, results_dir = match.removeprefix(f"{self._spec.directory}/"), self._spec.results_dir
+        path = match.removeprefix(f"{self._spec.directory}/")
+        results_dir = self._spec.results_dir
         if match in self._found and self._found[match].kind == "file":
             return [self._found[match]]
         # A file in the workflow's directory is left over from elsewhere if it has the path of a produced one.
@@ -540,7 +556,8 @@ class InputResolver:
         """Yield the possible paths in a shell script, or the local modules that a Python script imports."""
         base = self._upload.scripts_dir if self._upload and not script.source else self._directory
         assert base is not None
-        name, path = script.path, script.source or _join(base, script.path)
+        name = script.path
+        path = script.source or _join(base, script.path)
         if script.kind != "file" or script.size_bytes > MAX_SCRIPT_BYTES:
             return
         with suppress(OSError):
@@ -608,7 +625,8 @@ def _list_single_files(found: Mapping[str, Entry]) -> list[Entry]:
 @lru_cache(maxsize=64)
 def _index_suffixes(directory: str, _version: tuple[int, ...]) -> dict[str, list[str]]:
     """Return the suffixes of the companions in a directory, by file name. The many jobs of a map share one listing."""
-    names, suffixes = set(os.listdir(directory)), dict[str, list[str]]()
+    names = set(os.listdir(directory))
+    suffixes = dict[str, list[str]]()
     for name in names:
         stem = "" if name[0] == "." else name  # This is `iter_stems`, which takes several times as long.
         while stem := stem.rpartition(".")[0]:
@@ -659,7 +677,8 @@ def suggest_path(directory: Path, name: str) -> str:
     """Return a did-you-mean hint for a path that does not exist in a directory, or an empty string."""
     parts = name.split("/")
     for depth in range(len(parts)):
-        prefix, rest = "".join(f"{part}/" for part in parts[:depth]), "".join(f"/{part}" for part in parts[depth + 1 :])
+        prefix = "".join(f"{part}/" for part in parts[:depth])
+        rest = "".join(f"/{part}" for part in parts[depth + 1 :])
         if "*" not in prefix and not match_source_paths(directory, prefix + parts[depth]):
             similar = get_close_matches(parts[depth], _list_directory(directory / prefix)[:_MAX_SUGGESTIONS], n=1)
             return f"; did you mean {prefix + similar[0] + rest!r}?" if similar else ""

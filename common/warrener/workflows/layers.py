@@ -58,7 +58,8 @@ class DependencyGraph:
         for upstream, n, condition in sorted(edges, key=lambda edge: edge[:2]):
             if n in tasks and upstream in tasks:
                 self.needs[n][upstream] = condition in (ON_EACH, ON_FINISHED) and upstream in self.links.get(n, ())
-        self._final_tasks, self.maps = set(final_tasks), {n for n, fields in tasks.items() if fields}
+        self._final_tasks = set(final_tasks)
+        self.maps = {n for n, fields in tasks.items() if fields}
         order = sorted(TopologicalSorter(self.needs).static_order(), key=self._final_tasks.__contains__)
         self.positions = {n: position for position, n in enumerate(order)}
 
@@ -136,6 +137,7 @@ def _list_upstream_items(tx: Transaction, graph: DependencyGraph, task: TaskRef,
         return [item for chunk in tx.maps.list_chunks(TaskRef(task.run, n)) for item in parse_item_chunk(chunk.items)]
 
     def get_needs(n: int, position: int) -> Sequence[Sequence[int]]:
-        return items[position].needs if position < len(items := load_items(n)) else ()
+        items = load_items(n)
+        return items[position].needs if position < len(items) else ()
 
     return graph.list_upstream_items(task.n, index, get_needs)

@@ -166,7 +166,8 @@ def load_workflow(
         name = source or str(path_or_text)
         text = read_source_file(path_or_text, name)
     else:
-        name, text = source or "workflow", path_or_text
+        name = source or "workflow"
+        text = path_or_text
     value, lines = parse_yaml(text, name)
     if value is None:
         raise InvalidWorkflowError([f"{name}: the file is empty; a workflow needs workflow: and tasks:"])
@@ -178,7 +179,8 @@ def load_workflow(
         directory = RecordingFileReader(path_or_text.parent)
         if "include" in value:
             includer = _Includer(directory, Path(name).parent, value, locate)
-            value, locate = includer.resolve(path_or_text), includer.locate
+            value = includer.resolve(path_or_text)
+            locate = includer.locate
         value = inline_software_files(value, directory, problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
@@ -201,7 +203,10 @@ class _Includer:
     """Replaces a workflow's `include` with the tasks and parameters of those files, and records their origins."""
 
     def __init__(self, reader: RecordingFileReader, shown_dir: Path, root: dict[str, Json], locate: _Locator) -> None:
-        self._reader, self._shown_dir, self._root, self._locate_in_root = reader, shown_dir, root, locate
+        self._reader = reader
+        self._shown_dir = shown_dir
+        self._root = root
+        self._locate_in_root = locate
         self._sections: dict[str, dict[str, Json]] = {"params": {}, "tasks": {}}
         self._origins: dict[JsonPath, _Locator] = {}
         self._added: set[str] = set()
@@ -225,7 +230,8 @@ class _Includer:
             if not isinstance(body.get(section, {}), dict):
                 _fail(locate((section,)), "expected a mapping of names")
         for n, name in enumerate(names):
-            location, file = locate(("include", n)), os.path.realpath(self._reader.path / name)
+            location = locate(("include", n))
+            file = os.path.realpath(self._reader.path / name)
             if file in chain:
                 _fail(location, f"the files include each other: {' → '.join([*chain.values(), name])}; remove one")
             if len(chain) > MAX_DEPTH:
@@ -241,7 +247,8 @@ class _Includer:
                 if entries.get(name, value) != value and name not in self._root.get("params", ()):
                     advice = "declare it in the top-level workflow, which takes precedence"
                     _fail(locate(path), f"this differs from another declaration ({self.locate(path)}); {advice}")
-                entries[name], self._origins[path] = value, locate
+                entries[name] = value
+                self._origins[path] = locate
 
     def _read(self, name: str, location: str) -> tuple[dict[str, Json], _Locator]:
         shown = str(self._shown_dir / name)

@@ -54,7 +54,9 @@ class RunQuotaTracker:
             if row.max_active_runs is not None:
                 quotas.append(("project", row.name, runs[row.name], row.max_active_runs))
         if self._counted_at is None or abs(now - self._counted_at) >= self._ttl:
-            self._counts, self._counted_at, self._ttl = {}, now, _COUNT_TTL
+            self._counts = {}
+            self._counted_at = now
+            self._ttl = _COUNT_TTL
         counts = self._counts
         for scope, name, added, maximum in quotas:
             if scope not in counts:

@@ -422,11 +422,9 @@ def _get_class_overrides(
     """Return the scheduling key, priority and policy that a task has after its task class is applied."""
     chosen = run.task_class or task.policy.task_class
     name = chosen or rule.task_class or (DEFAULT_CLASS if DEFAULT_CLASS in scheduling_policy.classes else "")
-    fields, priority, max_priority = (
-        scheduling_policy.classes.get(name, _EMPTY_CLASS),
-        task.priority,
-        scheduling_policy.get_max_priority(name),
-    )
+    fields = scheduling_policy.classes.get(name, _EMPTY_CLASS)
+    priority = task.priority
+    max_priority = scheduling_policy.get_max_priority(name)
     if run.priority is None and "priority" not in task.explicit_fields:
         defaults = (fields.priority, rule.priority) if chosen else (rule.priority, fields.priority)
         priority = min(next(candidate for candidate in (*defaults, priority) if candidate is not None), max_priority)

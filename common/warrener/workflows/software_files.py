@@ -39,7 +39,8 @@ class SoftwareFileInliner:
         result = dict(definition)
         if "defaults" in result:
             result["defaults"] = self._inline_fields(result["defaults"], ("defaults",))
-        if isinstance(tasks := result.get("tasks"), dict):
+        tasks = result.get("tasks")
+        if isinstance(tasks, dict):
             result["tasks"] = {
                 name: self._inline_task(task, ("tasks", name)) if isinstance(task, dict) else task
                 for name, task in tasks.items()
@@ -56,7 +57,8 @@ class SoftwareFileInliner:
             if not isinstance(fields, dict) or name not in fields:
                 continue
             try:
-                if not (isinstance(value := fields[name], str) and value.startswith(TEMPLATE_OPEN)):
+                value = fields[name]
+                if not (isinstance(value, str) and value.startswith(TEMPLATE_OPEN)):
                     fields = {**fields, name: read(value)}
             except UnreadableFileError as error:
                 hint = "; name a file next to the workflow, or a list of packages" * isinstance(error, MissingFileError)
@@ -103,7 +105,8 @@ class SoftwareFileInliner:
         lines = [line.strip() for line in self._read(value).splitlines() if not line.startswith("#")]
         if "@EXPLICIT" in lines:
             return {"lock": "\n".join(lines)}
-        if not isinstance(fields := self.load_yaml(value), dict) or "dependencies" not in fields:
+        fields = self.load_yaml(value)
+        if not isinstance(fields, dict) or "dependencies" not in fields:
             raise UnreadableFileError(
                 f"{value} must be an environment.yml with dependencies:, or the output of `conda list --explicit`"
             )

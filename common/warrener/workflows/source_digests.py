@@ -72,7 +72,8 @@ def get_local_path(url: str) -> str:
 
 
 def _list_local_files(url: str, body: Mapping[str, Json], reader: SourceReader) -> list[Json]:
-    spec, path = StageTaskSpec.model_validate(body), get_local_path(url)
+    spec = StageTaskSpec.model_validate(body)
+    path = get_local_path(url)
     is_absolute = path.startswith("/")
     base = Path("/") if is_absolute else reader.access.resolve_workflow_directory(spec.directory, spec.directory_inode)
     matches = sorted(match_source_paths(base, path))

@@ -76,7 +76,8 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
     Raises:
         OSError: If a file cannot be examined.
     """
-    found, reader = dict[str, Entry](), SourceReader(_OWN_FILES, None)
+    found = dict[str, Entry]()
+    reader = SourceReader(_OWN_FILES, None)
     run = KnownRun(definition, params)
     directory = Path(definition.directory or "/")
     patterns = {*run.iter_copied_and_listed_paths()}
@@ -171,7 +172,8 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
     written = [*(path for job in jobs for path in list_paths(job.get("outputs"))), *staged]
     not_sources = [get_glob_path(path) for path in written if isinstance(path, str)]
     not_sources += [name for job in jobs if isinstance(job.get("files"), dict) for name in job["files"]]
-    index, found = PathIndex([*filter(None, not_sources), "results", ".warrener"]), set[str]()
+    index = PathIndex([*filter(None, not_sources), "results", ".warrener"])
+    found = set[str]()
     for word in words:
         for match in match_source_paths(directory, word.text)[:1]:
             is_written = has_overlap([match], map(str, index.iter_candidates(match)))
@@ -262,13 +264,16 @@ class KnownRun:
                 plan = definition.plan(
                     params, run=RunAttributes(id="0" * 16, owner=""), problems=self._planning_problems
                 )
-                self.planned, self.known = plan.tasks, {"params": plan.params, "run": {}}
+                self.planned = plan.tasks
+                self.known = {"params": plan.params, "run": {}}
         self._parser = PathParser(self.known)
         self.items: dict[int, list[MapItem]] = {}
-        self._partial, self.incomplete = set[int](), set[int]()
+        self._partial = set[int]()
+        self.incomplete = set[int]()
         self.listings: list[Json] = []
         self._item_problems: list[ValidationProblem] = []
-        self.preceded, self.optional = set[int](), set[int]()
+        self.preceded = set[int]()
+        self.optional = set[int]()
         self._follow_dependencies()
 
     @staticmethod
@@ -279,7 +284,8 @@ class KnownRun:
         raw = self._definition.definition
         creators: set[int] = set()
         for n in TopologicalSorter({task.n: task.needs for task in self.planned}).static_order():
-            task, written = self.planned[n], raw["tasks"].get(self.planned[n].name, {})
+            task = self.planned[n]
+            written = raw["tasks"].get(self.planned[n].name, {})
             is_waiting = "awaits" in written or raw.get("awaits") or task.policy.approve or task.policy.delay_s
             if is_waiting or task.policy.is_finally or not creators.isdisjoint(task.needs):
                 self.preceded.add(n)
@@ -406,10 +412,13 @@ class KnownRun:
             for text in list_outputs(task)
             for pattern in self._parser.parse(text, None)
         ]
-        index, writers = PathIndex(pattern for _, pattern in outputs), dict[object, set[int]]()
+        index = PathIndex(pattern for _, pattern in outputs)
+        writers = dict[object, set[int]]()
         for n, pattern in outputs:
             writers.setdefault(pattern, set()).add(n)
-        checked, matched, missing = set[tuple[int, str]](), set[JsonPath](), list[tuple[JsonPath, str, str]]()
+        checked = set[tuple[int, str]]()
+        matched = set[JsonPath]()
+        missing = list[tuple[JsonPath, str, str]]()
         for task in (task for task in self.templates if task.n not in self.preceded and task.n not in self.optional):
             for location, name, origin in self._iter_inputs(task):
                 if is_url(name) or (task.n, name) in checked or len(missing) > MAX_PROBLEMS:
@@ -484,7 +493,8 @@ class KnownRun:
             if text in task.spec.get("produced", ()):
                 continue
             if list_variables(text):
-                path, items = ItemPath(text, self.known or {}), self.items.get(task.n, ())
+                path = ItemPath(text, self.known or {})
+                items = self.items.get(task.n, ())
                 found = [
                     one
                     for item in items

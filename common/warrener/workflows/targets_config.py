@@ -101,7 +101,8 @@ _APPLICATION_NAME_RULE = NameSyntaxRule(
     "an application name must have 1 to 64 letters, digits, ., _, + and -",
 )
 _MAX_LINE_LENGTH = 500
-_MAX_ACCOUNT_LENGTH, _MAX_ACCOUNT_TARGET_LENGTH = 32, 20
+_MAX_ACCOUNT_LENGTH = 32
+_MAX_ACCOUNT_TARGET_LENGTH = 20
 """The maximum lengths of an account's name and its target's name. Both become part of the worker's name."""
 
 
@@ -168,7 +169,8 @@ class TargetSpec(SpecModel):
     @model_validator(mode="after")
     def _validate_defaults(self) -> TargetSpec:
         for name in ("memory", "disk", "timeout"):
-            maximum, default = getattr(self.max, name), getattr(self.defaults, name)
+            maximum = getattr(self.max, name)
+            default = getattr(self.defaults, name)
             if maximum is not None and default is None:
                 raise ValueError(
                     f"max.{name} requires defaults.{name}; otherwise a job that does not set it would have no limit"
@@ -358,7 +360,8 @@ def _get_mapping(value: Mapping[str, Any], part: str) -> Mapping[str, Any]:
 
 def diff_configs(before: Json, after: Json) -> list[str]:
     """Return one line for each value that was added, removed or changed between two configuration files."""
-    old, new = dict(_flatten(before, ())), dict(_flatten(after, ()))
+    old = dict(_flatten(before, ()))
+    new = dict(_flatten(after, ()))
     lines = []
     for path in [*old, *(path for path in new if path not in old)]:
         if path not in new:
@@ -556,7 +559,8 @@ def _resolve_target_settings(
     path = task.spec_path
     # A target from `--target` has a generated name, so the file's entry for the default target applies to it.
     default = run_target if run_target is not None and run_target in targets_config.targets else LOCAL_TARGET
-    name, application = raw_spec.get("target") or default, raw_spec.get("application")
+    name = raw_spec.get("target") or default
+    application = raw_spec.get("application")
     installations = targets_config.applications.get(application or "", {})
     if application is not None and application not in targets_config.applications:
         message = f"there is no application '{format_name(application)}' in this installation"
@@ -605,7 +609,8 @@ def _validate_options(
     options: Mapping[str, str], name: str, target: TargetSpec, targets_config: TargetsConfig, path: JsonPath
 ) -> Iterator[ValidationProblem]:
     for option, value in options.items():
-        option_path, allowed = (*path, "target_options", option), target.options.get(option)
+        option_path = (*path, "target_options", option)
+        allowed = target.options.get(option)
         if allowed is None:
             if targets_config.allow_any_options:
                 continue
@@ -645,7 +650,9 @@ def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> It
 
     The limits are those of the job's target.
     """
-    path, grow, limits = ("tasks", task.name), task.policy.retries.grow, target.max
+    path = ("tasks", task.name)
+    grow = task.policy.retries.grow
+    limits = target.max
     max_time_s = target.max_time_s or math.inf
     if (timeout_s := task.policy.timeout_s or 0) > max_time_s:
         message = f"{format_duration(timeout_s)} exceeds the time limit on {name}: {format_duration(max_time_s)}"
@@ -661,7 +668,8 @@ def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> It
 def _get_max_timeout_s(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> float:
     """Return the longest timeout that a job can reach on a target as retries increase it, or 0 if it has no timeout."""
     policy = _apply_target_policy(policy, target, extra_s)
-    first_s, grow = policy.timeout_s or 0.0, policy.retries.grow
+    first_s = policy.timeout_s or 0.0
+    grow = policy.retries.grow
     if grow is None or grow.timeout is None or grow.max.timeout is None:
         return first_s
     return max(first_s, min(_get_last_step(grow.timeout) or math.inf, grow.max.timeout.total_seconds()))
@@ -680,7 +688,8 @@ def _apply_target_policy(policy: TaskPolicy, target: TargetSpec, extra_s: float)
     changed: dict[str, object] = {}
     if policy.timeout_s is None and target.defaults.timeout is not None:
         changed["timeout_s"] = target.defaults.timeout.total_seconds()
-    grow, limits = policy.retries.grow, target.max
+    grow = policy.retries.grow
+    limits = target.max
     if grow is not None and (limits.memory or limits.timeout):
         # Subtract the extra time that `after` and `checkpoint` need.
         time = limits.timeout and limits.timeout - timedelta(seconds=extra_s)

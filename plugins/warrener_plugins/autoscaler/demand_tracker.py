@@ -68,13 +68,16 @@ class DemandTracker:
         ]
         own_slots = own_held = others = others_held = gone_held = 0
         for worker in self._filter_by_queues(task_queues):
-            member, held = members.find_member(worker), worker.attempts
+            member = members.find_member(worker)
+            held = worker.attempts
             if member in members.draining:
                 gone_held += held
             elif member is not None or (members.owns_all_workers and worker.site == site):
-                own_slots, own_held = own_slots + worker.slots, own_held + held
+                own_slots = own_slots + worker.slots
+                own_held = own_held + held
             elif worker.state == "up" and worker.site == site:
-                others, others_held = others + _count_usable_slots(worker), others_held + held
+                others = others + _count_usable_slots(worker)
+                others_held = others_held + held
         in_flight = max(0, sum(demand.in_flight for demand in demands) - gone_held)
         return ScalingGroupLoad(
             queued=sum(_count_queued_at_site(demand, site) for demand in demands),

@@ -91,7 +91,8 @@ def compute_desired_count(policy: ScalingPolicy, metrics: ScalingGroupLoad, runn
     reason = _format_reason(policy, metrics, work, slots)
     late = policy.max_wait_s is not None and metrics.queued > 0 and metrics.oldest_s > policy.max_wait_s
     if late and workers <= running:
-        workers, reason = running + 1, f"the oldest ready task has waited for {_format_seconds(metrics.oldest_s)}"
+        workers = running + 1
+        reason = f"the oldest ready task has waited for {_format_seconds(metrics.oldest_s)}"
     if workers > policy.maximum:
         return policy.maximum, f"{reason}: {_format_worker_count(workers)}; the maximum is {policy.maximum}"
     if workers < policy.minimum:

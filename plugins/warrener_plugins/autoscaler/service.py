@@ -55,13 +55,11 @@ class GroupLeaderLock:
     def __init__(
         self, lock_name: str, instance_name: str, broker: Broker, now_s: Callable[[], float], rng: Random
     ) -> None:
-        self._lock_name, self._instance_name, self._broker, self._now_s, self._rng = (
-            lock_name,
-            instance_name,
-            broker,
-            now_s,
-            rng,
-        )
+        self._lock_name = lock_name
+        self._instance_name = instance_name
+        self._broker = broker
+        self._now_s = now_s
+        self._rng = rng
         self._confirmed_s = float("-inf")
         self._last_status = ""
         self.subscribed = asyncio.Event()
@@ -107,8 +105,10 @@ class GroupLeaderLock:
 
 _PREFETCH = 500
 _WORKER_POLL_INTERVAL_S = 2.0
-_REPORT_INTERVAL_S, _REPORT_TIMEOUT_S = 1.0, 5.0
-_FIRST_BACKOFF_S, _MAX_BACKOFF_S = 5.0, 60.0
+_REPORT_INTERVAL_S = 1.0
+_REPORT_TIMEOUT_S = 5.0
+_FIRST_BACKOFF_S = 5.0
+_MAX_BACKOFF_S = 60.0
 """The initial and maximum backoff after a group error."""
 _HEALTHY_AFTER_S = 30.0
 """How long a group must be free of errors to count as healthy. Workers that crash at startup briefly look healthy."""
@@ -129,13 +129,11 @@ class AutoscalerService:
         instance_name: str,
         rng: Random,
     ) -> None:
-        self._config, self._broker, self._clock, self._instance_name, self._rng = (
-            config,
-            broker,
-            clock,
-            instance_name,
-            rng,
-        )
+        self._config = config
+        self._broker = broker
+        self._clock = clock
+        self._instance_name = instance_name
+        self._rng = rng
         self._list_workers = list_workers
         self._trackers = {group.pool: DemandTracker(self._now_s(), group.pool) for group in config.groups.values()}
         self._wakeups = {name: asyncio.Event() for name in config.groups}
@@ -259,9 +257,15 @@ class _GroupScalingController:
         leader_lock: GroupLeaderLock,
         rng: Random,
     ) -> None:
-        self.name, self.group, self.leader_lock = name, group, leader_lock
-        self._driver, self._clock, self._tracker, self._rng = driver, clock, tracker, rng
-        self._host, self._site = settings.host, group.site or settings.site
+        self.name = name
+        self.group = group
+        self.leader_lock = leader_lock
+        self._driver = driver
+        self._clock = clock
+        self._tracker = tracker
+        self._rng = rng
+        self._host = settings.host
+        self._site = group.site or settings.site
         self._policy = group.build_policy(settings.slots)
         self._history: ScalingHistory | None = None
         self._members = ScalingGroupMembers()
@@ -300,11 +304,14 @@ class _GroupScalingController:
                 self._set_error("")
 
     async def _scale(self, history: ScalingHistory, now_s: float) -> None:
-        before, count, reason = self._members.count, self._decision.count, self._decision.reason
+        before = self._members.count
+        count = self._decision.count
+        reason = self._decision.reason
         log.info("scaling group", group=self.name, before=before, after=count, reason=reason)
         await self._driver.scale(count, self._tracker.get_member_load(self._members))
         self._history = record_scaling(history, before, count, now_s)
-        self._action, self._action_at = f"{before} → {count}: {reason}", self._clock.now()
+        self._action = f"{before} → {count}: {reason}"
+        self._action_at = self._clock.now()
         self._members = await self._driver.list_members()
 
     def _set_error(self, error: str) -> None:

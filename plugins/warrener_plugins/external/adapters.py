@@ -54,7 +54,8 @@ class ExternalJobStateMapping(BaseModel):
         return SensorResult(state="running", message="" if state == "running" else redactor.redact_text(state))
 
 
-_MAX_RESPONSE_BYTES, _MAX_BODY_EXCERPT = 1024 * 1024, 300
+_MAX_RESPONSE_BYTES = 1024 * 1024
+_MAX_BODY_EXCERPT = 300
 _ID_PLACEHOLDER = "{id}"
 
 
@@ -179,7 +180,8 @@ def _get_response_field(response: HttpResponse, path: str) -> Json:
 
 
 _INHERITED_ENV_VARS = ("PATH", "HOME", "USER", "LANG", "TZ", "TMPDIR")
-_MAX_SCRIPT_OUTPUT_BYTES, _MAX_STDERR_EXCERPT = 2 * MAX_OUTPUT_BYTES, 500
+_MAX_SCRIPT_OUTPUT_BYTES = 2 * MAX_OUTPUT_BYTES
+_MAX_STDERR_EXCERPT = 500
 
 
 class ScriptAdapterOptions(ExternalJobStateMapping):

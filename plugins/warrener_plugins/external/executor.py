@@ -59,7 +59,9 @@ class ExternalJobExecutor:
     kind = TaskKind.CALL
 
     def __init__(self, name: str, adapter: ExternalJobAdapter, gateway: str) -> None:
-        self.name, self._adapter, self._gateway = name, adapter, gateway.rstrip("/")
+        self.name = name
+        self._adapter = adapter
+        self._gateway = gateway.rstrip("/")
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         """Launch an external job.
@@ -83,7 +85,8 @@ class ExternalJobExecutor:
         return {"deferred": True, "id": job.id, "job": job.metadata}
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
-        job, cancel_error = LaunchedExternalJob(id=request.location, metadata=request.job), ""
+        job = LaunchedExternalJob(id=request.location, metadata=request.job)
+        cancel_error = ""
         if request.type == "end":
             try:
                 with wrap_plugin_errors("cancel"):

@@ -27,7 +27,8 @@ class TargetProbe:
     """
 
     def __init__(self, root: Path, channel: RemoteHelperRpcChannel | None = None) -> None:
-        self._root, self.channel = root, channel
+        self._root = root
+        self.channel = channel
 
     async def get_root(self) -> str:
         """Return the absolute path of the job directory. Unlike `get_host_facts`, this works on a full disk."""

@@ -52,7 +52,8 @@ from warrener_plugins.hpc.slurm_checks import check_sbatch, check_slurm, check_s
 _SLURM_SLOTS = 100
 """This is below the usual limits on one user's jobs, and is also Nextflow's default."""
 _MAX_PILOT_SLOTS = 10_000
-_MIN_RECONNECT_S, _MAX_RECONNECT_S = 1.0, 10.0
+_MIN_RECONNECT_S = 1.0
+_MAX_RECONNECT_S = 10.0
 _DEFAULT_PARENT_DIR = "~/warrener-jobs"
 
 log = structlog.get_logger(__name__)
@@ -81,7 +82,8 @@ class _HpcTargetProvider(TargetProvider):
         self.default_slots = _SLURM_SLOTS if self._uses_slurm else max(2, facts.cpus)
         if (pilots := self.settings.pilot_config) is not None:
             command = SlurmBatchSystem(self._batch_options).build_pilot_size_command(pilots)
-            if isinstance(size := command.parse(await probe.run(command.argv)), PilotSize):
+            size = command.parse(await probe.run(command.argv))
+            if isinstance(size, PilotSize):
                 # Each core needs its next job to be waiting.
                 self.default_slots = max(_SLURM_SLOTS, min(2 * pilots.max_count * size.cpus, _MAX_PILOT_SLOTS))
         findings = list(evaluate_host(facts, self.site.root, time.time()))
@@ -89,8 +91,10 @@ class _HpcTargetProvider(TargetProvider):
 
     async def check(self) -> Sequence[DoctorFinding]:
         await self.prepare()
-        probe, url = await self._get_probe(), self.settings.target
-        facts, started_s = await probe.get_host_facts(), time.time()
+        probe = await self._get_probe()
+        url = self.settings.target
+        facts = await probe.get_host_facts()
+        started_s = time.time()
         record = await probe.read_active_record(self.worker)
         where = f"{url} responds in {(time.time() - started_s) * 1000:.0f} ms" if self.is_remote else "this host"
         findings = [ok(HOST_SUBJECT, f"{where}; jobs run as {facts.user}, under Python {facts.python}")]
@@ -207,10 +211,8 @@ class SshTargetProvider(_HpcTargetProvider):
 
     async def run_interactively(self, target: Target, job: Job) -> int:
         assert isinstance(target, RemoteTarget)
-        argv, address = (
-            await target.call_for_files("offer_job", job=codec.encode_job(job)),
-            self.settings.target_address,
-        )
+        argv = await target.call_for_files("offer_job", job=codec.encode_job(job))
+        address = self.settings.target_address
         return await self._pool.run_interactively((address.host, address.port), shlex.join(argv))
 
     def open_environment_agent(self) -> AbstractAsyncContextManager[AgentCall]:
@@ -230,7 +232,8 @@ class SshTargetProvider(_HpcTargetProvider):
         from warrener.files.transfers.ssh import AllowedSshDirectory, SshLocation
 
         assert isinstance(target, RemoteTarget)
-        address, access = self.settings.target_address, LocalAccess.from_settings(self.settings)
+        address = self.settings.target_address
+        access = LocalAccess.from_settings(self.settings)
         name = SshLocation(address.host, address.port, "").host_name.lower()
         on_host = [
             root for root in map(AllowedSshDirectory.parse, self.settings.stage_sftp) if root.host.lower() == name
@@ -272,7 +275,8 @@ class SshTargetProvider(_HpcTargetProvider):
         except UnavailableError as error:
             # A slow failure has probably run the login profile on a host that many people share.
             pause_s = min(max(_MIN_RECONNECT_S, 5 * (time.monotonic() - started_s)), _MAX_RECONNECT_S)
-            self.connection_error, self._reconnect_at_s = str(error), time.monotonic() + pause_s
+            self.connection_error = str(error)
+            self._reconnect_at_s = time.monotonic() + pause_s
             raise
         self.connection_error = ""
         return channel

@@ -177,7 +177,9 @@ class KubernetesApi:
 
     async def close(self) -> None:
         """Close all connections."""
-        clients, self._client, self._old_clients = [self._client, *self._old_clients], None, []
+        clients = [self._client, *self._old_clients]
+        self._client = None
+        self._old_clients = []
         for client in filter(None, clients):
             await client.aclose()
 
@@ -216,4 +218,5 @@ class KubernetesApi:
             return  # The file may be in the middle of an update.
         if config != self._config:
             self._old_clients += filter(None, [self._client])  # Its open streams remain valid.
-            self._config, self._client = config, None
+            self._config = config
+            self._client = None

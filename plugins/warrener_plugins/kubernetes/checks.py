@@ -75,7 +75,8 @@ async def check_options(
 
 
 async def _check_storage_secret(api: KubernetesApi, name: str) -> DoctorFinding:
-    subject, keys = "storage_secret", ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+    subject = "storage_secret"
+    keys = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
     remedy = f"set `storage_secret` in `target_config` to a Secret with {' and '.join(keys)}"
     try:
         secret = await api.request_if_exists("GET", f"secrets/{quote(name, safe='')}")

@@ -65,14 +65,19 @@ class PodHost:
         worker_host: The name of the host that has `worker_site`.
     """
 
-    is_local, name = False, "kubernetes"
+    is_local = False
+    name = "kubernetes"
 
     def __init__(
         self, storage: S3Storage, config: KubernetesConfig, *, site: SiteLayout, worker_site: SiteLayout,
         get_report_key: Callable[[AttemptRef], str], worker_host: str = "",
     ) -> None:  # fmt: skip
-        self.site, self._storage, self._config, self._worker_site = site, storage, config, worker_site
-        self._get_report_key, self._worker_host = get_report_key, worker_host
+        self.site = site
+        self._storage = storage
+        self._config = config
+        self._worker_site = worker_site
+        self._get_report_key = get_report_key
+        self._worker_host = worker_host
         self._report_keys: dict[AttemptRef, str] = {}
         """The reports that have been read, which `remove` deletes."""
 
@@ -94,7 +99,8 @@ class PodHost:
         return {}
 
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
-        store, workspace = self.get_store(project), self._get_workspace(ref)
+        store = self.get_store(project)
+        workspace = self._get_workspace(ref)
         if missing := await store.find_missing({e.key for e in (*plan.inputs, *plan.support) if e.kind == "file"}):
             return missing
 
@@ -121,7 +127,8 @@ class PodHost:
         if job.checkpoint is not None:
             message = "a checkpoint would be lost with its Pod; set a shared `volume` in `target_config`"
             raise TaskFailedError(FailureCause.REJECTED, f"{message}, or remove the task's `checkpoint`")
-        record, config = await run_in_thread(self._read_record, ref), self._config
+        record = await run_in_thread(self._read_record, ref)
+        config = self._config
         access = await self._storage.client.get_access(self._storage.url)
         access = replace(access, endpoint=config.storage_endpoint.rstrip("/") or access.endpoint)
         if config.storage_secret or not config.share_credentials:
@@ -133,7 +140,8 @@ class PodHost:
         )
 
     async def collect(self, ref: AttemptRef, project: str) -> CollectedOutputs:
-        store, record = self.get_store(project), await run_in_thread(self._read_record, ref)
+        store = self.get_store(project)
+        record = await run_in_thread(self._read_record, ref)
         report = await self._read_report(ref, store, record)
         if report.error:
             raise TaskFailedError(FailureCause(report.error[0]), report.error[1])
@@ -148,14 +156,16 @@ class PodHost:
 
     async def keep_failed(self, ref: AttemptRef, project: str, tails: Collection[str]) -> FailedOutputs:
         """Download the smallest files of a failed job, and keep them on the worker's host."""
-        store, local = self.get_store(project), self._get_exchange_store(ref)
+        store = self.get_store(project)
+        local = self._get_exchange_store(ref)
         with _fail_during_outage():
             report = await self._read_report(ref, store, await run_in_thread(self._read_record, ref))
             missing = await store.get({entry.key for entry in report.kept}, local, lambda _: None)
 
         def keep() -> FailedOutputs:
             for entry in (entry for entry in report.kept if entry.key not in missing):
-                (path := get_job_dir(self._worker_site, ref, ()) / entry.path).parent.mkdir(parents=True, exist_ok=True)
+                path = get_job_dir(self._worker_site, ref, ()) / entry.path
+                path.parent.mkdir(parents=True, exist_ok=True)
                 local.check_out(entry, path, may_link=False)
             return self._get_workspace(ref).keep_failed(tails)
 
@@ -172,7 +182,8 @@ class PodHost:
             await run_in_thread(self._get_workspace(ref).remove)
 
     async def _read_report(self, ref: AttemptRef, store: ContentStore, record: _Record) -> PodFilesReport:
-        key, local = self._get_report_key(ref), self._get_exchange_store(ref)
+        key = self._get_report_key(ref)
+        local = self._get_exchange_store(ref)
         if not KEY_PATTERN.fullmatch(key):
             raise OSError("the job's Pod has not uploaded them")
         if await store.get([key], local, lambda _: None):
@@ -224,7 +235,8 @@ def parse_report(data: bytes, plan: str) -> PodFilesReport:
         return [*Manifest(entries).validate()]
 
     with suppress(ValueError, TypeError, LookupError, OverflowError, RecursionError):
-        report, outputs = PodFilesReport(*json.loads(data)), None
+        report = PodFilesReport(*json.loads(data))
+        outputs = None
         if report.outputs is not None:
             outputs = CollectedOutputs.from_json(report.outputs)
             outputs = outputs._replace(entries=validate(outputs.entries), discarded=parse_names(outputs.discarded))
@@ -238,7 +250,8 @@ def parse_report(data: bytes, plan: str) -> PodFilesReport:
 async def check_storage(storage: S3Storage, config: KubernetesConfig) -> DoctorFinding:
     """Check that the worker can write, list and delete objects, and that Pods have a chance to reach the server."""
     try:
-        await storage.client.put(url := f"{storage.url}/check", b"")
+        url = f"{storage.url}/check"
+        await storage.client.put(url, b"")
         async for _found in storage.client.list_objects(url):
             pass
         await storage.client.delete([url])

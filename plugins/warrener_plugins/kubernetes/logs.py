@@ -35,8 +35,12 @@ class PodLog:
         self.logged_result: bytes | None = None
         self._file = tempfile.SpooledTemporaryFile(_MAX_MEMORY_BYTES)  # noqa: SIM115 - see `close`
         self._lock = threading.Lock()
-        self._size, self._offsets, self._progress_offset = 0, [0, 0], -1
-        self._index_totals, self._index_positions, self._total = array("Q", [0]), array("Q", [0]), 0
+        self._size = 0
+        self._offsets = [0, 0]
+        self._progress_offset = -1
+        self._index_totals = array("Q", [0])
+        self._index_positions = array("Q", [0])
+        self._total = 0
         """For some blocks, the number of output bytes before them and their position in the file."""
         self._since = ""
 
@@ -45,7 +49,8 @@ class PodLog:
         params: dict[str, Any] = {"container": TASK_CONTAINER, "timestamps": True, "follow": follow}
         if self._since:
             params["sinceTime"] = self._since
-        timeout_s, rest = _FOLLOW_TIMEOUT_S if follow else _FETCH_TIMEOUT_S, b""
+        timeout_s = _FOLLOW_TIMEOUT_S if follow else _FETCH_TIMEOUT_S
+        rest = b""
         async with api.stream(f"pods/{pod}/log", params=params, read_timeout_s=timeout_s) as response:
             async for data in response.aiter_bytes():
                 *lines, rest = (rest[-_MAX_LINE_BYTES:] + data).split(b"\n")
@@ -61,7 +66,8 @@ class PodLog:
             self.logged_result = record.data
         elif record.kind == "progress":
             if record.offset > self._progress_offset:
-                self._progress_offset, self.progress = record.offset, record.data.decode(errors="replace")
+                self._progress_offset = record.offset
+                self.progress = record.data.decode(errors="replace")
         else:
             stream = _STREAMS.index(record.kind)
             for start in range(max(0, self._offsets[stream] - record.offset), len(record.data), _BLOCK_BYTES):
@@ -78,7 +84,8 @@ class PodLog:
 
     def finish(self, report: PodReport) -> None:
         """Record the runner's report, and mark the output that has not arrived as missing."""
-        self.report, self.progress = report, report.progress
+        self.report = report
+        self.progress = report.progress
         for stream, size in enumerate(report.output_bytes):
             if size > self._offsets[stream]:
                 self._append(stream, size, b"")
@@ -111,7 +118,8 @@ class PodLog:
             if self._total - self._index_totals[-1] >= _BLOCK_BYTES:
                 self._index_totals.append(self._total)
                 self._index_positions.append(self._size)
-            self._size, self._total = self._size + written, self._total + len(data)
+            self._size = self._size + written
+            self._total = self._total + len(data)
             self._offsets[stream] = offset + len(data)
 
 
@@ -119,7 +127,9 @@ class PodOutputReader:
     """A `JobOutputReader` for a `PodLog`."""
 
     def __init__(self, log: PodLog) -> None:
-        self._log, self._position, self._offsets = log, 0, [0, 0]
+        self._log = log
+        self._position = 0
+        self._offsets = [0, 0]
 
     def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:
         chunks = []
@@ -128,7 +138,8 @@ class PodOutputReader:
             start = max(0, self._offsets[stream] - offset)
             part = data[start : start + max_bytes]
             chunks.append(JobOutputChunk(_STREAMS[stream], part, max(0, offset - self._offsets[stream])))
-            self._offsets[stream], max_bytes = offset + start + len(part), max_bytes - len(part)
+            self._offsets[stream] = offset + start + len(part)
+            max_bytes = max_bytes - len(part)
             if start + len(part) == len(data):
                 self._position += _HEADER.size + len(data)
         return chunks

@@ -56,15 +56,19 @@ class JobMonitor:
     """
 
     def __init__(self, context: MonitorContext, name: str, job: Manifest | None = None) -> None:
-        self._context, self._api, self._name = context, context.api, name
-        self._job, self._pod = job or {}, Manifest()
+        self._context = context
+        self._api = context.api
+        self._name = name
+        self._job = job or {}
+        self._pod = Manifest()
         self._uid: str = job["metadata"]["uid"] if job else ""
         self.status: JobStatus | None = None
         self.log = PodLog()
         self._changed = asyncio.Event()
         self._follower: asyncio.Task[None] | None = None
         self._stop = ""
-        self._created_s, self._error_since_s = time.monotonic(), math.inf
+        self._created_s = time.monotonic()
+        self._error_since_s = math.inf
         self._start_error: status.StartError | None = None
 
     @property
@@ -142,7 +146,9 @@ class JobMonitor:
         When a Pod's own deadline passes, it keeps its log and its status. But only a kubelet enforces that deadline,
         so a Pod that has not started is removed through the deadline of its Job.
         """
-        job, path, orphan_after_s = self._job, f"jobs/{self._name}", self._context.orphan_after_s
+        job = self._job
+        path = f"jobs/{self._name}"
+        orphan_after_s = self._context.orphan_after_s
         deadline_s = job.get("spec", {}).get("activeDeadlineSeconds")
         if self._stop:
             if job and STOP_ANNOTATION not in job["metadata"].get("annotations", {}):
@@ -166,7 +172,9 @@ class JobMonitor:
             await self._api.request_if_exists("PATCH", path, patch)
 
     async def _get_active_status(self) -> JobActive | JobStatusUnknown:
-        if (outage := status.detect_node_outage(pod := self._pod)) is not None:
+        pod = self._pod
+        outage = status.detect_node_outage(pod)
+        if outage is not None:
             return outage
         if not status.has_pod_started(pod):
             return JobActive("queued", await self._check_wait())
@@ -180,7 +188,9 @@ class JobMonitor:
 
     async def _check_wait(self) -> str:
         """Return why the job is queued, and stop it if it will never start."""
-        now_s, pod, warnings = time.monotonic(), self._pod, list[Manifest]()
+        now_s = time.monotonic()
+        pod = self._pod
+        warnings = list[Manifest]()
         if now_s - self._created_s >= _RECHECK_S:  # Most Pods start sooner.
             warnings = await self._context.warnings.get((pod or self._job)["metadata"]["uid"])
         reason = status.explain_wait(self._job, pod, warnings)
@@ -206,8 +216,10 @@ class JobMonitor:
             await backoff.wait()
 
     async def _finish(self, pod: Manifest) -> JobFinished | JobLost:
-        report, ended = status.read_report(pod), status.get_final_status(self._job, pod, self._stop)
-        backoff, failing_since_s = Backoff(), time.monotonic()
+        report = status.read_report(pod)
+        ended = status.get_final_status(self._job, pod, self._stop)
+        backoff = Backoff()
+        failing_since_s = time.monotonic()
         while status.has_pod_started(pod) and not (report and self.log.is_complete(report)):
             try:
                 await self.log.fetch(self._api, pod["metadata"]["name"])

@@ -114,7 +114,8 @@ def stage_out(values: dict[str, Any], *, may_have_succeeded: bool, may_have_fail
     """
     config = StagingConfig(**values)
     workspace, store = _open(config)
-    report, files = PodFilesReport(config.plan), dict[str, Path]()
+    report = PodFilesReport(config.plan)
+    files = dict[str, Path]()
     if may_have_failed:
         report = _keep_failed(report, workspace, store, files)
     if may_have_succeeded:
@@ -148,13 +149,16 @@ def _keep_failed(
     """Add a failed job's files to a report, and their paths to `files`."""
     with suppress(OSError):
         failed = workspace.keep_failed()
-        report, found = report._replace(written=failed.written, linked=failed.linked), []
+        report = report._replace(written=failed.written, linked=failed.linked)
+        found = []
         for path in filter(Path.is_file, Path(failed.directory).rglob("*")) if failed.directory else ():
-            stats, name = path.stat(), str(path.relative_to(failed.directory))
+            stats = path.stat()
+            name = str(path.relative_to(failed.directory))
             found.append(Entry(name, "file", stats.st_mode & 0o777 | 0o400, stats.st_mtime_ns, stats.st_size))
         kept = []
         for entry in select_smallest(found):
-            with suppress(OSError), open_regular_file(path := Path(failed.directory, entry.path)) as file:
+            path = Path(failed.directory, entry.path)
+            with suppress(OSError), open_regular_file(path) as file:
                 kept.append(entry._replace(digest=store.digests.get_digest(file.fileno(), is_final=True)))
                 files[kept[-1].key] = path
         report = report._replace(kept=kept)

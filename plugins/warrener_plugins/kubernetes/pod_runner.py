@@ -65,7 +65,8 @@ class PodLogWriter(runner.JobOutputRecorder):
     """
 
     def __init__(self, max_log_bytes: int, redactor: SecretRedactor | None) -> None:
-        self.output_bytes, self.log_bytes = [0, 0], 0
+        self.output_bytes = [0, 0]
+        self.log_bytes = 0
         self._head_bytes = max_log_bytes // 2
         self._max_tail_bytes = min(max_log_bytes - self._head_bytes, _MAX_TAIL_BYTES)
         self._tail: deque[tuple[int, int, bytes]] = deque()
@@ -89,7 +90,8 @@ class PodLogWriter(runner.JobOutputRecorder):
             runner.write_all(1, line)
 
     def _add(self, stream: int, data: bytes) -> None:
-        offset, head = self.output_bytes[stream], data[: max(0, self._head_bytes - sum(self.output_bytes))]
+        offset = self.output_bytes[stream]
+        head = data[: max(0, self._head_bytes - sum(self.output_bytes))]
         self.output_bytes[stream] += len(data)
         self._write_output(stream, offset, head)
         if rest := data[len(head) :]:
@@ -125,12 +127,14 @@ class PodJobRunner(runner.JobRunner):
     def __init__(self, job: dict[str, Any], image_env: dict[bytes, bytes], wakeup: int) -> None:
         secrets = [os.fsencode(f"{name}={value}") for name, value in job["secrets"].items()]
         super().__init__(runner.parse_spec(os.fsencode(job["spec"])), secrets, wakeup)
-        self._job, self._env = job, image_env | self._env
+        self._job = job
+        self._env = image_env | self._env
         self._redactor = SecretRedactor(job["secrets"].values())
         self._log = PodLogWriter(self._max_log_bytes, self._redactor if secrets else None)
         self._recorder = self._log
         self._stop_poll_interval_s = _PROGRESS_INTERVAL_S
-        self._progress, self._progress_count = "", 0
+        self._progress = ""
+        self._progress_count = 0
         self._files_key = ""
         self._usage.include_container()
 
@@ -241,7 +245,8 @@ class PodJobRunner(runner.JobRunner):
         except OSError:
             return
         if lines and (line := self._redactor.redact_text(lines[-1].decode(errors="replace"))) != self._progress:
-            self._progress, self._progress_count = line, self._progress_count + 1
+            self._progress = line
+            self._progress_count = self._progress_count + 1
             self._log.write_record("progress", self._progress_count, line.encode())
 
     def _read_result(self) -> bytes:
@@ -265,14 +270,16 @@ class PodJobRunner(runner.JobRunner):
         for step in report.get("parts", ()):
             step[2] = self._shorten(step[2], _MAX_SHORT_TEXT_BYTES)
         report["progress"] = self._shorten(self._progress, _MAX_SHORT_TEXT_BYTES)
-        report["output_bytes"], report["files"] = self._log.output_bytes, self._files_key
+        report["output_bytes"] = self._log.output_bytes
+        report["files"] = self._files_key
         try:
             result = self._read_result()
         except FileNotFoundError:
             return json.dumps(report)
         except OSError as error:
             return json.dumps(report | {"result_error": error.strerror})
-        if len(message := json.dumps(report | {"result": result.decode("latin-1")})) <= _MAX_MESSAGE_BYTES:
+        message = json.dumps(report | {"result": result.decode("latin-1")})
+        if len(message) <= _MAX_MESSAGE_BYTES:
             return message
         self._log.write_record("result", 0, result)
         if self._log.log_bytes >= _MIN_ROTATED_BYTES and not _is_terminating():

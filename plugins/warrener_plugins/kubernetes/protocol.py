@@ -254,8 +254,10 @@ def parse_report(exit_code: int, message: str) -> PodReport | None:
         if not all(0 <= size < 2**63 for size in (stdout_bytes, stderr_bytes)):  # An image can subvert the runner.
             return None
         result = report["result"].encode("latin-1") if "result" in report else None
-        crc, error = report.get("result_crc"), report.get("result_error")
-        sizes, files_key = (stdout_bytes, stderr_bytes), str(report.get("files", ""))
+        crc = report.get("result_crc")
+        error = report.get("result_error")
+        sizes = (stdout_bytes, stderr_bytes)
+        files_key = str(report.get("files", ""))
         return PodReport(ended, str(report["progress"]), sizes, result, crc, error, files_key)
     except (ValueError, KeyError, TypeError, AttributeError, OverflowError):
         return None

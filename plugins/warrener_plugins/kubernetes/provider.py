@@ -136,7 +136,8 @@ class KubernetesTargetProvider(TargetProvider):
     @classmethod
     def resolve_settings(cls, settings: Settings) -> Settings:
         provider = cls(settings, WorkerName("job"))
-        api, config = provider.api, json.loads(settings.target_config)
+        api = provider.api
+        config = json.loads(settings.target_config)
         config |= {"kubeconfig": api.kubeconfig, "context": api.context}
         # The names that some clouds give to contexts do not fit into a URL.
         host = api.context if re.fullmatch(r"\w[\w.-]*", api.context, re.ASCII) else ""

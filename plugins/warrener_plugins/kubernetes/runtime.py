@@ -58,7 +58,8 @@ def build_runtime(directory: Path) -> None:
         OSError: If a file cannot be copied.
         subprocess.CalledProcessError: If the runner cannot be imported.
     """
-    base, staging = directory / "base", directory / "staging"
+    base = directory / "base"
+    staging = directory / "staging"
     modules = _list_modules(_BASE_MODULES)
     _copy_binary(Path(sys.executable), base / "python")
     libraries = _build_layer(base, modules, ())

@@ -146,7 +146,8 @@ def get_final_status(job: Manifest, pod: Manifest, stop: str) -> JobFinished | J
         pod: The last known state of its Pod, or an empty dictionary.
         stop: Why a worker has stopped the job, as in `STOP_ANNOTATION`, or an empty string.
     """
-    report, state = read_report(pod), get_container_state(pod).get("terminated", {})
+    report = read_report(pod)
+    state = get_container_state(pod).get("terminated", {})
     if report is not None and not report.is_terminated:  # What has happened to the Pod since then does not matter.
         ended = report.get_status()
         is_oom = state.get("reason") == "OOMKilled"
@@ -162,7 +163,8 @@ def get_final_status(job: Manifest, pod: Manifest, stop: str) -> JobFinished | J
 
 def _explain_interruption(job: Manifest, pod: Manifest, killed: JobFinished) -> JobFinished | JobLost | None:  # noqa: PLR0911
     """Return the outcome of a job whose Pod the cluster or a person has stopped."""
-    status, failure = pod.get("status", {}), get_condition(job, "Failed", "FailureTarget")
+    status = pod.get("status", {})
+    failure = get_condition(job, "Failed", "FailureTarget")
     if status.get("reason") == "Evicted" and _OWN_DISK_USAGE.search(status.get("message", "")):
         return replace(killed, error=f"it used too much disk space ({_quote(status)}); request more `disk`")
     if status.get("reason") == "DeadlineExceeded":
@@ -189,7 +191,8 @@ def _explain_container_end(pod: Manifest, killed: JobFinished) -> JobFinished | 
     """Return the outcome of a job one of whose containers has ended without the runner's normal report."""
     setup = get_container_state(pod, SETUP_CONTAINER).get("terminated", {})
     state = setup if setup.get("exitCode") else get_container_state(pod).get("terminated", {})
-    name, reason = "init container" if state is setup else "container", state.get("reason")
+    name = "init container" if state is setup else "container"
+    reason = state.get("reason")
     if reason == "OOMKilled":
         return replace(killed, out_of_memory=True)
     if reason in ("Unknown", "ContainerStatusUnknown") or read_report(pod) is not None:
@@ -213,7 +216,8 @@ def _reject(error: str) -> JobFinished:
 
 
 def _get_duration_s(state: Manifest) -> float:
-    start, end = state.get("startedAt"), state.get("finishedAt")
+    start = state.get("startedAt")
+    end = state.get("finishedAt")
     if not start or not end or start.startswith("1970"):
         return 0.0
     return max(0.0, (datetime.fromisoformat(end) - datetime.fromisoformat(start)).total_seconds())

@@ -87,7 +87,10 @@ class KubernetesTarget:
         site_dir: Path,
         lease_dir: FailoverLeaseDirectory,
     ) -> None:
-        self._api, self._config, self._owner, self._lease_dir = api, config, owner, lease_dir
+        self._api = api
+        self._config = config
+        self._owner = owner
+        self._lease_dir = lease_dir
         self.volume_path = Path(config.volume_path or (config.volume or {}).get("hostPath", {}).get("path", site_dir))
         self._selector = f"{OWNER_LABEL}={owner}"
         self._context = MonitorContext(
@@ -182,7 +185,8 @@ class KubernetesTarget:
         if self._probe_error:
             await self._probe()
         while True:
-            changed, statuses = self._changed, self._get_statuses(monitors)
+            changed = self._changed
+            statuses = self._get_statuses(monitors)
             is_known = self._get_error() or all(monitor.status is not None for monitor in monitors.values())
             left_s = started_s + (timeout_s if is_known else _FIRST_STATUS_WAIT_S) - now_s()
             if is_known and any(map(_has_ended, statuses.values())):
@@ -291,7 +295,8 @@ class KubernetesTarget:
         await asyncio.gather(*tasks, return_exceptions=True)
         for monitor, _ in self._monitors.values():
             monitor.log.close()
-        self._watches, self._monitors = [], {}
+        self._watches = []
+        self._monitors = {}
 
     async def _delete(self, ref: AttemptRef) -> None:
         path = f"jobs/{manifests.get_job_name(self._owner, ref)}"

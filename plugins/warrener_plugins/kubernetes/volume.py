@@ -47,7 +47,8 @@ def _list_mounts(job: Job) -> list[ContainerMount]:
     mounts = sorted(dict.fromkeys(mounts), key=lambda mount: not mount.is_writable)
     wanted: dict[Path, ContainerMount] = {}
     for mount in mounts:
-        path, source = Path(mount.path), Path(mount.source)
+        path = Path(mount.path)
+        source = Path(mount.source)
         is_plain_file = path == source and path.is_file() and not path.is_symlink()
         # A directory above the run directory would expose the whole site.
         if len(mounts) > _MAX_MOUNTS and is_plain_file and path.parent not in run_dir.parents:

@@ -42,7 +42,10 @@ class ObjectWatch:
     """
 
     def __init__(self, api: KubernetesApi, kind: str, selector: str, on_change: Callable[[Manifest], None]) -> None:
-        self._api, self._kind, self._selector, self._on_change = api, kind, selector, on_change
+        self._api = api
+        self._kind = kind
+        self._selector = selector
+        self._on_change = on_change
         self._objects: dict[str, dict[str, Manifest]] = {}
         self.error = ""
         self.has_listed = asyncio.Event()
@@ -112,7 +115,9 @@ class WarningEvents:
     """The namespace's warning events. All waiting jobs share one request every few seconds."""
 
     def __init__(self, api: KubernetesApi) -> None:
-        self._api, self._lock, self._expires_s = api, asyncio.Lock(), 0.0
+        self._api = api
+        self._lock = asyncio.Lock()
+        self._expires_s = 0.0
         self._events: dict[str, list[Manifest]] = {}
 
     async def get(self, uid: str) -> list[Manifest]:

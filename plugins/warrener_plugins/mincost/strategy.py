@@ -105,7 +105,8 @@ class _PlacementFlowNetwork:
     """
 
     def __init__(self, groups: Sequence[IdenticalTaskGroup], numbers: Collection[int], capacity: FreeCapacity) -> None:
-        self._capacity, self._sink = capacity, len(capacity.free)
+        self._capacity = capacity
+        self._sink = len(capacity.free)
         self._first_hub = self._sink + 1 + len(groups)
         self._hubs: dict[tuple[EquivalentNodeGroup, ResourceVector], int] = {}
         self._supplies: dict[int, int] = {}
@@ -119,7 +120,10 @@ class _PlacementFlowNetwork:
             self._add(self._sink + 1 + k, groups[k])
 
     def _add(self, node: int, group: IdenticalTaskGroup) -> None:
-        (candidate, tasks, unplaced_ms), arcs, hubs, capacity = group, self._arcs, self._hubs, self._capacity
+        (candidate, tasks, unplaced_ms) = group
+        arcs = self._arcs
+        hubs = self._hubs
+        capacity = self._capacity
         self._supplies[node] = tasks
         arcs.append((node, self._sink, tasks, unplaced_ms))
         for cost, cohort in capacity.cost_table.get_costs(candidate):
@@ -139,13 +143,15 @@ class _PlacementFlowNetwork:
 
     def solve(self) -> Iterator[tuple[int, int, int, int]]:
         """Yield (group, node, task count, cost) for each assignment, or nothing if the costs would overflow."""
-        nodes, hub_flows = self._capacity.cost_table.nodes, dict[int, list[list[int]]]()
+        nodes = self._capacity.cost_table.nodes
+        hub_flows = dict[int, list[list[int]]]()
         # The arcs out of a hub come before the arcs into it.
         for (tail, head, _, cost), flow in self._compute_flows():
             if tail >= self._first_hub:
                 hub_flows.setdefault(tail, []).append([head, flow])
             elif head != self._sink:
-                paths, remaining = hub_flows[head] if head > self._sink else [[head, flow]], flow
+                paths = hub_flows[head] if head > self._sink else [[head, flow]]
+                remaining = flow
                 while remaining:
                     n, available = paths.pop()
                     if available > remaining:
@@ -182,8 +188,11 @@ class _BranchAndBoundPlacer:
         min_costs_ms: Sequence[int],
         incumbent: PlacementSolution,
     ) -> None:
-        self.best, self._groups, self._min_costs_ms = incumbent, groups, min_costs_ms
-        self._capacity, self._steps = FreeCapacity(cost_table), _MAX_SEARCH_STEPS
+        self.best = incumbent
+        self._groups = groups
+        self._min_costs_ms = min_costs_ms
+        self._capacity = FreeCapacity(cost_table)
+        self._steps = _MAX_SEARCH_STEPS
         self._choices = [self._list_cheapest_nodes(group.candidate) for group in groups]
         tasks = [k for k, group in enumerate(groups) for _ in range(group.tasks)]
         self._explore(tasks, [], sum(min_costs_ms[k] for k in tasks))
@@ -210,7 +219,8 @@ class _BranchAndBoundPlacer:
             self.best = PlacementSolution(chosen, bound_ms, "search")
             return
         self._steps -= 1
-        k, others_ms = tasks[0], bound_ms - self._min_costs_ms[tasks[0]]
+        k = tasks[0]
+        others_ms = bound_ms - self._min_costs_ms[tasks[0]]
         candidate = self._groups[k].candidate
         for cost, n in self._choices[k]:
             if others_ms + cost < self.best.cost_ms and self._capacity.count_fitting(candidate, n):

@@ -35,7 +35,8 @@ from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 _SECRET_NAME_PATTERN = re.compile(
     r"(?i)(?:password|passwd|secret|token|authorization|credentials?|(?:api|access|private|secret).?key)\Z"
 )
-_MIN_SECRET_CHARS, _MAX_SECRETS = 4, 1_000
+_MIN_SECRET_CHARS = 4
+_MAX_SECRETS = 1_000
 _NAME_SUFFIX_CHARS = 20
 _DECLARATION_KEYS = ("tasks", "finally", "workflows", "params")
 
@@ -97,7 +98,9 @@ RECORD_LIMITS = {
     "derivations": 20_000,
     "files": 20_000,
 }
-_MAX_TEXT_CHARS, _MAX_SPEC_CHARS, _MAX_DEFINITION_CHARS = 2_000, 16 * 1024, 1024 * 1024
+_MAX_TEXT_CHARS = 2_000
+_MAX_SPEC_CHARS = 16 * 1024
+_MAX_DEFINITION_CHARS = 1024 * 1024
 _BATCH_SIZE = 50
 _MANIFESTS_PER_REQUEST = 100
 
@@ -146,8 +149,11 @@ class RunProvenance:
     """
 
     def __init__(self, tx: Transaction, run: RunRow) -> None:
-        self._tx, self._redactor, self._remaining = tx, SecretNameRedactor(), dict(RECORD_LIMITS)
-        self.run, self.omitted = run, set[str]()
+        self._tx = tx
+        self._redactor = SecretNameRedactor()
+        self._remaining = dict(RECORD_LIMITS)
+        self.run = run
+        self.omitted = set[str]()
         self.params: dict[str, Json] = self._redactor.redact_value(json.loads(run.params))
         self.definition = hide_webhook_paths(self._load_definition())
         self.attempts: list[ProvenanceActivity] = []
@@ -188,7 +194,8 @@ class RunProvenance:
                 if response.error or response.tasks:
                     self.omitted.add("the files whose lists are no longer stored")
                 listed = [f for f in response.files if not f.path.startswith(f"{VALUES_DIR}/") and f.task < len(page)]
-                for file in (kept := self._apply_limit("files", listed)):
+                kept = self._apply_limit("files", listed)
+                for file in kept:
                     path = self._redactor.redact_text(file.path)
                     self.files[page[file.task]].append(ProvenanceFile(path, file.size_bytes, file.digest))
                 if len(kept) < len(listed):
@@ -224,7 +231,8 @@ class RunProvenance:
         built: dict[str, str] = {}
         for start in range(0, len(listed), _BATCH_SIZE):  # Load in batches, because specs and outputs can be large.
             for _, row in sorted(tasks.load([item.ref for item in listed[start : start + _BATCH_SIZE]]).items()):
-                step, spec = names.get(row.parent, row.name), json.loads(row.spec)
+                step = names.get(row.parent, row.name)
+                spec = json.loads(row.spec)
                 spec = spec.get("template", {}) if row.templated else spec  # The other fields contain tokens.
                 spec_text = self._format_spec(row, spec)
                 if row.kind == TaskKind.ENV and isinstance(output := json.loads(row.output or "null"), dict):

@@ -14,7 +14,8 @@ _PROV_FIELDS = ("label", "startTime", "endTime", "location", "value")
 
 def build_prov_json(facts: RunProvenance) -> dict[str, Json]:
     """Build the PROV-JSON document for a run."""
-    prov, row = _ProvJsonBuilder(), facts.run
+    prov = _ProvJsonBuilder()
+    row = facts.run
     run = prov.add_activity(
         facts.run_activity,
         incomplete=facts.omission_note,

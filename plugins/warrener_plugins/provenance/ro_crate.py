@@ -50,7 +50,8 @@ def build_ro_crate(facts: RunProvenance, now: datetime) -> dict[str, Json]:
 
 class _RoCrateBuilder:
     def __init__(self, facts: RunProvenance) -> None:
-        self._facts, self._release = facts, version("warrener")
+        self._facts = facts
+        self._release = version("warrener")
         self.entities: dict[str, Json] = {}
         self._sources: dict[int, list[Json]] = defaultdict(list)
         for produced, read in facts.derivations:
@@ -68,7 +69,8 @@ class _RoCrateBuilder:
 
         Return references to the entities that describe the run, its scheduling and its attempts.
         """
-        facts, add = self._facts, self.add
+        facts = self._facts
+        add = self.add
         source = {"url": _WORKFLOW_FILE, "version": facts.run.digest}
         tools = {
             name: add(f"#program/{name}", "SoftwareApplication", name=name, description=description, **source)
@@ -104,7 +106,8 @@ class _RoCrateBuilder:
         return {"name": "Warrener", "version": self._release, "url": f"pkg:generic/warrener@{self._release}"}
 
     def _add_workflow(self, **parts: Json) -> Json:
-        run, definition = self._facts.run, self._facts.definition
+        run = self._facts.run
+        definition = self._facts.definition
         if code := definition.get("code"):
             parts["isBasedOn"] = self.add(
                 "#code", "CreativeWork", name=code.get("source") or "code", identifier=code["digest"]
@@ -117,7 +120,8 @@ class _RoCrateBuilder:
         )  # fmt: skip
 
     def _add_attempts(self, tools: dict[str, Json]) -> dict[str, list[Json]]:
-        produced, found = defaultdict(list), defaultdict(list)
+        produced = defaultdict(list)
+        found = defaultdict(list)
         for row in self._facts.produced:
             produced[get_producer_id(row)].append(self._add_version(row))
         for attempt in self._facts.attempts:

@@ -29,7 +29,8 @@ async def get_provenance(run: RunIdParam, gateway: GatewayDep, form: _FormatPara
     from warrener_plugins.provenance.prov_json import build_prov_json
     from warrener_plugins.provenance.ro_crate import build_ro_crate
 
-    facts, now = await gateway.read(lambda tx: RunProvenance(tx, find_run(tx, run))), gateway.clock.now()
+    facts = await gateway.read(lambda tx: RunProvenance(tx, find_run(tx, run)))
+    now = gateway.clock.now()
     await facts.read_files(SiteFileClient(gateway, facts.run.project))
     return await asyncio.to_thread(
         lambda: JSONResponse(build_ro_crate(facts, now) if form == "ro-crate" else build_prov_json(facts))

@@ -223,7 +223,8 @@ class _BucketConnection:
         if self._api is None:
             import botocore.session
 
-            session, access = botocore.session.Session(), self.access
+            session = botocore.session.Session()
+            access = self.access
             if access.access_key_id:
                 session.set_credentials(access.access_key_id, access.secret_access_key, access.token)
                 self._credentials = session.get_credentials()
@@ -273,7 +274,9 @@ class S3Client(AsyncCloseable):
         resume_delays_s: Sequence[float] = RESUME_DELAYS_S,
     ) -> None:
         require_extra("s3", "S3", "obstore", *([] if access else ["botocore"]))
-        self._access, self._retry_delays_s, self._resume_delays_s = access, retry_delays_s, resume_delays_s
+        self._access = access
+        self._retry_delays_s = retry_delays_s
+        self._resume_delays_s = resume_delays_s
         self._connections: dict[str, _BucketConnection] = {}
         self._lock = asyncio.Lock()
 
@@ -295,7 +298,8 @@ class S3Client(AsyncCloseable):
                 if "status code: 4" not in str(error):
                     raise
                 result = await connection.reader.get_async(key)  # Only the response to a GET has the reason.
-            meta, digest = result.meta, result.attributes.get(_DIGEST_FIELD, "")
+            meta = result.meta
+            digest = result.attributes.get(_DIGEST_FIELD, "")
             sha256 = digest if re.fullmatch(r"[0-9a-f]{64}", digest) else None
             return S3Object(url, meta["size"], int(meta["last_modified"].timestamp()), meta["e_tag"] or "", sha256)
 
@@ -390,7 +394,8 @@ class S3Client(AsyncCloseable):
         The object is written only if it has the given size and digest. An object larger than `PART_BYTES` gets its
         digest as metadata only if `sha256` is given, because the metadata is sent first.
         """
-        digest, total_bytes = hashlib.sha256(), 0
+        digest = hashlib.sha256()
+        total_bytes = 0
 
         async def verify() -> AsyncGenerator[bytes]:
             nonlocal total_bytes
@@ -435,10 +440,12 @@ class S3Client(AsyncCloseable):
             while first:
                 yield first.pop(0)
             while not is_cancelled:
-                await asyncio.wait([reading := asyncio.ensure_future(anext(rest, None))])
+                reading = asyncio.ensure_future(anext(rest, None))
+                await asyncio.wait([reading])
                 if reading.cancelled():
                     break
-                if isinstance(error := reading.exception(), Exception):
+                error = reading.exception()
+                if isinstance(error, Exception):
                     source_error = error
                     break
                 if (chunk := reading.result()) is None:
@@ -490,10 +497,8 @@ class S3Client(AsyncCloseable):
     ) -> T:
         """Make a request. Repeat it after transient failures, and once with reloaded credentials after a refusal."""
         bucket, key = _split_url_for(verb, url)
-        pending_s, may_reload = (
-            deque(self._retry_delays_s if delays_s is None else delays_s),
-            bucket in self._connections,
-        )
+        pending_s = deque(self._retry_delays_s if delays_s is None else delays_s)
+        may_reload = bucket in self._connections
         while True:
             connection = None
             try:
@@ -558,8 +563,10 @@ def _split_url_for(verb: str, url: str) -> tuple[str, str]:
 
 def _parse_error(error: Exception) -> tuple[int | None, str, str]:
     """Return the HTTP status, the S3 error code and the message of an exception from either library."""
-    if isinstance(response := getattr(error, "response", None), dict):
-        status, fields = response["ResponseMetadata"]["HTTPStatusCode"], response.get("Error", {})
+    response = getattr(error, "response", None)
+    if isinstance(response, dict):
+        status = response["ResponseMetadata"]["HTTPStatusCode"]
+        fields = response.get("Error", {})
     else:
         text, _, details = str(error).partition("\n\nDebug source")
         fields = dict(re.findall(r"<(Code|Message)>([^<]{0,300})", text))
@@ -583,24 +590,30 @@ def _translate_error(error: Exception, action: str, connection: _BucketConnectio
         reason = f"{message}; check AWS_ENDPOINT_URL, and set AWS_CA_BUNDLE for a private certificate authority"
     elif is_cut and connection and connection.access.uses_workload_identity and "/latest/api/token" in str(error):
         # obstore asks the instance metadata service only if it has found no other identity.
-        kind, reason = S3AccessError, f"there are no keys and no workload identity; {_CREDENTIALS_ADVICE}"
+        kind = S3AccessError
+        reason = f"there are no keys and no workload identity; {_CREDENTIALS_ADVICE}"
     elif status == HTTPStatus.INSUFFICIENT_STORAGE or code.endswith("QuotaExceeded"):
-        kind, reason = S3UnavailableError, f"the bucket is full ({message}); free some space, or raise its quota"
+        kind = S3UnavailableError
+        reason = f"the bucket is full ({message}); free some space, or raise its quota"
     elif is_cut or status in (408, 429, 500, 502, 503, 504) or code in _TRANSIENT_CODES:
         kind = S3UnavailableError
         reason = f"{server} is unavailable ({explain_connection_error(message)}); check it and AWS_ENDPOINT_URL"
     elif connection is None or "BotoCoreError" in classes:
-        kind, reason = S3AccessError, f"the AWS configuration is unusable ({message}); {_CREDENTIALS_ADVICE}"
+        kind = S3AccessError
+        reason = f"the AWS configuration is unusable ({message}); {_CREDENTIALS_ADVICE}"
     elif code == "NoSuchBucket":
         kind = S3MissingBucketError
         reason = f"{server} has no such bucket ({message}); create it, or check its name and AWS_ENDPOINT_URL"
     elif isinstance(error, obstore.PreconditionError) or code == "InvalidRange":
-        kind, reason = S3ConflictError, f"the object has been written in the meantime ({message}); try again"
+        kind = S3ConflictError
+        reason = f"the object has been written in the meantime ({message}); try again"
     elif isinstance(error, FileNotFoundError) and code != "NoSuchUpload":
-        kind, reason = S3NotFoundError, f"there is no such file ({message})"
+        kind = S3NotFoundError
+        reason = f"there is no such file ({message})"
     elif status in (401, 403) or code in _TOKEN_CODES:
         advice = _get_access_advice(connection.access, code)
-        kind, reason = S3AccessError, f"{server} refused access ({message}); {advice}"
+        kind = S3AccessError
+        reason = f"{server} refused access ({message}); {advice}"
     else:
         reason = f"{server} rejected the request ({message})"
     return kind(f"{action}: {reason}")

@@ -119,7 +119,9 @@ class BucketStore:
     """The contents of one project in a bucket. It implements `ContentStore`."""
 
     def __init__(self, storage: S3Storage, project: str) -> None:
-        self.name, self._storage, self._client = storage.url, storage, storage.client
+        self.name = storage.url
+        self._storage = storage
+        self._client = storage.client
         self._prefix = f"{storage.url}/store/{project}/"
 
     def get_url(self, key: str) -> str:
@@ -132,7 +134,9 @@ class BucketStore:
         return await self._select_missing(self._has, keys)
 
     async def _has(self, key: str) -> bool:
-        if (found := await self._client.stat(url := self.get_url(key))) is None:
+        url = self.get_url(key)
+        found = await self._client.stat(url)
+        if found is None:
             return False
         if time.time() - found.mtime_s > _MAX_UNMARKED_AGE_S:
             await self._client.put(url + _USED_SUFFIX, b"")
@@ -157,7 +161,8 @@ class BucketStore:
                 if not chunk:
                     raise DigestMismatchError(f"{path} changed while it was copied")
                 yield chunk
-                progress.set(offset := offset + len(chunk))
+                offset = offset + len(chunk)
+                progress.set(offset)
 
         async with self._storage.get_limit((await run_in_thread(path.lstat)).st_size):
             with open_regular_file(path) as file:
@@ -179,7 +184,9 @@ class BucketStore:
         return await self._select_missing(get, keys)
 
     async def _get(self, key: str, into: DirectoryStore, progress: _Progress) -> bool:
-        url, was_damaged, replacements = self.get_url(key), False, 0
+        url = self.get_url(key)
+        was_damaged = False
+        replacements = 0
         while True:
             try:
                 source = await self._client.head(url)
@@ -243,7 +250,8 @@ class _Progress:
     """Reports the progress of one file, without counting again what a repeated transfer has sent before."""
 
     def __init__(self, report: ProgressReporter) -> None:
-        self._report, self._done_bytes = report, 0
+        self._report = report
+        self._done_bytes = 0
 
     def set(self, offset: int) -> None:
         if offset > self._done_bytes:

@@ -57,7 +57,9 @@ class S3Transfer(ObjectStoreTransfer):
     """
 
     def __init__(self, client: S3Client, roots: Sequence[str] | None, storage: str = "") -> None:
-        self._client, self._roots, self._storage = client, roots, storage
+        self._client = client
+        self._roots = roots
+        self._storage = storage
 
     @classmethod
     def from_context(cls, context: TransferContext) -> Self:
@@ -143,13 +145,15 @@ class S3Transfer(ObjectStoreTransfer):
             try:
                 found = await self._client.stat(directory + path) if may_read else None
             except (S3AccessError, S3MissingBucketError):  # Writing may be permitted, or else reports the problem.
-                found, may_read = None, False
+                found = None
+                may_read = False
             return (found.sha256 or "") if found else None
 
         return await map_concurrently(get_checksum, paths, _CONCURRENT_REQUESTS)
 
     async def build_manifest(self, location: str) -> DirectoryManifest:
-        directory, matches = get_base_dir(location), await self._match(location)
+        directory = get_base_dir(location)
+        matches = await self._match(location)
         wanted = [match for match in matches if match.url.endswith("/") == location.endswith("/")]
         files = await self._expand(wanted, location, directory)
         if not files and "*" in location:
@@ -169,7 +173,8 @@ class S3Transfer(ObjectStoreTransfer):
         self._check_access(pattern)
         if "*" not in pattern:
             return await self._find(pattern)
-        base, budget = get_base_dir(pattern), iter(range(MAX_ENTRIES))
+        base = get_base_dir(pattern)
+        budget = iter(range(MAX_ENTRIES))
 
         async def match_name(name: str, directory: str) -> list[S3Object]:
             entries = await self._list(directory + name.partition("*")[0], pattern, budget, recursive=False)

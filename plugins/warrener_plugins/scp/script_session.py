@@ -44,7 +44,8 @@ class SshScriptSession:
     """
 
     def __init__(self, process: SshSession, host: SshHost) -> None:
-        self._process, self._name = process, host[0]
+        self._process = process
+        self._name = host[0]
         self.marker = secrets.token_hex(16)
 
     async def send_values(self, *values: object) -> None:
@@ -81,7 +82,8 @@ class SshScriptSession:
                 return await self._process.stdout.readexactly(size_bytes)
 
     async def _read_reply(self) -> str:
-        remaining_bytes, last = MAX_BANNER_BYTES, ""
+        remaining_bytes = MAX_BANNER_BYTES
+        last = ""
         while True:
             try:
                 line = await self._process.stdout.readline()

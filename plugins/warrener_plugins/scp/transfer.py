@@ -82,7 +82,8 @@ class ScpTransfer(WritableTransfer):
     async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
         async with self._open_script(location, f"cannot stage {location}", writing=False) as session:
             file_stat = await session.expect_reply(r"(\d{1,18}) ([0-7]{1,4}) (-?\d{1,12})")
-            size_bytes, mode = int(file_stat[1]), int(file_stat[2], 8) & 0o777 | 0o600
+            size_bytes = int(file_stat[1])
+            mode = int(file_stat[2], 8) & 0o777 | 0o600
             mtime_s = min(max(0, int(file_stat[3])), 2**32 - 1)  # SFTP cannot represent times outside this range.
             chunks = partial(_iter_chunks, session, size_bytes)
             yield TransferSourceFile(location, chunks, size_bytes, mode=mode, mtime_s=mtime_s, seekable=False)
@@ -142,7 +143,8 @@ async def _upload_chunks(source: TransferSourceFile, session: SshScriptSession) 
 
     Each chunk is preceded by its size, and a size of zero marks the end.
     """
-    size_bytes, digest = 0, hashlib.sha256()
+    size_bytes = 0
+    digest = hashlib.sha256()
     async for chunk in source.read(0):
         if chunk:
             await run_in_thread(digest.update, chunk)

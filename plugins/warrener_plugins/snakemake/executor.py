@@ -26,7 +26,8 @@ from snakemake_interface_executor_plugins.executors.base import SubmittedJobInfo
 from snakemake_interface_executor_plugins.executors.remote import RemoteExecutor
 from snakemake_interface_executor_plugins.settings import CommonSettings, ExecutorSettingsBase
 
-_MIN_POLL_S, _MAX_POLL_S = 0.2, 2.0
+_MIN_POLL_S = 0.2
+_MAX_POLL_S = 2.0
 _OptionalText = Optional[str]  # noqa: UP045 - Snakemake's argument parser does not understand `str | None`
 
 
@@ -81,7 +82,9 @@ class Executor(RemoteExecutor):
             profile=settings.profile,
             slots=workflow.resource_settings.nodes,
         )
-        self._namer, self._wakeup, self._last_change_s = TaskNamer(), threading.Event(), time.monotonic()
+        self._namer = TaskNamer()
+        self._wakeup = threading.Event()
+        self._last_change_s = time.monotonic()
         self._reporter = ThreadPoolExecutor(1)
         atexit.register(self._invocation.close)  # Snakemake does not call `shutdown` if there is nothing to do.
         self._call(self._invocation.stop_abandoned_runs)  # Local rules must not overlap with their jobs either.

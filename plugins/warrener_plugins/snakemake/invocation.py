@@ -58,7 +58,9 @@ class Invocation:
         """Prepare an invocation in Snakemake's working directory. The `options` are those of `connect`."""
         self.run = ""
         self.envvars_file: Path | None = None
-        self._directory, self._logger, self._lease_s = directory, logger, lease_s
+        self._directory = directory
+        self._logger = logger
+        self._lease_s = lease_s
         self._options = options | {"slots": slots and min(slots, _MAX_SLOTS)}
         self._state_dir = directory / ".snakemake/warrener"
         self._locks = FollowerLocks(self._state_dir / "locks", "snakemake", is_own_state=False)
@@ -130,7 +132,8 @@ class Invocation:
         On this machine, two rules of Snakemake's local execution apply: threads are reduced to the number of cores, and
         `--jobs N` runs N single-threaded jobs at once, even on fewer cores. `--jobs unlimited` runs one job per core.
         """
-        threads, cores = max(threads, 1), system.count_cpus()
+        threads = max(threads, 1)
+        cores = system.count_cpus()
         if self._connection.state_dir is None or self._connection.target != LOCAL_TARGET:
             return threads
         if threads == 1 and cores < (self._options["slots"] or 0) < _MAX_SLOTS:

@@ -82,7 +82,9 @@ def run_engine(state: Path, roots: Sequence[Path], stubs: Stubs) -> Iterator[tup
         slots=max(_MIN_SLOTS, os.cpu_count() or 1), load_throttle=False, keep_jobs=True,
         cpus=100_000, memory="1000TiB",  # A job that is meant for a larger host must not wait for one.
     )  # fmt: skip
-    started, stop, ended = Future[None](), Future[None](), Future[None]()
+    started = Future[None]()
+    stop = Future[None]()
+    ended = Future[None]()
 
     def main() -> None:
         _IS_ENGINE.set(True)
@@ -175,7 +177,8 @@ async def _start(group: asyncio.TaskGroup, services: Sequence[_Service]) -> list
 
 
 async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
-    site, access = get_site(settings), LocalAccess.from_settings(settings)
+    site = get_site(settings)
+    access = LocalAccess.from_settings(settings)
     urls = UrlInputFetcher(settings)
     with (
         closing(LocalTarget(site.attempts_dir)) as target,

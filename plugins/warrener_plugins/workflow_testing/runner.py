@@ -57,7 +57,8 @@ class WorkflowTestRunner:
     """The value of the fixture. `RunWorkflow` describes how it is called."""
 
     def __init__(self, tmp_path_factory: pytest.TempPathFactory, root: Path) -> None:
-        self._tmp_path_factory, self._root = tmp_path_factory, root
+        self._tmp_path_factory = tmp_path_factory
+        self._root = root
 
     def __call__(
         self,
@@ -73,14 +74,16 @@ class WorkflowTestRunner:
     ) -> RunResult:
         __tracebackhide__ = True
         directory = self._tmp_path_factory.mktemp("warrener")
-        roots, published = (self._tmp_path_factory.getbasetemp(), self._root), directory / "results"
+        roots = (self._tmp_path_factory.getbasetemp(), self._root)
+        published = directory / "results"
         with self._load(workflow, params or {}, code) as loaded:
             found = Stubs(stubs or {}, loaded.definition, loaded.function_names)
             definition = adapt_definition(loaded.definition, found.by_name, published)
             with run_engine(directory / "state", roots, found) as (client, settings):
                 settings.secrets_dir.mkdir(mode=0o700, exist_ok=True)
                 for name, secret in (secrets or {}).items():
-                    (path := settings.secrets_dir / name).touch(0o600)
+                    path = settings.secrets_dir / name
+                    path.touch(0o600)
                     path.write_text(secret)
                 if loaded.package is not None:
                     client.upload(loaded.package)
@@ -139,11 +142,13 @@ class WorkflowTestRunner:
 @contextmanager
 def _undo_imports() -> Iterator[None]:
     """Forget a workflow's file and its local imports afterwards. Another test may have modules of the same names."""
-    path, modules = [*sys.path], dict(sys.modules)
+    path = [*sys.path]
+    modules = dict(sys.modules)
     try:
         yield
     finally:
-        added, sys.path[:] = [entry for entry in sys.path if entry not in path], path
+        added = [entry for entry in sys.path if entry not in path]
+        sys.path[:] = path
         for name, module in [*sys.modules.items()]:
             file = getattr(module, "__dict__", {}).get("__file__") or "<frozen >"
             if modules.get(name) is module or not is_user_file(file):
@@ -168,7 +173,10 @@ class _ResultReader:
     """
 
     def __init__(self, client: Client, site: SiteLayout, stubs: Stubs, published: Path) -> None:
-        self._client, self._site, self._stubs, self._published = client, site, stubs, published
+        self._client = client
+        self._site = site
+        self._stubs = stubs
+        self._published = published
         self.names: list[str] = []
 
     def read_run(self, run: str, value: Any = None) -> RunResult:
@@ -190,7 +198,8 @@ class _ResultReader:
             yield from page.tasks
 
     def _read_task(self, run: str, view: TaskView, views: list[TaskView]) -> TaskResult:
-        output, has_succeeded = None, view.state is TaskState.SUCCEEDED
+        output = None
+        has_succeeded = view.state is TaskState.SUCCEEDED
         if has_succeeded:
             with suppress(NotFoundError):
                 output = self._client.get_output(run, view.name)

@@ -22,7 +22,8 @@ class StubFiles:
     """The files that the stubs of one run have written."""
 
     def __init__(self) -> None:
-        self._digests, self._originals = defaultdict[Path, set[str]](set), dict[Path, Path]()
+        self._digests = defaultdict[Path, set[str]](set)
+        self._originals = dict[Path, Path]()
 
     def add(self, job_dir: Path, project_dir: Path) -> None:
         """Note the files in a stub's directory, and keep those that the project has at the same paths."""

@@ -87,7 +87,9 @@ class Stubs:
     def __init__(
         self, given: Mapping[Any, Any], definition: Mapping[str, Any], function_names: Collection[str]
     ) -> None:
-        self._given, self._workflow, self._context = given, definition["workflow"], contextvars.copy_context()
+        self._given = given
+        self._workflow = definition["workflow"]
+        self._context = contextvars.copy_context()
         self._tasks = definition["tasks"]
         self.calls: dict[tuple[str, str], list[Any]] = defaultdict(list)
         self.errors: dict[tuple[str, str], BaseException] = {}
@@ -95,7 +97,9 @@ class Stubs:
         self.test_failure: BaseException | None = None
         self.saved_state: Json = None
         self.files = StubFiles()
-        self.is_python, self._skipped_s, self.by_name = has_driver(definition), 0.0, dict[str, Any]()
+        self.is_python = has_driver(definition)
+        self._skipped_s = 0.0
+        self.by_name = dict[str, Any]()
         self._known = {*function_names, "now", "approve", "wait", "state"} if self.is_python else {*self._tasks}
         """The keys that are not misspelled, even if the run has had no use for them."""
         for key, stub in given.items():
@@ -106,8 +110,11 @@ class Stubs:
         """Find the stubs for the `NewCall`s of one turn of a workflow function, and adapt their tasks to the test."""
         skipped_s = self._skipped_s
         for call in (call for call in calls if call.get("task")):
-            name, task, subject = call["name"], call["task"], call["summary"].partition("(")[0]
-            self._known.update(keys := self._list_keys(call, subject))
+            name = call["name"]
+            task = call["task"]
+            subject = call["summary"].partition("(")[0]
+            keys = self._list_keys(call, subject)
+            self._known.update(keys)
             if keys:
                 self.by_name[name] = self._given[keys[0]]
             if "wait" not in task:
@@ -116,11 +123,13 @@ class Stubs:
                 with suppress(ValueError):  # The scheduler rejects an invalid duration.
                     delay_s = parse_duration(task.get("delay", 0)).total_seconds()
                     self._skipped_s = max(self._skipped_s, skipped_s + delay_s)
-                    self.waits[name], call["task"] = _Wait(subject, skipped_s), convert_to_call({}, None)
+                    self.waits[name] = _Wait(subject, skipped_s)
+                    call["task"] = convert_to_call({}, None)
 
     def _list_keys(self, call: Mapping[str, Any], subject: str) -> list[Any]:
         """Return the keys that match a call, with the most specific first. `subject` is its function's name."""
-        group, function = re.sub(r"\[[^\[\]]*\]$", "", call["name"]), call["task"].get("function", "")
+        group = re.sub(r"\[[^\[\]]*\]$", "", call["name"])
+        function = call["task"].get("function", "")
         parts = re.sub(r"-\d+$", "", group).split(".")  # The first ones name the workflows that have made the call.
         names = [call["name"], group, *(".".join(parts[n:]) for n in range(len(parts)))]
         if function:
@@ -137,7 +146,8 @@ class Stubs:
     def _validate_name(self, key: object) -> str:
         if not isinstance(key, str):
             raise ValueError(f"stubs: {key!r} is not a task of the workflow {self._workflow}")  # noqa: TRY004
-        task = self._tasks.get(name := get_map_name(key))
+        name = get_map_name(key)
+        task = self._tasks.get(name)
         if task is None:
             raise self._build_unknown_error(name, [*self._tasks])
         if task.keys() & {"switch", "environment"}:
@@ -164,7 +174,8 @@ class Stubs:
 
     async def call(self, assignment: AssignedAttempt, arguments: Command | dict[str, Any]) -> Any:
         """Return the value of an attempt's stub. Raise `TaskFailedError` as the real task would if it raises."""
-        stub, key = self.by_name[self.find_name(assignment) or ""], (assignment.ref.run, assignment.dispatch.task_name)
+        stub = self.by_name[self.find_name(assignment) or ""]
+        key = (assignment.ref.run, assignment.dispatch.task_name)
         self.calls[key].append(arguments)
         if not callable(stub):
             return stub
@@ -180,7 +191,8 @@ class Stubs:
         self.errors[key] = error
         if isinstance(error, AssertionError) or not isinstance(error, (Exception, SystemExit)):
             self.test_failure = self.test_failure or error
-        assignment.log("stderr", details := "".join(traceback.format_exception(error)))
+        details = "".join(traceback.format_exception(error))
+        assignment.log("stderr", details)
         if isinstance(error, TaskFailedError):
             raise error
         message = f"{type(error).__name__}: {error}"
@@ -243,7 +255,8 @@ class StubbingJobExecutor(JobExecutor):
     def __init__(self, stubs: Stubs, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.disable_workers()
-        self._stubs, self._has_replayed = stubs, False
+        self._stubs = stubs
+        self._has_replayed = False
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
         output = await super().execute(assignment)
@@ -252,7 +265,8 @@ class StubbingJobExecutor(JobExecutor):
         self._stubs.adapt_calls(output.get("calls", ()))
         if "end" in output and not self._has_replayed:
             # As after a crash, a new process must repeat the calls of the whole history before the function can end.
-            self._has_replayed, assignment.files = True, None
+            self._has_replayed = True
+            assignment.files = None
             return {"position": 0, "has_run": False, "is_kept": False}
         self._stubs.saved_state = output.get("end", {}).get("state")
         return output
@@ -260,16 +274,19 @@ class StubbingJobExecutor(JobExecutor):
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
         if self._stubs.find_name(assignment) is None:
             return await super()._execute_job(assignment)
-        dispatch, spec = assignment.dispatch, assignment.parse_spec(JobSpec)
+        dispatch = assignment.dispatch
+        spec = assignment.parse_spec(JobSpec)
         # A stub writes to an empty private directory. It reads its inputs elsewhere, and they need not exist.
         empty = JobSpec(argv=("true",), outputs=spec.outputs).model_copy(
             update={"temporary": spec.temporary, "optional": spec.optional}
         )
         alone = replace(assignment, dispatch=dispatch.model_copy(update={"layers": []}))
         await self._files.stage(alone, empty, {}, lambda _: None)
-        directory, files = self._files.get_job_dir(dispatch, empty), self._files.open(dispatch)
+        directory = self._files.get_job_dir(dispatch, empty)
+        files = self._files.open(dispatch)
         upload = await files.load_upload(spec.code)
-        upstream, reader = await files.load(dispatch.layers), SourceReader(self._files.access, None)
+        upstream = await files.load(dispatch.layers)
+        reader = SourceReader(self._files.access, None)
         found = await run_in_thread(lambda: InputResolver(spec, upstream, reader, upload).resolve(missing_ok=True))
         call = self._call_command_stub if spec.function is None else self._call_function_stub
         output = await call(assignment, spec, await self._check_out(dispatch, found.entries), directory)
@@ -284,7 +301,8 @@ class StubbingJobExecutor(JobExecutor):
 
     async def _check_out(self, dispatch: Dispatch, entries: Sequence[Entry]) -> dict[str, Path]:
         """Return an absolute path for each file among some entries."""
-        directory, stored = self._get_inputs_dir(dispatch), [entry for entry in entries if not entry.source]
+        directory = self._get_inputs_dir(dispatch)
+        stored = [entry for entry in entries if not entry.source]
 
         def place() -> None:
             with open_delivery(directory, self._files.open(dispatch).local) as delivery:
@@ -307,7 +325,8 @@ class StubbingJobExecutor(JobExecutor):
     async def _call_function_stub(
         self, assignment: AssignedAttempt, spec: JobSpec, inputs: dict[str, Path], directory: Path
     ) -> Json:
-        dispatch, name = assignment.dispatch, assignment.dispatch.task_name
+        dispatch = assignment.dispatch
+        name = assignment.dispatch.task_name
         await self._check_out(dispatch, await self._functions.list_support(dispatch, spec, lambda _: None))
         readable = (self._get_inputs_dir(dispatch), self._functions.get_code_dirs(dispatch, spec)["code"])
         store = ValueStore(self._functions.get_values_dir(dispatch), [path / VALUES_DIR for path in readable])
@@ -340,7 +359,8 @@ class StubbingStageExecutor(StageExecutor):
     async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
         if not assignment.dispatch.body.get("items") or self._stubs.find_name(assignment) is None:
             return await super()._execute(assignment, run)
-        items, directory = assignment.parse_spec(StageTaskSpec).items, run.directory.path
+        items = assignment.parse_spec(StageTaskSpec).items
+        directory = run.directory.path
         value = await self._stubs.call(assignment, {"items": [{"from": one.source, "to": one.to} for one in items]})
 
         def write() -> Any:

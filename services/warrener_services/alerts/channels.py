@@ -54,7 +54,9 @@ class WebhookSender:
 
     def __init__(self, settings: Settings, urls: Mapping[str, str], resolver: Resolver = resolve_host) -> None:
         """Load the TLS settings and check the secret. Raise `InvalidSettingsError` if either is unusable."""
-        self._urls, self._settings, self._resolver = dict(urls), settings, resolver
+        self._urls = dict(urls)
+        self._settings = settings
+        self._resolver = resolver
         self._secret: Path | None = settings.webhook_secret
         self._get_tls = prepare_tls_context(settings.mail_ca)
         if self._secret is not None:
@@ -107,7 +109,8 @@ class WebhookSender:
                 asyncio.timeout(_TIMEOUT_S),
                 create_http_client(self._get_tls(), _TIMEOUT_S) as client,
             ):
-                headers, raw = {"Content-Type": "application/json"}, dump_json(body).encode()
+                headers = {"Content-Type": "application/json"}
+                raw = dump_json(body).encode()
                 sending = send_checked(client, "POST", url, allowed, self._resolver, body=raw, headers=headers)
                 async with aclosing(await sending) as response:
                     return _build_result(name, response.status_code)
@@ -145,7 +148,8 @@ class NotificationChannels:
     """Sends each notification by email or by webhook, depending on its destination."""
 
     def __init__(self, servers: SmtpSender, webhooks: WebhookSender) -> None:
-        self._servers, self._webhooks = servers, webhooks
+        self._servers = servers
+        self._webhooks = webhooks
         self._send_counts = dict.fromkeys(product(("email", "webhook"), get_args(SendStatus)), 0)
 
     async def collect_metrics(self) -> list[Sample]:

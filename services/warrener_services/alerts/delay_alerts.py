@@ -50,7 +50,8 @@ def find_late_path(tasks: Mapping[int, RemainingTaskEstimate], now: datetime) ->
         need = predecessors[n] = max(tasks[n].needs, key=lengths.__getitem__, default=None)
         lengths[n] = tasks[n].duration + (timedelta() if need is None else lengths[need])
     late = [n for n, task in tasks.items() if timedelta() < task.deadline_at - now < lengths[n]]
-    last, path = min(late, key=lambda n: (tasks[n].deadline_at, -lengths[n]), default=None), []
+    last = min(late, key=lambda n: (tasks[n].deadline_at, -lengths[n]), default=None)
+    path = []
     while last is not None:
         path.append(tasks[last])
         last = predecessors[last]
@@ -85,7 +86,9 @@ class DeadlinePredictor:
 
     def _load_next_runs(self, tx: Transaction, now: datetime) -> list[RunRow]:
         page = tx.overdue.list_overdue_tasks(max(self._cursor, (now, "", 0)), MAX_DATETIME, _PREDICTION_PAGE_SIZE)
-        runs, chosen, budget = tx.runs.load({RunId(task.run) for task in page}), list[RunRow](), _MAX_PREDICTED_TASKS
+        runs = tx.runs.load({RunId(task.run) for task in page})
+        chosen = list[RunRow]()
+        budget = _MAX_PREDICTED_TASKS
         for task in page:
             if budget <= 0:
                 return chosen
@@ -122,7 +125,8 @@ def _estimate_remaining(task: UnfinishedTask, means_s: Mapping[str, float], now:
 
 
 def _build_prediction_alert(run: RunRow, path: Sequence[RemainingTaskEstimate], now: datetime) -> Alert:
-    last, steps = path[-1], [f"{format_name(item.name)} ({_format_duration(item.duration)})" for item in path]
+    last = path[-1]
+    steps = [f"{format_name(item.name)} ({_format_duration(item.duration)})" for item in path]
     if len(steps) > _MAX_PATH_STEPS:
         steps[_MAX_PATH_STEPS - 2 : -1] = [f"{len(steps) - _MAX_PATH_STEPS + 1:,} more"]
     late = sum((item.duration for item in path), now - last.deadline_at)
@@ -176,7 +180,8 @@ class RunDelayMonitor:
 
     def __init__(self, store: Store, thresholds: Callable[[], DelayAlertThresholds]) -> None:
         """Create a monitor. `thresholds` returns the current thresholds."""
-        self._store, self._thresholds = store, thresholds
+        self._store = store
+        self._thresholds = thresholds
         self._late_cursor = (_EPOCH, "", 0)
         self._late_rescan_at: datetime | None = None
         self._open_runs_cursor = (_EPOCH, "")
@@ -210,7 +215,8 @@ class RunDelayMonitor:
     async def _check_deadlines(self, now: datetime) -> list[Alert]:
         if self._late_rescan_at is None or abs(now - self._late_rescan_at) >= _RESCAN_INTERVAL:
             # Periodically rescan from the start, because a task may have been written after its deadline had passed.
-            self._late_cursor, self._late_rescan_at = (_EPOCH, "", 0), now
+            self._late_cursor = (_EPOCH, "", 0)
+            self._late_rescan_at = now
         tasks = await self._store.read(lambda tx: tx.overdue.list_overdue_tasks(self._late_cursor, now, _PAGE_SIZE))
         if tasks:
             self._late_cursor = (tasks[-1].deadline_at, tasks[-1].run, tasks[-1].n)
@@ -228,10 +234,12 @@ class RunDelayMonitor:
         if number > threshold:
             if self._backlog_alerted_at is not None and abs(now - self._backlog_alerted_at) < _RESCAN_INTERVAL:
                 return []
-            self._backlog_alerted_at, self._backlog_resolved = now, False
+            self._backlog_alerted_at = now
+            self._backlog_resolved = False
             return [_build_backlog_alert(threshold)]
         if 2 * number <= threshold and self._backlog_resolved is not True:
-            self._backlog_alerted_at, self._backlog_resolved = None, True
+            self._backlog_alerted_at = None
+            self._backlog_resolved = True
             return [Alert(AlertKind.BACKLOG, "all", f"{number:,} tasks and runs are waiting.", resolved=True)]
         return []
 

@@ -127,7 +127,9 @@ def classify_alerts(
     Returns:
         The updates to write to the database, and the incidents that started or ended.
     """
-    done, changes, known = ProcessedAlerts(), [], dict(latest)
+    done = ProcessedAlerts()
+    changes = []
+    known = dict(latest)
     for row in rows:
         last = known.get(row.incident)
         running = last is not None and last.resolved_at is None
@@ -227,10 +229,9 @@ def compute_due_time(
         if urgent
         else (destination.window, _MAX_SPAN_WINDOWS * destination.window)
     )
-    due_at, span = (
-        now if urgent or group.startswith(_TEST_GROUP_PREFIX) else now + destination.window / 10,
-        initial_span,
-    )
+    due_at = now if urgent or group.startswith(_TEST_GROUP_PREFIX) else now + destination.window / 10
+    span = initial_span
     if last is not None and now < (end := last.due_at + timedelta(seconds=last.window_s)):
-        due_at, span = end, min(_SPAN_GROWTH_FACTOR * timedelta(seconds=last.window_s), max_span)
+        due_at = end
+        span = min(_SPAN_GROWTH_FACTOR * timedelta(seconds=last.window_s), max_span)
     return destination.get_next_allowed_time(due_at), span

@@ -130,8 +130,13 @@ class AlertProcessor(HealthListener):
             is_local_server: Whether all services run in this process. There is then no need to poll the database.
             shard_lease: The duration of the schedulers' shard leases.
         """
-        self._routes, self._broker, self._clock, self._rng, self._shards = routes, broker, clock, rng, shards
-        self._store, self._trusts_recipients = RetryingStore(store, self), trusts_recipients
+        self._routes = routes
+        self._broker = broker
+        self._clock = clock
+        self._rng = rng
+        self._shards = shards
+        self._store = RetryingStore(store, self)
+        self._trusts_recipients = trusts_recipients
         self._ui_url = ui_url
         self._is_local_server = is_local_server
         self._has_started = asyncio.Event()
@@ -147,7 +152,8 @@ class AlertProcessor(HealthListener):
         self._delays = RunDelayMonitor(store, get_thresholds)
         # The alerts that are not in the database yet, keyed by incident.
         self._local_alerts: dict[str, deque[tuple[Alert, datetime]]] = {}
-        self._has_local_alerts, self._has_unprocessed = asyncio.Event(), asyncio.Event()
+        self._has_local_alerts = asyncio.Event()
+        self._has_unprocessed = asyncio.Event()
 
     # Local observations
 
@@ -328,7 +334,8 @@ class AlertProcessor(HealthListener):
 
     def _process_in_transaction(self, tx: Transaction, only: int | None = None) -> int:
         tx.notifications.lock()
-        rows, now = tx.alerts.list_unprocessed(_BATCH_SIZE, only), self._clock.now()
+        rows = tx.alerts.list_unprocessed(_BATCH_SIZE, only)
+        now = self._clock.now()
         done, changes = classify_alerts(rows, tx.alerts.get_latest({row.incident for row in rows}))
         tx.alerts.save_processed(done, now)
         changes = [change for change in changes if not _was_reported_as_lost_worker(tx, change.row)]

@@ -118,7 +118,8 @@ def _format_time(at: datetime) -> str:
 
 
 def _list_details(notification: NotificationWithAlerts, row: AlertRow) -> list[tuple[str, str]]:
-    alert, report = row.alert, notification.get_report(row)
+    alert = row.alert
+    report = notification.get_report(row)
     details = [
         ("Workflow", report.workflow),
         ("Parameters", _format_params(report)),
@@ -169,7 +170,8 @@ def _format_omitted(notification: NotificationWithAlerts) -> str:
 
 
 def _format_footer(notification: NotificationWithAlerts) -> str:
-    opened, due = notification.row.opened_at, notification.row.due_at
+    opened = notification.row.opened_at
+    due = notification.row.due_at
     gathered = f", with alerts collected from {_format_time(opened)} to {_format_time(due)}" if due > opened else ""
     return f"Sent by Warrener{gathered}. All alerts: warrener admin alerts list"
 
@@ -236,7 +238,8 @@ def render_html(notification: NotificationWithAlerts) -> str:
 
 
 def _render_alert_html(notification: NotificationWithAlerts, row: AlertRow) -> str:
-    state, title = _format_state(row), _format_title(row)
+    state = _format_state(row)
+    title = _format_title(row)
     details = "".join(
         _DETAIL_TEMPLATE.format(name=name, value=_render_detail_value(name, value))
         for name, value in _list_details(notification, row)

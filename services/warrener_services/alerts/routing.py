@@ -72,7 +72,8 @@ class QuietHours(BaseModel):
         return None
 
     def _get_period(self, day: date) -> tuple[datetime, datetime]:
-        begin, end = _parse_minutes(self.begin), _parse_minutes(self.to)
+        begin = _parse_minutes(self.begin)
+        end = _parse_minutes(self.to)
         return self._to_utc(day, begin), self._to_utc(day, end if end > begin else end + 24 * 60)
 
     def _to_utc(self, day: date, minutes: int) -> datetime:
@@ -248,9 +249,11 @@ class AlertRouter:
                 if is_webhook(recipient):
                     # The digest is long, so that nobody can choose a URL that shares another workflow's notifications.
                     digest = hashlib.blake2b(f"{alert.project} {recipient}".encode(), digest_size=12).hexdigest()
-                    address, webhook = f"webhook:{describe_webhook(recipient)}-{digest}", recipient
+                    address = f"webhook:{describe_webhook(recipient)}-{digest}"
+                    webhook = recipient
                 else:
-                    address, webhook = f"mail:{recipient}", None
+                    address = f"mail:{recipient}"
+                    webhook = None
                 found.setdefault(
                     address, AlertDestination(address, self.window(), webhook=webhook, project=alert.project)
                 )

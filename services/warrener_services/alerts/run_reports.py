@@ -61,9 +61,11 @@ def add_run_reports(
     runs = tx.runs.load({run for run in ids if run is not None})
     reports = {run.id: _describe_run(run, ui_url) for run in runs.values()}
     owners = tx.email_addresses.get_by_owners({run.owner for run in runs.values()})
-    reported, recipients = list[IncidentChange](), dict[Alert, list[str]]()
+    reported = list[IncidentChange]()
+    recipients = dict[Alert, list[str]]()
     for change, run_id in zip(changes, ids, strict=True):
-        alert, run = change.row.alert, None if run_id is None else runs.get(run_id)
+        alert = change.row.alert
+        run = None if run_id is None else runs.get(run_id)
         if run is None:
             is_outage = alert.kind in _WORKER_KINDS and not change.resolved
             reported.append(replace(change, report=_find_affected(tx, alert, ui_url)) if is_outage else change)

@@ -126,8 +126,12 @@ class NotificationSender:
         channels: NotificationChannels,
         lease_s: float,
     ) -> None:
-        self._store, self._clock, self._process_id, self._lease_s = store, clock, process_id, lease_s
-        self._routes, self._channels = routes, channels
+        self._store = store
+        self._clock = clock
+        self._process_id = process_id
+        self._lease_s = lease_s
+        self._routes = routes
+        self._channels = channels
         self._send_tasks: dict[int, asyncio.Task[None]] = {}
         self._observed_claims: dict[int, tuple[tuple[str | None, int], float]] = {}
         self._store_failure_count = 0
@@ -179,7 +183,8 @@ class NotificationSender:
                 self._is_flushed.set()
         if self._store_failure_count != self._store.failure_count:
             # Other processors could not record progress during the database outage either, so restart their leases.
-            self._store_failure_count, self._observed_claims = self._store.failure_count, {}
+            self._store_failure_count = self._store.failure_count
+            self._observed_claims = {}
         self._observed_claims = {
             notification.id: self._observed_claims[notification.id]
             for notification in waiting
@@ -202,7 +207,8 @@ class NotificationSender:
         """
         if notification.claimed_by is None:
             return True
-        now_s, state = asyncio.get_running_loop().time(), (notification.claimed_by, notification.tries)
+        now_s = asyncio.get_running_loop().time()
+        state = (notification.claimed_by, notification.tries)
         seen, since_s = self._observed_claims.setdefault(notification.id, (state, now_s))
         if seen != state:
             self._observed_claims[notification.id] = (state, now_s)
@@ -317,7 +323,9 @@ class DatabaseOutageNotifier:
     """
 
     def __init__(self, *, channels: NotificationChannels, routes: AlertRouter, process_id: str) -> None:
-        self._channels, self._routes, self._process_id = channels, routes, process_id
+        self._channels = channels
+        self._routes = routes
+        self._process_id = process_id
         self._destinations: dict[str, _OutageNotificationState] = {}
 
     async def notify(self, alert: Alert, since: datetime, now: datetime) -> None:
@@ -343,7 +351,9 @@ class DatabaseOutageNotifier:
             state.tries += 1
             state.not_before = now + get_retry_delay(state.tries)
         else:
-            state.notified_outage_at, state.not_before, state.tries = loaded.row.opened_at, now + destination.window, 0
+            state.notified_outage_at = loaded.row.opened_at
+            state.not_before = now + destination.window
+            state.tries = 0
 
     def _build_notification(
         self, alert: Alert, since: datetime, destination: AlertDestination

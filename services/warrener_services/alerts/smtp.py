@@ -161,7 +161,8 @@ class SmtpSender:
         """Send an email, trying the servers in turn."""
         if not self._servers:
             return NotificationSendResult("retry", "no mail server is set: WARRENER_MAIL_SERVERS")
-        raw, name = mail.as_bytes(), str(mail["Message-ID"])
+        raw = mail.as_bytes()
+        name = str(mail["Message-ID"])
         # First try the server that may already have accepted this email, because only that server knows its Message-ID.
         preferred = self._unconfirmed.get(name)
         details: list[str] = []
@@ -235,9 +236,11 @@ class SmtpSender:
 
         if raw is None:
             return f"accepts email from {self.sender}"
-        progress.step, progress.status = "recipient", "rejected"
+        progress.step = "recipient"
+        progress.status = "rejected"
         await client.rcpt(recipient)
-        progress.step, progress.status = "mail", "unconfirmed"
+        progress.step = "mail"
+        progress.status = "unconfirmed"
         try:
             response = await client.data(raw)
         except aiosmtplib.SMTPDataError as error:

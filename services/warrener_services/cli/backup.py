@@ -144,7 +144,8 @@ def _copy_keys(source: Path, target: Path) -> None:
 def _restore_keys(source: Path, target: Path) -> None:
     target.mkdir(parents=True, exist_ok=True, mode=0o700)
     for path in _list_keys(source):
-        destination, content = target / path.name, _read_key(path)
+        destination = target / path.name
+        content = _read_key(path)
         if destination.exists():
             if _read_key(destination) == content:
                 continue

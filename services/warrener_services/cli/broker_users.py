@@ -84,7 +84,8 @@ def write_broker_users(address: SplitResult, directory: Path) -> list[str]:
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     users = generate_broker_users()
     for name, user in users.items():
-        if (file := directory / name).exists():
+        file = directory / name
+        if file.exists():
             if not (password := urlsplit(file.read_text().strip()).password):
                 raise ValueError(f"{file} exists, but does not contain a broker URL with a password")
             users[name] = user._replace(password=unquote(password))

@@ -79,7 +79,9 @@ class _LazyCliCommands(Mapping[str, Any]):
     """The subcommands of a CLI group, by name. Those from entry points are imported on first access."""
 
     def __init__(self, own: Mapping[str, Any], prefix: str) -> None:
-        self._own, self._loaded, self._prefix = own, dict(own), prefix
+        self._own = own
+        self._loaded = dict(own)
+        self._prefix = prefix
 
     @cached_property
     def _names(self) -> list[str]:

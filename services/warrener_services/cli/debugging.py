@@ -148,7 +148,8 @@ def _rebuild_job(
         raise InvalidRequestError(f"{task.name} ran on a shared server, whose workers offer no shell; {advice}")
     settings = load_worker_settings(session, get_queue_target(inputs.task_queue))
     run = client.get_status(task.run, max_tasks=0)
-    if not (provider := create_provider(settings)).supports_terminal:
+    provider = create_provider(settings)
+    if not provider.supports_terminal:
         raise InvalidRequestError(f"{task.name} ran on the target {settings.target}, which offers no shell; {advice}")
     dispatch = Dispatch(
         run=run.id, n=_FIRST_UNUSED_NUMBER + secrets.randbelow(_FIRST_UNUSED_NUMBER), attempt=task.attempt or 1,
@@ -192,7 +193,8 @@ async def _print_status(assignment: AssignedAttempt) -> None:
     while True:
         await asyncio.sleep(_STATUS_INTERVAL_S)
         if assignment.progress and assignment.progress.message not in ("", shown):
-            print_stderr(shown := assignment.progress.message)
+            shown = assignment.progress.message
+            print_stderr(shown)
 
 
 def _debug_function(client: Client, task: TaskDetailView, spec: Mapping[str, Any]) -> bool:
@@ -234,7 +236,8 @@ def _import_task(name: str, *, is_own: bool) -> tuple[Path, TaskFunction[..., An
 
 def _call_and_examine(call: partial[Any]) -> bool:
     try:
-        if inspect.iscoroutine(result := call()):
+        result = call()
+        if inspect.iscoroutine(result):
             asyncio.run(result)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - it is what the user wants to see
         sys.stderr.write(format_user_traceback(error))

@@ -84,7 +84,8 @@ def explain_file(client: Client, name: str) -> FileExplanation:
     place = find_publisher(file, {*file.parents, Path.cwd(), *Path.cwd().parents}) or (in_view and in_view.groups())
     run: RunView
     if place:
-        run, path = client.get_status(place[0], max_tasks=0), place[1]
+        run = client.get_status(place[0], max_tasks=0)
+        path = place[1]
         origin = client.get_file_origin(run.id, path)
     elif newest := _find_newest(client, path := os.path.normpath(name)):
         run, origin = newest
@@ -128,7 +129,8 @@ def _hash_file(path: Path) -> str | None:
 def _check_workflow(client: Client, run: RunView, found: FileExplanation) -> None:
     """Add what a dry run of the workflow's current YAML file says about the task, with the parameters of its run."""
     stored = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
-    definition, is_own = stored.definition or {}, client._connection.is_local  # noqa: SLF001
+    definition = stored.definition or {}
+    is_own = client._connection.is_local  # noqa: SLF001
     header = re.compile(rf"""^workflow: *["']?{re.escape(run.workflow)}["']?\s""", re.MULTILINE)
     candidates = Path(definition["directory"]).glob("*.y*ml") if is_own and definition.get("directory") else ()
     files = [path for path in candidates if path.is_file() and header.search(path.read_text(errors="replace"))]

@@ -49,7 +49,8 @@ def verify_and_pin_host_key(settings: Settings, name: str, fingerprint: str, *, 
         UnavailableError: If the host is unreachable.
     """
     offered = asyncio.run(fetch_host_key(*_resolve_host(settings, name)))
-    known_hosts, is_new = offered.known_hosts, offered.fingerprint not in offered.pinned
+    known_hosts = offered.known_hosts
+    is_new = offered.fingerprint not in offered.pinned
     print_stderr(f"{offered.name} presents the key {offered.fingerprint} ({offered.key.split()[0]}).")
     if is_new and offered.pinned:
         print_stderr(
@@ -87,7 +88,8 @@ def _resolve_host(settings: Settings, name: str) -> tuple[SshConnectionPool, Ssh
     is_own = own.host and name in ("", settings.target_name or LOCAL_TARGET)
     with suppress(ValueError):
         url = settings.site_urls.get(name) or (name if "://" in name else f"ssh://{name}")
-        if (address := own if is_own else parse_target_address(url)).host:
+        address = own if is_own else parse_target_address(url)
+        if address.host:
             user = address.user or (settings.account if is_own else "")
             return SshConnectionPool.from_settings(settings, user=user), (address.host, address.port)
     raise InvalidRequestError("specify [USER@]HOST[:PORT] or a site from WARRENER_OTHER_SITES, or set WARRENER_TARGET")

@@ -18,7 +18,8 @@ LATEST_LINK = "latest"
 
 def set_link(state_dir: Path, directory: str | None) -> str | None:
     """Link to a run's directory if it has one and that is possible, and return the path to show for the directory."""
-    link, new = state_dir / LATEST_LINK, state_dir / f".{LATEST_LINK}-{os.getpid()}"
+    link = state_dir / LATEST_LINK
+    new = state_dir / f".{LATEST_LINK}-{os.getpid()}"
     with suppress(OSError):
         link.unlink(missing_ok=True)
         if directory:

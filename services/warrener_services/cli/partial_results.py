@@ -38,7 +38,8 @@ class PartialResults:
     """
 
     def __init__(self, client: Client, summary: RunSummary) -> None:
-        self._summary, self._inputs = summary, client.get_task_inputs(summary.run.id, PUBLISH_TASK_NAME)
+        self._summary = summary
+        self._inputs = client.get_task_inputs(summary.run.id, PUBLISH_TASK_NAME)
         self._spec = spec = StageTaskSpec.model_validate(self._inputs.spec)
         assert spec.publish is not None
         if (session := client._connection.local_session) is None or is_url(spec.publish.to):  # noqa: SLF001

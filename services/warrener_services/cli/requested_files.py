@@ -49,7 +49,8 @@ def select_files(
         InvalidRequestError: If no task writes one of the files.
         InvalidWorkflowError: If the parameters are invalid.
     """
-    run, raw = KnownRun(definition, params), definition.definition
+    run = KnownRun(definition, params)
+    raw = definition.definition
     if run.known is None:
         definition.plan(params, run=RunAttributes("0" * 16, ""))
     publish = raw["publish"] if isinstance(raw.get("publish"), dict) else {}
@@ -88,7 +89,9 @@ class _Wanted:
     """What is needed of a task: everything, or the items with some values and those that write some paths."""
 
     def __init__(self) -> None:
-        self.is_whole, self.values, self.paths = False, dict[str, Mapping[str, Json]](), set[str]()
+        self.is_whole = False
+        self.values = dict[str, Mapping[str, Json]]()
+        self.paths = set[str]()
 
     def add_values(self, variables: Mapping[str, Json], names: Sequence[str]) -> None:
         values = {name: variables[name] for name in names if name in variables}
@@ -98,7 +101,9 @@ class _Wanted:
 
 class _Search:
     def __init__(self, run: KnownRun, results_dir: str) -> None:
-        self._run, self._results_dir, self._context = run, results_dir, run.known or {}
+        self._run = run
+        self._results_dir = results_dir
+        self._context = run.known or {}
         self._outputs = [[ItemPath(text, self._context) for text in list_outputs(task)] for task in run.templates]
         self.wanted: defaultdict[int, _Wanted] = defaultdict(_Wanted)
 
@@ -114,7 +119,8 @@ class _Search:
 
     def add_request(self, request: str) -> list[str]:
         """Select the items that write what a user has asked for, and return the paths to publish."""
-        tasks, name = self._run.planned, normalize_path(request)
+        tasks = self._run.planned
+        name = normalize_path(request)
         items = [(task, item) for task in tasks for item in self._list_items(task.n)]
         if task := next((task for task in tasks if task.name == request), None):
             self.wanted[task.n].is_whole = True
@@ -137,10 +143,12 @@ class _Search:
 
     def follow_dependencies(self) -> list[TaskPlan]:
         """Select whatever the selected items need, and return the tasks to keep."""
-        tasks, kept = self._run.planned, set[int]()
+        tasks = self._run.planned
+        kept = set[int]()
         order = [*TopologicalSorter({task.n: {*task.needs, *task.file_needs} for task in tasks}).static_order()]
         for task in (tasks[n] for n in reversed(order) if n in self.wanted):
-            wanted, selected = self.wanted[task.n], [*self._iter_selected(task)]
+            wanted = self.wanted[task.n]
+            selected = [*self._iter_selected(task)]
             if selected or wanted.is_whole or wanted.values or task.n in kept:
                 kept.add(task.n)
                 kept.update(self._add_needs(task, selected))
@@ -182,8 +190,10 @@ class _Search:
 
     def _add_needs(self, task: TaskPlan, selected: Sequence[tuple[MapItem, Mapping[str, Json]]]) -> list[int]:
         """Select what some items of a task need. Return the tasks that it needs even without any of their items."""
-        fields, template = _get_fields(task), self._run.templates[task.n].spec
-        links, source = {link.n: link for link in list_links(fields)}, fields.get("source", {})
+        fields = _get_fields(task)
+        template = self._run.templates[task.n].spec
+        links = {link.n: link for link in list_links(fields)}
+        source = fields.get("source", {})
         listed = [*source.get("files", ()), *filter(None, [to_star_pattern(source.get("pattern", ""))])]
         inputs = [ItemPath(text, self._context) for text in (*template.get("inputs", ()), *listed)]
         keys = [name for name in fields.get("keys", ()) if name != "item"]
@@ -194,7 +204,8 @@ class _Search:
                     f"{origin}: {name} is an output of '{writer}'; add that to the needs of {task.name}"
                 )
         for n in {*task.needs, *task.file_needs}:
-            wanted, link = self.wanted[n], links.get(n)
+            wanted = self.wanted[n]
+            link = links.get(n)
             is_declared = n in task.needs and n not in task.inferred_needs and task.conditions.get(n) != ON_EACH
             is_followed = link is not None and link.is_followed
             is_unknown = any(is_late(path.text) for path in inputs) or (

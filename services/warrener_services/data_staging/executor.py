@@ -131,7 +131,8 @@ class StagingProgressTracker:
             self._report(time.monotonic())
 
     def _report(self, now_s: float) -> None:
-        text, fraction = format_size(self._transferred_bytes), None
+        text = format_size(self._transferred_bytes)
+        fraction = None
         if self._unsized_items <= 0 and self._total_bytes:
             fraction = min(1.0, self._transferred_bytes / self._total_bytes)
             text += f" of {format_size(self._total_bytes)}"
@@ -183,7 +184,8 @@ class StageExecutor:
     ) -> None:
         self._max_suspension = max_suspension
         self._stores = stores
-        self._transfers, self._settings = transfers, transfers.context.settings
+        self._transfers = transfers
+        self._settings = transfers.context.settings
         self._http = RestrictedHttpClient(self._settings.stage_hosts, is_trusted=uses_own_credentials(self._settings))
         self._download_locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
 
@@ -198,7 +200,8 @@ class StageExecutor:
             from warrener.workflows.spec.confinement import check_access
 
             check_access(await run_in_thread(LocalAccess.from_settings, self._settings))
-        dispatch, stores = assignment.dispatch, self._stores or SiteFiles(assignment.site)
+        dispatch = assignment.dispatch
+        stores = self._stores or SiteFiles(assignment.site)
         files = stores.open(
             dispatch.project,
             assignment.report_wait,
@@ -210,7 +213,8 @@ class StageExecutor:
         hash_spec = partial(self._hash_sources, assignment, files)
         try:
             if FILES_FIELD in dispatch.body:
-                if not (request := FilesRequest.model_validate(dispatch.body[FILES_FIELD])).queries:
+                request = FilesRequest.model_validate(dispatch.body[FILES_FIELD])
+                if not request.queries:
                     return await files.handle(request)
                 return [{"n": one.n, "digest": await hash_spec(one.job)} for one in request.queries]
             if "items" in dispatch.body:
@@ -234,7 +238,8 @@ class StageExecutor:
         return await hash_sources(body, reader, self._transfers.get_object_store, list_remote)
 
     async def _execute(self, assignment: AssignedAttempt, run: TaskDirectoryTransfer) -> Json:
-        dispatch, report_wait = assignment.dispatch, assignment.report_wait
+        dispatch = assignment.dispatch
+        report_wait = assignment.report_wait
         load_upstream = partial(run.files.load, dispatch.layers)
         if "source" in dispatch.body:
             access = await run_in_thread(LocalAccess.from_settings, self._settings)
@@ -270,10 +275,8 @@ class StageExecutor:
         self, spec: StageTaskSpec, upstream: FileView, run: TaskDirectoryTransfer, assignment: AssignedAttempt
     ) -> Json:
         assert spec.publish is not None
-        to, publication = (
-            spec.publish.destination,
-            describe_publication(spec, assignment.dispatch.workflow, assignment.dispatch.chain_id),
-        )
+        to = spec.publish.destination
+        publication = describe_publication(spec, assignment.dispatch.workflow, assignment.dispatch.chain_id)
         if spec.code is not None and not to.startswith("/") and not is_url(to):
             return await offer_to_client(to, publication, upstream, run)
         if is_url(to):
@@ -389,7 +392,8 @@ class StageExecutor:
             async with opened as source:
                 return await store(source)
         # The source is opened even if the store has its content, so that a location can still deny access.
-        name, lock = normalize_path(item.to), (assignment.dispatch.project, item.sha256)
+        name = normalize_path(item.to)
+        lock = (assignment.dispatch.project, item.sha256)
         async with self._download_locks.setdefault(lock, asyncio.Lock()), opened as source:
             if not await run_in_thread(run.add_stored_output, name, item.sha256, source):
                 await store(source)
@@ -465,7 +469,8 @@ def _remove_partial_files(copies: Sequence[_StageItemTransfer], run: TaskDirecto
 
 def _report_published(result: PublishResult, patterns: Sequence[str], assignment: AssignedAttempt) -> Json:
     """Log what has been published, and return the task's output."""
-    files, leftovers = result.list_files(), result.list_leftovers()
+    files = result.list_files()
+    leftovers = result.list_leftovers()
     counts = f"{len(result.changed):,} new, {len(files) - len(result.changed):,} unchanged"
     counts += f", {len(result.removed):,} removed" if result.removed else ""
     lines = [

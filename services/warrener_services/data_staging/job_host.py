@@ -36,7 +36,8 @@ def find_host_stores(run: TaskDirectoryTransfer, url: str) -> list[RelayedStore]
 
     There are none if they belong to several accounts, or if the run keeps all its files elsewhere.
     """
-    site, project = run.assignment.site, run.assignment.dispatch.project
+    site = run.assignment.site
+    project = run.assignment.dispatch.project
     if run.files.has_home:
         return []
     with suppress(ValueError):  # The SFTP transfer reports an invalid URL.
@@ -63,13 +64,16 @@ async def copy_into_host_store(
     directory = get_base_dir(item.source)
     if item.is_directory:
         manifest = await reader.build_manifest(item.source)
-        paths, size_bytes = [file.path for file in manifest.files], sum(file.size_bytes for file in manifest.files)
+        paths = [file.path for file in manifest.files]
+        size_bytes = sum(file.size_bytes for file in manifest.files)
     else:
         async with reader.open(item.source) as source:
-            paths, size_bytes = [unquote(item.source.removeprefix(directory))], source.size_bytes or 0
+            paths = [unquote(item.source.removeprefix(directory))]
+            size_bytes = source.size_bytes or 0
     if size_bytes < _MIN_BYTES:
         return None
-    entries, files = list[Entry](), list[TransferredFile]()
+    entries = list[Entry]()
+    files = list[TransferredFile]()
     for path, digest in zip(paths, await reader.compute_checksums(directory, paths), strict=True):
         if digest is None or item.sha256 not in (None, digest):
             return None
@@ -109,7 +113,9 @@ class _HostOutputTransfer(DirectoryTransfer):
         paths: dict[str, str],
     ) -> None:  # fmt: skip
         super().__init__(local.directory.root, local.directory.path)
-        self._run, self._paths, self._host = run, paths, (urlsplit(url).hostname or "", urlsplit(url).port)
+        self._run = run
+        self._paths = paths
+        self._host = (urlsplit(url).hostname or "", urlsplit(url).port)
         self._files = {entry.path: entry for entry in entries if entry.kind == "file"}
         self._children = defaultdict[str, dict[str, DirectoryEntry]](dict)
         for entry in entries:

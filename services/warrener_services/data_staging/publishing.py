@@ -35,8 +35,10 @@ from warrener.workflows.spec.task_kinds import StageTaskSpec
 from warrener_services.data_staging.directory_copy import MAX_CONCURRENT_FILES
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 
-_RECORD_NAME, _LOCKS_DIR = f"{STATE_DIR_NAME}/published.json", f"{STATE_DIR_NAME}/locks/"
-_LOCK_RENEWAL_S, _LOCK_EXPIRY_S = 10.0, 40.0
+_RECORD_NAME = f"{STATE_DIR_NAME}/published.json"
+_LOCKS_DIR = f"{STATE_DIR_NAME}/locks/"
+_LOCK_RENEWAL_S = 10.0
+_LOCK_EXPIRY_S = 40.0
 
 
 async def publish_to_directory(
@@ -48,7 +50,8 @@ async def publish_to_directory(
 
     def locate() -> tuple[Path, Path | None, list[Entry]]:
         base = Path("/") if to[0] == "/" else access.resolve_workflow_directory(spec.directory, spec.directory_inode)
-        project_dir, entries = None, select_published(outputs, run.patterns)
+        project_dir = None
+        entries = select_published(outputs, run.patterns)
         with suppress(TaskFailedError):
             directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
             reader = SourceReader(access, files.local.digests)
@@ -76,7 +79,8 @@ async def publish_to_directory(
                 return await run_in_thread(deliver)
             except ContentNeededError as error:
                 # A fetched content is needed again only if it was deleted or damaged at once.
-                if fetched.issuperset(keys := {entry.key for entry in error.entries}):
+                keys = {entry.key for entry in error.entries}
+                if fetched.issuperset(keys):
                     raise
                 await files.fetch(error.entries)
                 fetched |= keys
@@ -111,7 +115,10 @@ class BucketPublisher:
     def __init__(
         self, url: str, bucket: ObjectStoreTransfer, files: TaskDirectoryTransfer, report_wait: WaitReporter
     ) -> None:
-        self._url, self._bucket, self._files, self._report_wait = url.rstrip("/") + "/", bucket, files, report_wait
+        self._url = url.rstrip("/") + "/"
+        self._bucket = bucket
+        self._files = files
+        self._report_wait = report_wait
         self._backup_url = (
             f"{self._url}{STATE_DIR_NAME}/backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}/"
         )
@@ -122,14 +129,16 @@ class BucketPublisher:
         selected = await run_in_thread(select_published, outputs, run.patterns, has_links=False)
         entries = [entry for entry in selected if entry.kind == "file"]
         async with self._lock():
-            record = DeliveryRecord(saved := await self._read_record())
+            saved = await self._read_record()
+            record = DeliveryRecord(saved)
             plan = await run_in_thread(record.plan, selected, run, lambda _: True)
             plan = plan._replace(entries=[entry for entry in plan.entries if entry.kind == "file"])
             names = [*(entry.path for entry in plan.entries), *plan.stale]
             digests = zip(names, await self._bucket.compute_checksums(self._url, names), strict=True)
             found = {name: Entry(name, "file", digest=digest) for name, digest in digests if digest is not None}
             changes = [e for e in plan.entries if e.path not in found or found[e.path].digest != e.digest]
-            reader, removed = await self._files.check_out(changes), [name for name in plan.stale if name in found]
+            reader = await self._files.check_out(changes)
+            removed = [name for name in plan.stale if name in found]
 
             async def upload(entry: Entry) -> None:
                 async with reader.open(entry.path) as source:
@@ -145,7 +154,8 @@ class BucketPublisher:
             await self._bucket.delete([self._url + name for name in removed])
             record.finish(plan)
             await self._save_record(record, saved)
-        changed, others = [entry.path for entry in changes], await self._list_matches(run.patterns, entries)
+        changed = [entry.path for entry in changes]
+        others = await self._list_matches(run.patterns, entries)
         return PublishResult(self._url[:-1], entries, changed, removed, self._backups, plan.superseded, others)
 
     async def _read_record(self) -> bytes:
@@ -168,7 +178,8 @@ class BucketPublisher:
     @asynccontextmanager
     async def _lock(self) -> AsyncIterator[None]:
         """Keep other publishers out. Credentials that permit no listing get no lock, just as they get no record."""
-        name, backoff = f"{_LOCKS_DIR}{secrets.token_hex(8)}", Backoff(initial_s=0.2)
+        name = f"{_LOCKS_DIR}{secrets.token_hex(8)}"
+        backoff = Backoff(initial_s=0.2)
         try:
             await self._bucket.has_directory(self._url + _LOCKS_DIR)
         except StorageUnavailableError:

@@ -48,8 +48,10 @@ class TaskDirectoryTransfer(DirectoryTransfer):
     def __init__(
         self, assignment: AssignedAttempt, files: RunFiles, wait_for_lease: Callable[[], Awaitable[None]]
     ) -> None:
-        site, dispatch = assignment.site, assignment.dispatch
-        self.assignment, self.files = assignment, files
+        site = assignment.site
+        dispatch = assignment.dispatch
+        self.assignment = assignment
+        self.files = files
         super().__init__(
             site.runs_dir, site.get_run_dir(dispatch.run, dispatch.project) / STAGING_DIR / str(dispatch.n)
         )
@@ -85,7 +87,8 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         for name, digest in digests:
             raise_if_cancelled()
             if name not in self.outputs:
-                os.close(open_source(file := self.resolve(name)))  # This rejects symbolic links.
+                file = self.resolve(name)
+                os.close(open_source(file))  # This rejects symbolic links.
                 stats = file.path.lstat()
                 self.files.local.adopt(digest, file.path)
                 self.outputs[name] = Entry(

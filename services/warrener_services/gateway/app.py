@@ -176,7 +176,8 @@ async def _send_with_warning(send: Send, warning: str, message: Any) -> None:
 
 async def _use_local_server(server: LocalServer, app: AsgiApp, scope: Scope, receive: Receive, send: Send) -> None:
     """Count a request as activity, and start the scheduler for it. Python clients do that over the control socket."""
-    path, runs = get_route_path(scope), None
+    path = get_route_path(scope)
+    runs = None
     if scope[CALLER_SCOPE_KEY] is not None:
         server.record_activity()
         is_action = scope["method"] != "GET" and path.startswith(API_PREFIX)
@@ -304,7 +305,8 @@ class _FastPathMiddleware:
     """ASGI middleware that handles submissions and requests for results, and passes all others to the application."""
 
     def __init__(self, app: AsgiApp, gateway: GatewayContext) -> None:
-        self._app, self._gateway = app, gateway
+        self._app = app
+        self._gateway = gateway
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         # A request can inherit the context of an earlier one on the same connection.

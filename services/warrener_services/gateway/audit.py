@@ -93,7 +93,8 @@ class AuditWriter:
         self, write: Callable[[Sequence[AuditEventRow]], Awaitable[None]], now: Callable[[], datetime]
     ) -> None:
         """Create a writer. `write` commits a batch, or raises `UnavailableError`."""
-        self._write, self.now = write, now
+        self._write = write
+        self.now = now
         self._pending: list[AuditEventRow] = []
         self._omitted: Counter[tuple[str, int]] = Counter()
         self._user_rejections: Counter[str] = Counter()

@@ -274,7 +274,8 @@ def _match_manual_runs(
             workflow.resolve_params(params), sort_keys=True
         )
 
-    runs, matches = {}, []
+    runs = {}
+    matches = []
     for run, logical_time, params in manual:
         with suppress(InvalidWorkflowError, ValueError):  # The run may have used another version's parameters.
             runs[identify(logical_time, json.loads(params))] = run

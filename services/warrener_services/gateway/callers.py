@@ -89,7 +89,8 @@ class ApiCaller:
                 f"owner: you are {self.user}, and acting for {requested} needs the role admin or a service account; "
                 "omit the owner"
             )
-        if not is_valid_name(owner := self.user + OWNER_SEPARATOR + requested):
+        owner = self.user + OWNER_SEPARATOR + requested
+        if not is_valid_name(owner):
             raise InvalidWorkflowError(
                 [f"owner: {owner} is not a valid name of up to 64 characters; use a shorter one"]
             )

@@ -61,11 +61,13 @@ async def describe_changed_inputs(
     is_lost = bool(run.env_id and gateway.local_server and not gateway.local_server.has_env(run.env_id))
     env_id = env_id if env_id and run.env_id and (is_lost or run.is_finished) else run.env_id
     queues = sorted({check.task_queue for check in checks if check.task_queue})
-    fallback = local if (local := get_job_queue(None)) in queues or gateway.local_server or not queues else queues[0]
+    local = get_job_queue(None)
+    fallback = local if local in queues or gateway.local_server or not queues else queues[0]
     groups: dict[str, list[_Check]] = defaultdict(list)
     for check in checks:
         groups[check.task_queue or fallback].append(check)
-    client, changes = SiteFileClient(gateway, run.project, env_id), defaultdict[str, list[_Check]](list)
+    client = SiteFileClient(gateway, run.project, env_id)
+    changes = defaultdict[str, list[_Check]](list)
     for task_queue, group in groups.items():
         try:
             answers = await client.query_inputs([check.query for check in group], task_queue, run)
@@ -153,7 +155,8 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
             yield from (_Check(name, "", query) for query in _build_sensor_queries(n, users))
         if row.for_each and row.state in _STARTED_STATES and n in readers:
             row = readers[n]
-        files, is_job = parse_task_files(row.files), row.kind == TaskKind.JOB
+        files = parse_task_files(row.files)
+        is_job = row.kind == TaskKind.JOB
         recorded = files if row.state is TaskState.SUCCEEDED and files.input_digest else None
         time = row.finished_at if recorded else row.dispatched_at if is_job and row.state in WORK_STATES else None
         if time is None:
@@ -171,7 +174,8 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
 
 def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[InputQuery]:
     """Yield a query for new matches of the file sensors of a job or a map, which `users` has with its items."""
-    spec, values = users[0].parse_spec(), json.loads(users[0].wait_state.awaited or "[]")
+    spec = users[0].parse_spec()
+    values = json.loads(users[0].wait_state.awaited or "[]")
     urls = (
         value["url"]
         for condition, value in zip(spec.get("data", {}).get("awaits", ()), values, strict=False)

@@ -42,7 +42,8 @@ _MAX_MEASURED_OWNERS = 200
 _MEASURE_INTERVAL_S = 1800.0
 _CLOCK_MARGIN = timedelta(seconds=10)
 _AUTOMATIC_MARGIN = timedelta(days=1)
-_MIN_INTERVAL_S, _MAX_INTERVAL_S = 60.0, 6 * 3600.0
+_MIN_INTERVAL_S = 60.0
+_MAX_INTERVAL_S = 6 * 3600.0
 
 log = structlog.get_logger(__name__)
 
@@ -53,7 +54,8 @@ def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
     Both the start and the end count, and so does the start of a chain, by which its results rank. A run for some
     requested files replaces no other run, and is kept until the whole workflow has succeeded after it.
     """
-    by_id, kept = {run.id: run for run in runs}, {run.id for run in runs if run.is_active}
+    by_id = {run.id: run for run in runs}
+    kept = {run.id for run in runs if run.is_active}
     finished = [run for run in runs if run.finished_at is not None and not run.is_selection]
     succeeded = [run for run in finished if run.state == RunState.SUCCEEDED]
     latest = {run.workflow: run.accepted_at for run in sorted(succeeded, key=attrgetter("accepted_at"))}
@@ -108,7 +110,8 @@ def _load_roots(
     project: str, now: datetime, keep_since: datetime, deleted: Collection[RunId], tx: Transaction
 ) -> _Roots:
     runs = tx.file_references.list_runs(project)
-    essential, dispatched_at = select_kept_runs(runs), tx.file_references.get_oldest_dispatch_time(project)
+    essential = select_kept_runs(runs)
+    dispatched_at = tx.file_references.get_oldest_dispatch_time(project)
     spared_at = min(now, dispatched_at or now) - _CLOCK_MARGIN if any(run.is_active for run in runs) else now
     kept = essential | {run.id for run in runs if run.finished_at and run.finished_at > keep_since}
     kept -= {run.id for run in runs if run.id in deleted and not run.is_active}
@@ -157,7 +160,8 @@ async def clean_project(
         journal.rows.results.delete(roots.cache_keys)
         return roots
 
-    client, now = SiteFileClient(gateway, project), gateway.clock.now()
+    client = SiteFileClient(gateway, project)
+    now = gateway.clock.now()
     load = partial(_load_roots, project, now, keep_since, deleted)
     roots = await gateway.read(load)
     if roots.cache_keys and not is_dry_run:
@@ -165,7 +169,9 @@ async def clean_project(
     transact = gateway.read if is_dry_run else gateway.write
     sizes = await transact(lambda tx: tx.uploads.delete_unused(project, roots.uploads, now, is_dry_run=is_dry_run))
     freed = {("the database", "uploads"): (len(sizes), sum(sizes))} if sizes else {}
-    owners, warnings, errors = sorted({*roots.required.values()}), list[str](), list[str]()
+    owners = sorted({*roots.required.values()})
+    warnings = list[str]()
+    errors = list[str]()
     if any((roots.runs[run].finished_at or now) > roots.spared_at for run in deleted if run in roots.runs):
         warnings.append("stored files that are newer than a running task are deleted only by the next cleanup")
     numbers = {run: n for n, run in enumerate(owners)}
@@ -271,8 +277,10 @@ async def measure_storage(gateway: GatewayContext, project: str) -> tuple[Counte
         return names, sorted(layers), tx.uploads.get_used_bytes(project)
 
     names, layers, uploaded_bytes = await gateway.read(load)
-    client, recipients = SiteFileClient(gateway, project), await _list_recipients(gateway, project)
-    sizes, errors = dict[tuple[str, str], int](), [] if recipients else ["no job worker is responding"]
+    client = SiteFileClient(gateway, project)
+    recipients = await _list_recipients(gateway, project)
+    sizes = dict[tuple[str, str], int]()
+    errors = [] if recipients else ["no job worker is responding"]
     for task_queue, worker in recipients:
         packed = await asyncio.to_thread(client.pack, layers)
         try:
@@ -281,7 +289,8 @@ async def measure_storage(gateway: GatewayContext, project: str) -> tuple[Counte
             response = RunFileResponse(error="a job worker does not respond")
         sizes |= {(one.place, one.kind): one.size_bytes for one in response.freed}
         errors += filter(None, [response.error])
-    totals, by_kind = Counter({"": uploaded_bytes}), {str(n): name for n, name in enumerate(names)}
+    totals = Counter({"": uploaded_bytes})
+    by_kind = {str(n): name for n, name in enumerate(names)}
     for (_, kind), size_bytes in sizes.items():
         totals[by_kind.get(kind, "")] += size_bytes
     if row := await gateway.read(lambda tx: tx.projects.load_limited().get(project)):

@@ -277,7 +277,8 @@ class GatewayContext:
                 )
             return self._known_targets
 
-        targets, server = (await self._targets_cache(load)).config, self.local_server
+        targets = (await self._targets_cache(load)).config
+        server = self.local_server
         if server is None:
             return TargetsAndSchedulingPolicy(targets, self._scheduling.policy, pools=self._pools)
         return TargetsAndSchedulingPolicy(
@@ -291,7 +292,8 @@ class GatewayContext:
 
     async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
         """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""
-        policy, now = (await self.get_admin_files()).scheduling, self.clock.now()
+        policy = (await self.get_admin_files()).scheduling
+        now = self.clock.now()
         demands = self.demands.list(now)
         starting = () if self.local_server is None else self.local_server.list_starting_targets()
         return lambda tx: PlacementExplainer(tx, policy, now, demands, starting_targets=starting)
@@ -357,7 +359,8 @@ class GatewayContext:
             await self._wake_requested.wait()
             self._wake_requested.clear()
             self._wake_is_urgent.clear()
-            shards, self._shards_to_wake = sorted(self._shards_to_wake), set()
+            shards = sorted(self._shards_to_wake)
+            self._shards_to_wake = set()
             wakeup = SchedulerWakeupMessage(shards=shards, event_processor=self._wake_event_processor)
             self._wake_event_processor = False
             try:

@@ -136,7 +136,8 @@ async def trigger_run(
     The run is recorded in the schedule's history in the same transaction. It waits if the schedule's `overlap` policy
     does not allow another active run. `changed` replaces the deployed definition for this run.
     """
-    deployed, now = (await gateway.read(lambda tx: get_deployment(tx, name))).deployed, gateway.clock.now()
+    deployed = (await gateway.read(lambda tx: get_deployment(tx, name))).deployed
+    now = gateway.clock.now()
     if (definition := await gateway.read(lambda tx: load_deployed_definition(tx, deployed))) is None:
         raise ConflictError(f"{deployed.workflow} was removed by {format_name(deployed.by)}; deploy it again")
     logical_time = now.replace(microsecond=0)
@@ -272,7 +273,8 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
         ConflictError: If someone else has deployed another version in the meantime.
     """
     definition = await asyncio.to_thread(_parse_with_cpu_limit, request.workflow, gateway.cpu_clock)
-    name, now = build_schedule_name(project, definition.name), gateway.clock.now()
+    name = build_schedule_name(project, definition.name)
+    now = gateway.clock.now()
     old = (await gateway.read(lambda tx: tx.schedules.load([name]))).get(name)
     version = _build_next_version(None if old is None else old.deployed, name, definition, request, now)
     await check_deployment_owner(gateway, version)
@@ -283,7 +285,8 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
     )
     if request.after not in (None, version.version - 1):
         raise conflict
-    needs, problems = list_directory_needs(definition), [*format_problems(find_uses_without_directory(definition))]
+    needs = list_directory_needs(definition)
+    problems = [*format_problems(find_uses_without_directory(definition))]
     if problems := problems + await gateway.read(lambda tx: find_unreachable_directory(tx, project, needs, now)):
         raise InvalidWorkflowError(problems)
     warnings = await _validate_next_run(gateway, version, definition)
@@ -300,7 +303,9 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
         if problems := [*find_loops(journal.rows, project, definition.name, links)]:
             raise InvalidWorkflowError(problems)
         if not request.dry_run:
-            if problems := check_upload(journal.tx, [project], stored := build_definition_row(definition)):
+            stored = build_definition_row(definition)
+            problems = check_upload(journal.tx, [project], stored)
+            if problems:
                 raise InvalidWorkflowError(problems)
             journal.tx.write(ChangeSet(runs=RunChanges(definitions=[stored])))
             journal.tx.schedules.deploy(version, row.shard)
@@ -320,10 +325,12 @@ def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
     Raises:
         NotFoundError: If the workflow was never deployed.
     """
-    tx, now = journal.tx, journal.now
+    tx = journal.tx
+    now = journal.now
     tx.schedules.set_paused(name, None, "")
     row = get_deployment(tx, name)
-    if (old := row.deployed).digest is not None:
+    old = row.deployed
+    if old.digest is not None:
         row.deployed = WorkflowDeploymentRow(name, old.version + 1, None, None, now, old.owner, by, now)
         tx.schedules.deploy(row.deployed, row.shard)
         link_workflow(journal, row.deployed, None)
@@ -392,7 +399,8 @@ def _describe_changes(
 ) -> list[str]:
     if old is None or (before := load_deployed_definition(tx, old.deployed)) is None:
         return [f"+ workflow: {definition.name}"]
-    before, after = hide_webhook_paths(before), hide_webhook_paths(definition.definition)
+    before = hide_webhook_paths(before)
+    after = hide_webhook_paths(definition.definition)
     lines = diff_configs({**before, "owner": old.deployed.owner}, {**after, "owner": version.owner})
     more = [f"… and {len(lines) - _MAX_LISTED_CHANGES:,} more"] * (len(lines) > _MAX_LISTED_CHANGES)
     return [*lines[:_MAX_LISTED_CHANGES], *more] or ["~ only the order of fields changed"]

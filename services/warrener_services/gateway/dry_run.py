@@ -90,7 +90,8 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _ANY_FILE = "*"
-_MAX_LOOKUPS_PER_READ, _ITEMS_PER_TURN = 200, 10
+_MAX_LOOKUPS_PER_READ = 200
+_ITEMS_PER_TURN = 10
 _TARGET_DIGEST = re.compile(r"-[0-9a-f]{8}$")
 """The part of a generated target name that changes with the batch options, which do not affect environments."""
 _NO_WORKER_REASON = "no job worker responded, and only a worker can read its files; see `warrener workers`"
@@ -264,7 +265,8 @@ class _RunPredictor:
         self._has_results = False
 
     async def predict(self) -> None:
-        gateway, where = self._gateway, {"project": self._run.project, "workflow": self._plan.name}
+        gateway = self._gateway
+        where = {"project": self._run.project, "workflow": self._plan.name}
         self._has_results = bool(await gateway.read(lambda tx: tx.events.results.count(1, **where)))
         unfinished: dict[int, TaskPlan] = {}
         for task in (self._plan.tasks[n] for n in self._graph.positions):
@@ -278,7 +280,8 @@ class _RunPredictor:
                 self._outcomes[task.n] = _TaskOutcome([built])
             else:
                 self._upstream = None
-                self._outcomes[task.n], unfinished[task.n] = await self._predict_task(task), task
+                self._outcomes[task.n] = await self._predict_task(task)
+                unfinished[task.n] = task
         await self._finish(unfinished)
 
     async def _finish(self, tasks: dict[int, TaskPlan]) -> None:
@@ -298,7 +301,8 @@ class _RunPredictor:
     def _get_upstream(self, task: TaskPlan) -> _Upstream:
         """Return the upstream files of the task that is being predicted. All its items share this."""
         if self._upstream is None:
-            self._upstream, layers = _Upstream(set(), [], []), list[Layer]()
+            self._upstream = _Upstream(set(), [], [])
+            layers = list[Layer]()
             for n, is_whole, is_direct in self._graph.list_upstream(task.n):
                 outcome = self._outcomes[n]
                 if task.policy.is_call and not is_direct:  # Its workflow function has chosen the files that it gets.
@@ -320,9 +324,11 @@ class _RunPredictor:
             upstream.writers[key] = self._writers.find(key, upstream.whole)
         if reads is None and upstream.writers[key]:
             return upstream.writers[key][0]
-        layers, writers = [*upstream.layers[0]], [*upstream.writers[key]]
+        layers = [*upstream.layers[0]]
+        writers = [*upstream.writers[key]]
         needed = {} if index is None else self._graph.list_upstream_items(task.n, index, self._get_needs)
-        uncached, outputs = list[_Prediction](), OutputIndex()
+        uncached = list[_Prediction]()
+        outputs = OutputIndex()
         for (n, is_direct), following in zip(upstream.followed, upstream.layers[1:], strict=True):
             items = [self._outcomes[n].predictions[one] for one in needed.get(n, ())]
             uncached += (item for item in items if item.entry is None)
@@ -336,7 +342,8 @@ class _RunPredictor:
         return min(writers, key=_is_uncertain) if writers else layers
 
     def _get_needs(self, n: int, index: int) -> Sequence[Sequence[int]]:
-        return items[index].needs if (items := self._outcomes[n].items) else ()
+        items = self._outcomes[n].items
+        return items[index].needs if items else ()
 
     def _find_built_environment(self, task: TaskPlan, tx: Transaction) -> str | None:
         """Return the output that an env task had in a recent run. Its environment is assumed to exist still."""
@@ -395,7 +402,8 @@ class _RunPredictor:
         """Return the prediction for a task whose dependencies do not let it start for certain, and otherwise None."""
         edges = []
         for n in task.needs:
-            need, condition = self._outcomes[n], task.conditions.get(n)
+            need = self._outcomes[n]
+            condition = task.conditions.get(n)
             whole = _Prediction(self._plan.tasks[n].name, "run", state=need.state)
             if condition == ON_EACH and need.items:  # Each item depends on its own upstream item instead.
                 whole.state = TaskState.SUCCEEDED
@@ -476,7 +484,8 @@ class _RunPredictor:
         self, task: TaskPlan, name: str, results: TaskResults, pending: Mapping[str, _Prediction]
     ) -> Sequence[MapItem] | _Prediction:
         """Return the items of a map, or a prediction for the whole map if they are not known."""
-        fields, context = task.spec["for_each"], build_context(task.spec, results)
+        fields = task.spec["for_each"]
+        context = build_context(task.spec, results)
         text = json.dumps([fields.get(field) for field in (*ITEM_SOURCE_FIELDS, "source", "key")])
         linked = next((one for need, one in pending.items() if _mentions_task(text, need)), self._load_linked(fields))
         if isinstance(linked, _Prediction):
@@ -500,7 +509,8 @@ class _RunPredictor:
 
     async def _read_listing(self, task: TaskPlan, name: str, listing: ListingSpec) -> Sequence[Json] | _Prediction:
         """Let a worker list the matches of a map's glob, or read its files."""
-        source, files = listing.source, self._files
+        source = listing.source
+        files = self._files
         layers = (
             self._list_layers(task, None, source.files or [to_star_pattern(source.pattern)]) if source.in_run else []
         )
@@ -508,7 +518,8 @@ class _RunPredictor:
             return _predict_unlisted(task, name, f"its items depend on {layers.name}")
         if self._may_files_appear(task) or isinstance(self._list_layers(task, None, [_ANY_FILE]), _Prediction):
             listing = listing.model_copy(update={"table_map": None})
-        entries, page = list[Json](), ListingPage(items=[], next=listing.cursor)
+        entries = list[Json]()
+        page = ListingPage(items=[], next=listing.cursor)
         while page.next is not None and len(entries) <= listing.max_items:
             try:
                 response = await files.request(
@@ -522,7 +533,8 @@ class _RunPredictor:
                 if response.is_unreachable or self._may_files_appear(task):
                     return _predict_unlisted(task, name, response.error)
                 return _predict_failure(name, response.error)
-            entries += (page := ListingPage(**response.page)).items
+            page = ListingPage(**response.page)
+            entries += page.items
         return listing.join_pages(entries)
 
     async def _predict_one(
@@ -539,7 +551,9 @@ class _RunPredictor:
                 found = _check_edges(name, JoinMode.ALL_SUCCEEDED, edges) or self._gather(task, name, spec)
                 if isinstance(found, _Prediction):
                     return self._add(found)
-                if blocked := _check_when(name, spec := found, results, pending):
+                spec = found
+                blocked = _check_when(name, spec, results, pending)
+                if blocked:
                     return self._add(blocked)
                 if task.kind is TaskKind.SWITCH:
                     return _predict_switch(name, spec, results, pending)
@@ -567,10 +581,8 @@ class _RunPredictor:
         if self._run.force or "is_forced" in spec:
             return _Prediction(name, "run", FORCED_REASON)
         if cache["scope"] == "task" and not self._has_results:  # No file needs to be read.
-            task_id, own = (
-                compute_task_id(spec, self._run),
-                _Prediction(name, "run", NO_RESULT_REASON),
-            )
+            task_id = compute_task_id(spec, self._run)
+            own = _Prediction(name, "run", NO_RESULT_REASON)
             first = self._computed.setdefault(task_id, own)  # A map may have two equal items.
             return own if first is own else _predict_dependent(name, first)
         followed = {link.task for link, _ in self._list_needed(task, index) if link.is_followed}
@@ -602,12 +614,14 @@ class _RunPredictor:
             return _predict_dependent(name, blocker)
         assert not isinstance(body, _Prediction)
         tickets = {need: [item.entry.ticket for item in items if item.entry] for need, items in after.items()}
-        self._lookups.append(_Lookup(own := _Prediction(name, "unknown"), task, spec, body, results, tickets, found))
+        own = _Prediction(name, "unknown")
+        self._lookups.append(_Lookup(own, task, spec, body, results, tickets, found))
         return own
 
     async def _look_up(self, lookups: Sequence[_Lookup], queue: str) -> None:
         """Fill in the predictions for some cached tasks of one queue."""
-        read, no_files = self._gateway.read, InputDigests(n=0)
+        read = self._gateway.read
+        no_files = InputDigests(n=0)
         queries = [
             InputQuery(n=n, job=one.body, layers=one.layers, is_fast=one.spec["data"]["cache"]["inputs"] == "fast")
             for n, one in enumerate(lookups)
@@ -633,20 +647,26 @@ class _RunPredictor:
                     found = _predict_dependent(own.name, first)
                 elif (found := self._check_entry(tx, lookup, key, entries.get(key.digest), answers[n])).action == "run":
                     self._computed[key.digest] = own
-                own.action, own.reason, own.depends_on = found.action, found.reason, found.depends_on
-                own.state, own.output, own.entry = found.state, found.output, found.entry
+                own.action = found.action
+                own.reason = found.reason
+                own.depends_on = found.depends_on
+                own.state = found.state
+                own.output = found.output
+                own.entry = found.entry
                 if own.entry is not None and (manifest := parse_task_files(own.entry.files).outputs):
                     own.layer = Layer(next(self._layer_numbers), manifest)
 
         for start in range(0, len(lookups), _MAX_LOOKUPS_PER_READ):
             await read(partial(predict, start))
-        if hits := [(lookup, layer) for lookup in lookups if (layer := lookup.prediction.layer)]:
+        hits = [(lookup, layer) for lookup in lookups if (layer := lookup.prediction.layer)]
+        if hits:
             self._near = await read(lambda tx: _load_holder(tx, hits[0][0].prediction.entry)) or self._near
         await self._find_deleted({layer: lookup for lookup, layer in hits if lookup.body.get("temporary")}, queue)
 
     async def _find_deleted(self, hits: Mapping[Layer, _Lookup], queue: str) -> None:
         """Set `missing` for those of some hits whose temporary outputs were deleted."""
-        files, layers = self._files, [*hits]
+        files = self._files
+        layers = [*hits]
         with suppress(NoWorkerError):
             for page in (layers[start : start + MAX_LAYERS] for start in range(0, len(layers), MAX_LAYERS)):
                 deleted = {*(await files.request(self._near, queue, action="deleted", layers=files.pack(page))).tasks}
@@ -675,7 +695,8 @@ class _RunPredictor:
         """Return whether a file that no task declares may appear between now and the start of a task."""
         if task.policy.is_call or self._definition.definition.get("awaits"):
             return True
-        written, upstream = self._definition.definition["tasks"], {one.n for one in self._graph.list_upstream(task.n)}
+        written = self._definition.definition["tasks"]
+        upstream = {one.n for one in self._graph.list_upstream(task.n)}
         return any(
             other.policy.approve
             or other.policy.delay_s
@@ -688,7 +709,8 @@ class _RunPredictor:
     def _check_entry(
         self, tx: Transaction, lookup: _Lookup, key: CacheKey, entry: ResultCacheEntryRow | None, inputs: InputDigests
     ) -> _Prediction:
-        name, cache = lookup.prediction.name, lookup.spec["data"]["cache"]
+        name = lookup.prediction.name
+        cache = lookup.spec["data"]["cache"]
         if entry is not None and entry.output is None:
             leader = tx.tasks.load([TaskRef(entry.run, entry.n)]).get(TaskRef(entry.run, entry.n))
             if leader is not None and leader.state not in FINAL_TASK_STATES:
@@ -716,7 +738,10 @@ class _RunPredictor:
 
 
 def _load_holder(tx: Transaction, entry: ResultCacheEntryRow | None) -> RunRow | None:
-    return None if entry is None else tx.runs.load([run := entry.holder_run or entry.run]).get(run)
+    if entry is None:
+        return None
+    run = entry.holder_run or entry.run
+    return tx.runs.load([run]).get(run)
 
 
 def _is_uncertain(prediction: _Prediction) -> bool:
@@ -733,7 +758,8 @@ def _predict_recreation(reader: _Prediction) -> None:
             is_read = not reader.reads or any(_may_overlap(a, b) for a in producer.missing for b in reader.reads)
             if is_read and _get_certainty(producer) < _get_certainty(reader):
                 verb = "needs" if reader.action == "run" else "may need"
-                producer.action, producer.depends_on = reader.action, reader.depends_on
+                producer.action = reader.action
+                producer.depends_on = reader.depends_on
                 producer.reason = f"{reader.name} {verb} its temporary output"
                 pending.append(producer)
 
@@ -747,7 +773,8 @@ def _check_edges(
     name: str, mode: JoinMode, edges: Sequence[tuple[_Prediction, EdgeCondition | None]]
 ) -> _Prediction | None:
     """Return the prediction for a task that these dependencies do not let start for certain, and otherwise None."""
-    seen, blocker = DependencyVerdict.NEUTRAL, ""
+    seen = DependencyVerdict.NEUTRAL
+    blocker = ""
     for position, (need, condition) in enumerate(edges, 1):
         chosen = need.output if condition is not None and condition.cases else "null"
         if need.state is None or (chosen is None and need.state is TaskState.SUCCEEDED):

@@ -36,7 +36,8 @@ def format_list(items: Sequence[str], total: int = 0) -> str:
 
     `total` is the length of the whole list, if `items` is only its beginning.
     """
-    visible, total = list(items[:MAX_LISTED_NAMES]), max(total, len(items))
+    visible = list(items[:MAX_LISTED_NAMES])
+    total = max(total, len(items))
     if len(items) > MAX_LISTED_NAMES:
         visible.append(f"{total - MAX_LISTED_NAMES:,} more")
     return visible[0] if len(visible) == 1 else f"{', '.join(visible[:-1])} and {visible[-1]}"
@@ -68,7 +69,9 @@ def format_time(moment: datetime, now: datetime) -> str:
 def format_duration(duration: timedelta) -> str:
     """Format a duration in a single unit."""
     seconds = max(0, round(duration.total_seconds()))
-    minutes, hours, days = seconds // 60, seconds // 3600, seconds // 86_400
+    minutes = seconds // 60
+    hours = seconds // 3600
+    days = seconds // 86_400
     if seconds < 120:  # noqa: PLR2004 - switch units only from two of the larger one
         return f"{seconds} s"
     if minutes < 120:  # noqa: PLR2004

@@ -25,7 +25,9 @@ async def find_file_origin(gateway: GatewayContext, run: RunRow, path: str) -> F
     # The manifest of a cached task's inputs has the task numbers of another run, so the contents are matched instead.
     writers = {(file.path, file.digest): file.task for file in reversed(outputs)}
     rows = await gateway.read(lambda tx: {row.n: row for row in tx.tasks.list_by_run(run.id)})
-    lineage, pending, inputs = set[int](), {found.task}, dict[str, str | None]()
+    lineage = set[int]()
+    pending = {found.task}
+    inputs = dict[str, str | None]()
     while pending:
         lineage |= pending
         layers = [Layer(n, manifest) for n in pending if (manifest := parse_task_files(rows[n].files).inputs)]

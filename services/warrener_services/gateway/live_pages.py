@@ -50,7 +50,8 @@ HEARTBEAT_INTERVAL_S = 5.0
 
 _MAX_CONCURRENT_RENDERS = 2
 _COST_SAMPLES = 5
-_REST_FACTOR, _MAX_REST_S = 3, 1.0
+_REST_FACTOR = 3
+_MAX_REST_S = 1.0
 """After a render, a page rests for a multiple of the time that it took, because the database may have been working."""
 _MIN_SEARCHED_PIECE_CHARS = 24
 
@@ -124,7 +125,8 @@ def compute_page_share(costs_s: Collection[float], total_share: float) -> float:
     """
     remaining = total_share
     for index, cost_s in enumerate(sorted(costs_s)):
-        demand, equal_share = min(cost_s / MIN_INTERVAL_S, MAX_PAGE_SHARE), remaining / (len(costs_s) - index)
+        demand = min(cost_s / MIN_INTERVAL_S, MAX_PAGE_SHARE)
+        equal_share = remaining / (len(costs_s) - index)
         if demand > equal_share:
             return equal_share
         remaining -= demand
@@ -159,7 +161,8 @@ class LivePage:
         self.rendered_s = -math.inf
         self.earliest_render_s = -math.inf
         self._idle_render_s = -math.inf
-        self._registry, self._waiter = registry, waiter
+        self._registry = registry
+        self._waiter = waiter
         self._costs_s: deque[float] = deque(maxlen=_COST_SAMPLES)
         self._durations_s: deque[float] = deque(maxlen=_COST_SAMPLES)
         self._is_stale = True
@@ -189,7 +192,8 @@ class LivePage:
 
     async def _wait_until_due(self) -> bool:
         """Wait until the page is to be rendered, and return true, or return false when a heartbeat is due."""
-        clock, watchers = asyncio.get_running_loop().time, self._registry.watchers
+        clock = asyncio.get_running_loop().time
+        watchers = self._registry.watchers
         heartbeat_s = clock() + HEARTBEAT_INTERVAL_S
         while not watchers.closed:
             due_s = self.earliest_render_s if self._is_stale else self._idle_render_s
@@ -205,7 +209,8 @@ class LivePage:
     async def _render(self, render: Renderer) -> None:
         clock = asyncio.get_running_loop().time
         async with self._registry.render_slots:
-            started_s, is_final = clock(), self._registry.watchers.closed
+            started_s = clock()
+            is_final = self._registry.watchers.closed
             started_cpu_s = self._registry.get_cpu_s()
             self.started_renders += 1
             self._is_stale = False
@@ -220,7 +225,9 @@ class LivePage:
             self.changes = b"" if self.snapshot is None else snapshot.encode_changes(self.snapshot)
             self.snapshot = snapshot
             self.version += 1
-        self.latest_render, self.is_final, self.rendered_s = self.started_renders, is_final, clock()
+        self.latest_render = self.started_renders
+        self.is_final = is_final
+        self.rendered_s = clock()
         if not is_first:
             self._durations_s.append(self.rendered_s - started_s)
             self._costs_s.append(min(self._registry.get_cpu_s() - started_cpu_s, self._durations_s[-1]))
@@ -237,7 +244,8 @@ class LivePageRegistry:
 
     def __init__(self, watchers: RunChangeWaiterRegistry, get_cpu_s: Callable[[], float] = time.process_time) -> None:
         """Create the registry. `get_cpu_s` returns the CPU time of the process, as queries run in other threads."""
-        self.watchers, self.get_cpu_s = watchers, get_cpu_s
+        self.watchers = watchers
+        self.get_cpu_s = get_cpu_s
         self.render_slots = asyncio.Semaphore(_MAX_CONCURRENT_RENDERS)
         self._pages: dict[Hashable, tuple[LivePage, ExitStack]] = {}
 
@@ -283,13 +291,15 @@ def _format_event(name: str, data: bytes = b"{}") -> bytes:
 async def send_events(page: LivePage, render: Renderer, write: Callable[[bytes], Awaitable[None]]) -> None:
     """Write a page's events for one viewer, until the gateway stops."""
     clock = asyncio.get_running_loop().time
-    first_render, version = page.request_render(), None
+    first_render = page.request_render()
+    version = None
     heartbeat_s = -math.inf  # The first heartbeat shows the browser at once that no proxy buffers the stream.
     while True:
         is_fresh = page.latest_render >= first_render or page.is_final
         if page.snapshot is not None and is_fresh and page.version != version:
             data = page.changes if version == page.version - 1 else page.snapshot.full_update
-            version, heartbeat_s = page.version, clock() + HEARTBEAT_INTERVAL_S
+            version = page.version
+            heartbeat_s = clock() + HEARTBEAT_INTERVAL_S
             await write(_format_event("update", data))
         elif page.is_final:
             await write(_format_event("stopped"))

@@ -64,7 +64,8 @@ class RunChangeWaiter:
     """Lets one long-polling HTTP request wait until any of the runs that it watches changes."""
 
     def __init__(self) -> None:
-        self._changed, self._ended = asyncio.Event(), asyncio.Event()
+        self._changed = asyncio.Event()
+        self._ended = asyncio.Event()
         self._ended_runs: set[str] = set()
 
     def notify(self, run: str, *, has_ended: bool = False) -> None:

@@ -278,7 +278,8 @@ class RequestAccess:
             NotFoundError: If the caller is not a member of the request's project.
             ForbiddenError: If the caller's role is too low.
         """
-        (role, scope), caller = self.permission, self.caller
+        (role, scope) = self.permission
+        caller = self.caller
         if role is None or caller.is_admin:
             return
         if scope is RoleScope.INSTALLATION:
@@ -298,7 +299,9 @@ class RequestAccess:
             NotFoundError: If the caller is not a member of the project.
             ForbiddenError: If the caller's role is too low.
         """
-        caller, needed, subject = self.caller, self.permission.role or Role.VIEWER, "this request"
+        caller = self.caller
+        needed = self.permission.role or Role.VIEWER
+        subject = "this request"
         if (held := caller.get_role(project)) is None:
             choices = ", ".join(sorted(caller.roles))
             hint = f"select one of your projects ({choices}) with --project" if choices else _ROLE_HINT
@@ -310,7 +313,8 @@ class RequestAccess:
                 f"the project '{format_name(project)}' does not exist, or you have no access to it; {hint}"
             )
         if needed is Role.SUBMITTER and owner is not None and not caller.owns(owner):
-            needed, subject = Role.MAINTAINER, f"changing a run of {owner}"
+            needed = Role.MAINTAINER
+            subject = f"changing a run of {owner}"
         if not held.includes(needed):
             raise ForbiddenError(
                 f"{subject} needs the role {needed} in the project {project}, where {caller.user} is a {held}; "

@@ -28,7 +28,8 @@ from warrener_services.gateway.queries.runs import build_run_view, check_task_na
 
 COMMAND_TIMEOUT_S = 5.0
 """How long the gateway waits for the scheduler. Clients wait 30 s for the gateway."""
-_FIRST_POLL_S, _MAX_POLL_S = 0.02, 0.25
+_FIRST_POLL_S = 0.02
+_MAX_POLL_S = 0.25
 """The initial and maximum polling intervals. A rejected command causes no event that could wake the gateway."""
 
 register_crash_points(
@@ -83,7 +84,8 @@ async def submit_run_command(
 
 def format_actor(name: str) -> str:
     """Return the caller of a command as the audit log records it, given the name that the caller claims."""
-    if not (caller := current_access.get().caller).is_built_in:
+    caller = current_access.get().caller
+    if not caller.is_built_in:
         return caller.user
     return f"token (claims to be {name!r})" if name else "token"
 
@@ -112,7 +114,8 @@ async def _wait_for_outcome(gateway: GatewayContext, run: RunId, ticket: str) ->
         ConflictError: If the scheduler rejects the command.
     """
     clock = asyncio.get_running_loop().time
-    deadline_s, delay_s = clock() + COMMAND_TIMEOUT_S, _FIRST_POLL_S
+    deadline_s = clock() + COMMAND_TIMEOUT_S
+    delay_s = _FIRST_POLL_S
     while clock() < deadline_s and not gateway.run_watchers.closed:
         await asyncio.sleep(delay_s)
         delay_s = min(2 * delay_s, _MAX_POLL_S)

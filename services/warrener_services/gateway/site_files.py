@@ -49,7 +49,9 @@ class SiteFileClient:
     """
 
     def __init__(self, gateway: GatewayContext, project: str, env_id: str | None = None) -> None:
-        self._gateway, self._project, self._env_id = gateway, project, env_id
+        self._gateway = gateway
+        self._project = project
+        self._env_id = env_id
         self._pages: dict[str, list[Layer]] = {}
         self._silent: set[str] = set()
 
@@ -97,7 +99,8 @@ class SiteFileClient:
 
     async def sign_upload(self, digest: Json) -> UploadDownloadLink | None:
         """Return the link with which a worker can download a workflow's uploaded files, if it has any."""
-        project, gateway = self._project, self._gateway
+        project = self._project
+        gateway = self._gateway
         if not digest or (row := await gateway.read(lambda tx: tx.uploads.get_manifest(project, digest))) is None:
             return None
         until_s = int((gateway.clock.now() + _UPLOAD_URL_TTL).timestamp())
@@ -125,7 +128,8 @@ class SiteFileClient:
         Raises:
             NoWorkerError: If no job worker responds.
         """
-        gateway, response = self._gateway, None
+        gateway = self._gateway
+        response = None
         request = RunFileRequest(project=self._project, **{"id": new_token(gateway.rng), **fields})
         if not only and gateway.files and (gateway.examine_jobs or (not task_queue and await self._is_at_site(run))):
             examine = gateway.examine_jobs and partial(gateway.examine_jobs, task_queue, self._env_id)
@@ -161,7 +165,8 @@ class SiteFileClient:
 
     def _list_workers(self, tx: Transaction, run: RunRow | None, task_queue: str) -> list[WorkerRow]:
         """Return the job workers that can answer, best first, and at most two that serve the same queues."""
-        now, location = self._gateway.clock.now(), None if run is None else run.location
+        now = self._gateway.clock.now()
+        location = None if run is None else run.location
         similar: dict[object, list[WorkerRow]] = {}
         for worker in sorted(
             tx.workers.list_serving(self._project, now), key=lambda w: (not w.is_at(location), w.name)

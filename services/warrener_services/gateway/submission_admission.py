@@ -106,7 +106,8 @@ async def _find_lowered_priorities(
     gateway: GatewayContext, submission: ValidatedSubmission, active: ActiveSchedulingPolicy
 ) -> list[str]:
     """Return a warning for each project in which the scheduler will lower the priority of a submission's tasks."""
-    warnings, owner = [], submission.rows[0].owner
+    warnings = []
+    owner = submission.rows[0].owner
     for project, wanted in submission.priorities.items():
         if project in active.projects and wanted > (active.projects[project].max_priority or 0):
             maximum = await gateway.read(partial(active.get_user_max_priority, name=owner, project=project))
@@ -127,7 +128,8 @@ async def _find_policy_violations(gateway: GatewayContext, submission: Validated
     The checks cover the targets, task classes and named limits that its tasks use, the time windows in which they wait
     for other workflows, and the workers' access to its directory.
     """
-    violations, run = [*submission.violations], submission.rows[0]
+    violations = [*submission.violations]
+    run = submission.rows[0]
     if submission.limits:
         violations += await gateway.read(lambda tx: check_limit_uses(submission.limits, tx.limits.get_maximums()))
     if needs := submission.directory_needs:
@@ -170,13 +172,16 @@ async def find_unplaceable_tasks(gateway: GatewayContext, submission: ValidatedS
     if not submission.constrained_tasks:
         return []
     workers = await gateway.read(lambda tx: tx.workers.list_serving(submission.rows[0].project, gateway.clock.now()))
-    run, messages, budget = submission.rows[0], list[str](), WorkerMatchingBudget()
+    run = submission.rows[0]
+    messages = list[str]()
+    budget = WorkerMatchingBudget()
     by_queue = {
         task_queue: build_placement_nodes(workers, task_queue)
         for task_queue in {task.scheduling_key.task_queue for task in submission.constrained_tasks}
     }
     for task in submission.constrained_tasks:
-        candidate, nodes = build_planned_candidate(task, run), by_queue[task.scheduling_key.task_queue]
+        candidate = build_planned_candidate(task, run)
+        nodes = by_queue[task.scheduling_key.task_queue]
         if (matches := budget.has_match(candidate, nodes)) is None:
             return [*messages, f"tasks.{task.name}: the task has too many requirements to check against all workers"]
         if not matches and (nodes or submission.strict):
@@ -203,7 +208,8 @@ def _check_run_quotas(
         if message := get_concurrency_rejection(tx, row, added_per_key[row.concurrency]):
             raise ConflictError(message)
         added_per_key[row.concurrency] += 1
-    owner, by_project = submission.rows[0].owner, Counter(row.project for row in new)
+    owner = submission.rows[0].owner
+    by_project = Counter(row.project for row in new)
     if rejection := gateway.quotas.try_admit(tx, active, owner, by_project, gateway.clock.now()):
         if rejection.is_temporary:
             raise OverloadedError(rejection.message, retry_after_s=_QUOTA_RETRY_AFTER_S)
@@ -223,9 +229,12 @@ async def validate_submission(
         NotFoundError: If the caller is not a member of a run's project.
         ForbiddenError: If the caller may not submit to a run's project, or for its owner.
     """
-    now, shards, files = gateway.clock.now(), gateway.get_shard_count(), await gateway.get_admin_files()
+    now = gateway.clock.now()
+    shards = gateway.get_shard_count()
+    files = await gateway.get_admin_files()
     caller = BUILT_IN_ADMIN if has_stored_owner else current_access.get().caller
-    run_check, submission = partial(parse_submission, body, now, shards, project, files, caller=caller), None
+    run_check = partial(parse_submission, body, now, shards, project, files, caller=caller)
+    submission = None
     # With YAML anchors, a short text can expand into a very large document.
     if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:
         submission = _validate_with_cpu_limit(run_check, CpuTimeLimit(gateway.cpu_clock, _INLINE_CPU_LIMIT_S))

@@ -48,7 +48,8 @@ from warrener_services.gateway.submission_admission import accept_submission
 
 MAX_WORKFLOWS = 10_000
 """The maximum number of workflows with runs, and of deployed workflows, that can be listed."""
-_LISTED_RUNS, _EXAMINED_RUNS = 20, 100
+_LISTED_RUNS = 20
+_EXAMINED_RUNS = 100
 """How many of a workflow's latest runs are listed with it, and how many are examined for its definitions."""
 _UPCOMING_OCCURRENCES = 5
 _MAX_RETURNED_DEFINITION_CHARS = 256 * 1024
@@ -108,7 +109,8 @@ async def list_workflows(
             views = _add_active_runs(create_explainer(tx), views)
         return views, deployed, names[limit - 1] if len(names) > limit else None
 
-    (views, deployed, cursor), now = await gateway.read(read), gateway.clock.now()
+    (views, deployed, cursor) = await gateway.read(read)
+    now = gateway.clock.now()
 
     def add_deployment(view: WorkflowView) -> WorkflowView:
         row = deployed.get(view.name)
@@ -252,7 +254,8 @@ def _build_param_views(params: Mapping[str, ParamSpec], source: _WorkflowSource,
 
     def build(name: str) -> ParamView:
         param = params[name]
-        default, value = scheduled.get(name, param.default), given.get(name)
+        default = scheduled.get(name, param.default)
+        value = given.get(name)
         return ParamView.from_row(
             param,
             name=name,
@@ -294,7 +297,8 @@ def _get_copied_params(request: StartRunRequest, source_run: RunRow | None) -> d
 
 def _parse_params(request: StartRunRequest, declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
     """Return the request's `params` together with its parsed `param_texts`."""
-    params, problems = dict(request.params), list[str]()
+    params = dict(request.params)
+    problems = list[str]()
     for name, text in request.param_texts.items():
         label = format_path(("params", name))
         if name in request.params:

@@ -212,7 +212,8 @@ class MembershipPublisher:
 
     def _handle_change(self, change: MembershipChange) -> None:
         buffer = self._buffer
-        was_stale, knew_members = not buffer.is_current, bool(buffer.snapshot.members)
+        was_stale = not buffer.is_current
+        knew_members = bool(buffer.snapshot.members)
         events = buffer.apply_change(change)
         self._listener.on_member_changes(events)
         if was_stale:

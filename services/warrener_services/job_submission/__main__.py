@@ -37,7 +37,8 @@ async def run(
     `on_executor` receives the executor before the worker starts.
     """
     async with create_provider(settings) as provider, report_target_outages(provider, broker):
-        target, failover = await provider.create_target(), None
+        target = await provider.create_target()
+        failover = None
         if (store := provider.get_failover_store(target)) is not None:
             lease_s = settings.lease.total_seconds()
             failover = WorkerFailoverCoordinator(

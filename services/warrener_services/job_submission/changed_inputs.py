@@ -31,7 +31,10 @@ class ChangeFinder:
     """
 
     def __init__(self, spec: JobSpec, time_s: float, *, is_in_project: bool, is_local: bool) -> None:
-        self._spec, self._time_s, self._is_in_project, self._is_local = spec, time_s, is_in_project, is_local
+        self._spec = spec
+        self._time_s = time_s
+        self._is_in_project = is_in_project
+        self._is_local = is_local
         self._declared = PathPatterns(spec.inputs)
 
     def by_name(self, entries: Iterable[Entry]) -> dict[str, Entry]:
@@ -62,9 +65,11 @@ class ChangeFinder:
 
     def find_newer_source(self, access: LocalAccess, upload: UploadedFiles | None) -> str:
         """Name a source file of a running job that was changed after the job's dispatch, or return nothing."""
-        resolver = InputResolver(self._spec, FileView(), reader := SourceReader(access, None), upload)
+        reader = SourceReader(access, None)
+        resolver = InputResolver(self._spec, FileView(), reader, upload)
         inputs = resolver.resolve(is_private=not self._is_in_project, missing_ok=True)
-        entries, produced = [*inputs.entries], PathPatterns(self._spec.produced)
+        entries = [*inputs.entries]
+        produced = PathPatterns(self._spec.produced)
         with suppress(TaskFailedError):  # The job may have moved the files away.
             entries += reader.list_absolute(inputs.absolute, "") if self._is_local else ()
         for name, entry in self.by_name(entries).items():

@@ -31,7 +31,8 @@ class StoredCheckpoints:
     """Copies the checkpoints of a worker's jobs. It does nothing if every attempt of a task sees the same disk."""
 
     def __init__(self, files: JobFiles) -> None:
-        self._files, self._storage = files, files.stores.storage if files.host.is_local else None
+        self._files = files
+        self._storage = files.stores.storage if files.host.is_local else None
 
     async def restore(self, assignment: AssignedAttempt) -> None:
         """Give a job the stored checkpoint of its task, unless this worker's disk has a later one."""
@@ -101,7 +102,8 @@ def _replace_directory(directory: Path, manifest: Manifest, store: DirectoryStor
     move_to_trash(new.parent, new.name)
     for entry in manifest.entries.values():
         raise_if_cancelled()
-        (path := new / entry.path).parent.mkdir(parents=True, exist_ok=True)
+        path = new / entry.path
+        path.parent.mkdir(parents=True, exist_ok=True)
         if entry.kind == "file":
             store.check_out(entry, path, may_link=False)
         elif entry.kind == "link":

@@ -28,7 +28,8 @@ from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MES
 
 def build_sandbox(sandbox: Sandbox, site: SiteLayout, dispatch: Dispatch, spec: JobSpec, sdk_dir: Path) -> list[str]:
     """Return the `sandbox` of a job whose inputs have been staged. This blocks."""
-    work_dir, project = site.get_attempt_work_dir(dispatch.ref), dispatch.project
+    work_dir = site.get_attempt_work_dir(dispatch.ref)
+    project = dispatch.project
     readable = [work_dir / "support", site.code_dir / project, sdk_dir] if spec.function else []
     readable += [site.get_store_dir(project)] if spec.input_mode == "symlink" else []
     if spec.environment is not None:  # A submitter can forge its path. The job reports an environment that it lacks.
@@ -46,8 +47,10 @@ def check_image(environment: EnvironmentTaskOutput | None, site: SiteLayout, pro
     """
     if environment is None or environment.manager != "container":
         raise build_confinement_error("it has no image; add `container: IMAGE`")
-    directory, details = Path(environment.path), environment.details
-    engine, image = details.get("engine"), str(details.get("image", ""))
+    directory = Path(environment.path)
+    details = environment.details
+    engine = details.get("engine")
+    image = str(details.get("image", ""))
     if engine in ("apptainer", "singularity"):
         is_valid = not image and details.get("file") == SIF_NAME
     else:

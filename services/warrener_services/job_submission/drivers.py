@@ -87,12 +87,15 @@ class _Process:
     def __init__(self) -> None:
         self.assignment: AssignedAttempt | None = None
         """The attempt that has started it."""
-        self.position, self.unsent = 0, list[Json]()
+        self.position = 0
+        self.unsent = list[Json]()
         self.values: dict[str, list[Entry]] = {}
         """The files of the values that it has stored, by digest."""
         self.lease_until_s = 0.0
         self.idle_timer: asyncio.TimerHandle | None = None
-        self.pipes, self._descriptors, self._buffer = ExitStack(), list[int](), bytearray()
+        self.pipes = ExitStack()
+        self._descriptors = list[int]()
+        self._buffer = bytearray()
 
     def create_pipes(self, directory: Path) -> None:
         """Create both pipes. They are opened for reading and writing, so that nothing waits for the other end."""
@@ -104,8 +107,10 @@ class _Process:
 
     async def exchange(self, message: Json, on_wait: Callable[[], Awaitable[None]]) -> dict[str, Any] | None:
         """Send a message, and return the next one from the process, or None if that has exited."""
-        loop, (requests, replies) = asyncio.get_running_loop(), self._descriptors
-        unsent, answered = memoryview(json.dumps(message).encode() + b"\n"), asyncio.Future[None]()
+        loop = asyncio.get_running_loop()
+        (requests, replies) = self._descriptors
+        unsent = memoryview(json.dumps(message).encode() + b"\n")
+        answered = asyncio.Future[None]()
 
         def write() -> None:
             nonlocal unsent
@@ -139,7 +144,9 @@ class DriverProcesses:
     """Executes the turns of drivers, and keeps their processes in between."""
 
     def __init__(self, jobs: DriverJobs, files: JobFiles, functions: FunctionJobs) -> None:
-        self._jobs, self._files, self._functions = jobs, files, functions
+        self._jobs = jobs
+        self._files = files
+        self._functions = functions
         self._idle: dict[TaskRef, _Process] = {}
         """The one that has been idle for longest comes first."""
         self._active: dict[AttemptRef, _Process] = {}
@@ -153,10 +160,12 @@ class DriverProcesses:
         if process.assignment is not None and process.started.exit.done():
             self._discard(process)
             process = _Process()
-        self._active[assignment.ref], is_kept = process, False
+        self._active[assignment.ref] = process
+        is_kept = False
         try:
             if page.start <= process.position:
-                process.unsent += (new := page.entries[process.position - page.start :])
+                new = page.entries[process.position - page.start :]
+                process.unsent += new
                 process.position += len(new)
             report: dict[str, Json] = {"position": process.position, "has_run": False}
             if page.is_last and process.position == page.start + len(page.entries):
@@ -172,7 +181,8 @@ class DriverProcesses:
 
     async def extend_lease(self, assignment: AssignedAttempt) -> bool:
         """Let the process of a turn outlive the turn's lease and its idle time. Return whether there is such a turn."""
-        process, until_s = self._active.get(assignment.ref), (assignment.lease_until_s or 0.0) + IDLE_TIMEOUT_S
+        process = self._active.get(assignment.ref)
+        until_s = (assignment.lease_until_s or 0.0) + IDLE_TIMEOUT_S
         if process is None or process.assignment is None:
             return False
         if process.lease_until_s < until_s:
@@ -203,7 +213,8 @@ class DriverProcesses:
         if process.idle_timer is not None:
             process.idle_timer.cancel()
         if process.assignment is not None:
-            self._removals.add(removal := asyncio.ensure_future(self._jobs.remove(process.assignment.ref)))
+            removal = asyncio.ensure_future(self._jobs.remove(process.assignment.ref))
+            self._removals.add(removal)
             removal.add_done_callback(self._removals.discard)
 
     async def _run_turn(self, assignment: AssignedAttempt, process: _Process, replayed: int) -> dict[str, Json]:
@@ -216,7 +227,8 @@ class DriverProcesses:
         assignment.redact = process.started.redactor.redact_message
         process.log.continue_in(assignment)
         files = self._files.open(assignment.dispatch, assignment.report_wait)
-        message, process.unsent = {"entries": process.unsent, "replayed": replayed}, []
+        message = {"entries": process.unsent, "replayed": replayed}
+        process.unsent = []
         try:
             with translate_os_errors("cannot work on the files of the workflow function"):
                 while (reply := await process.exchange(message, partial(_read_log, process))) and "sources" in reply:
@@ -251,7 +263,8 @@ class DriverProcesses:
             directory = Path(self._functions.get_support_dir(process.assignment.dispatch))
             await run_in_thread(_place_values, entries, directory, files)
             return {}
-        paths, outputs = PathPatterns(request["deliver"]), PathPatterns(request["outputs"])
+        paths = PathPatterns(request["deliver"])
+        outputs = PathPatterns(request["outputs"])
         selected = view.select_with_targets(request["deliver"]).entries.values()
         entries = [e for e in selected if not e.is_in_project and e.path.partition("/")[0] != VALUES_DIR]
         await files.fetch(entries)
@@ -297,14 +310,16 @@ class DriverProcesses:
     async def _store_values(self, process: _Process, files: RunFiles) -> None:
         """Move what a process has stored in this turn to the run's store."""
         assert process.assignment is not None
-        if not (directory := self._functions.get_values_dir(process.assignment.dispatch)).exists():
+        directory = self._functions.get_values_dir(process.assignment.dispatch)
+        if not directory.exists():
             return
         reader = SourceReader(self._files.access, files.local.digests)
 
         def store_values() -> list[Entry]:
             root = directory.parent.resolve() / VALUES_DIR
             entries = [*map(reader.add_digest, reader.list_entries(VALUES_DIR, root, root=root))][1:]
-            for key, path in (sources := {e.key: e.source for e in entries if e.kind == "file"}).items():
+            sources = {e.key: e.source for e in entries if e.kind == "file"}
+            for key, path in sources.items():
                 with open_resolved_fd(path) as file:  # The process may have replaced a directory with a link.
                     files.local.receive(key, read_chunks(file))
             files.local.sync(sources)
@@ -319,7 +334,8 @@ class DriverProcesses:
 
 async def _read_log(process: _Process) -> None:
     while True:
-        before, has_ended = process.log.read_bytes, process.started.exit.done()
+        before = process.log.read_bytes
+        has_ended = process.started.exit.done()
         await run_in_thread(partial(process.log.read, ended=has_ended))
         process.log.flush()
         if has_ended or before == process.log.read_bytes:

@@ -134,10 +134,16 @@ class JobExecutor:
         max_suspension_s: float = 0.0,
     ) -> None:
         self._max_suspension_s = max_suspension_s
-        self._target, self._files, self._default_image = target, files, default_image
+        self._target = target
+        self._files = files
+        self._default_image = default_image
         self.enforces_lease = isinstance(target, LeaseEnforcingTarget)
-        self._poller, self.file_requests = JobStatusPoller(target), FileRequestHandler(files.stores)
-        self._secrets_dir, self._site, self._worker, self._environments = secrets_dir, site, worker, environments
+        self._poller = JobStatusPoller(target)
+        self.file_requests = FileRequestHandler(files.stores)
+        self._secrets_dir = secrets_dir
+        self._site = site
+        self._worker = worker
+        self._environments = environments
         self._is_remote = not files.host.is_local
         self._is_on_own_host = isinstance(target, LocalTarget) and not self._is_remote
         self._inherited_env = InheritedEnv(inherit_all=inherit_env, is_remote=self._is_remote)
@@ -172,7 +178,8 @@ class JobExecutor:
         if FILES_FIELD not in dispatch.body:
             return await self._execute_job(assignment)
         self._without_files.add(assignment.ref)
-        request, report = FilesRequest.model_validate(dispatch.body[FILES_FIELD]), assignment.report_wait
+        request = FilesRequest.model_validate(dispatch.body[FILES_FIELD])
+        report = assignment.report_wait
         if request.queries:
             return await self._files.answer(
                 dispatch, request.queries, await self._inherited_env.get(dispatch, report), report
@@ -214,7 +221,8 @@ class JobExecutor:
 
     async def _stage_inputs(self, assignment: AssignedAttempt, spec: JobSpec, job: Job) -> Job:
         """Give a job its files, and return it with the mounts that its container needs for them."""
-        dispatch, report = assignment.dispatch, assignment.report_wait
+        dispatch = assignment.dispatch
+        report = assignment.report_wait
         if spec.notice:
             assignment.log("stderr", f"warning: {spec.notice}\n")
         if dispatch.is_confined:
@@ -370,7 +378,8 @@ class JobExecutor:
             report_job(assignment, JobActive("queued"))
 
     async def _collect_outputs(self, assignment: AssignedAttempt, job: Job, used: UsedFiles) -> None:
-        spec, last_progress = assignment.parse_spec(JobSpec), assignment.progress
+        spec = assignment.parse_spec(JobSpec)
+        last_progress = assignment.progress
         problem, warnings = await self._check_inputs(assignment.dispatch, spec, job)
         if problem:
             raise TaskFailedError(FailureCause.REJECTED, problem)
@@ -415,7 +424,8 @@ class JobExecutor:
         existing = [handle for handle in await self._target.list_jobs() if is_owned_by(self._worker, handle)]
         states = await self._target.poll(existing, 0) if existing else {}
         for handle in existing:
-            if isinstance(state := states[handle.ref], JobLost) and state.job_id:
+            state = states[handle.ref]
+            if isinstance(state, JobLost) and state.job_id:
                 self._lost[handle.ref] = state  # Its report will have the job's ID, its node and the reason.
             elif isinstance(state, JobLost):  # The next heartbeat omits the attempt, which proves that it has stopped.
                 log.warning(
@@ -424,7 +434,8 @@ class JobExecutor:
                 await self._clean_up_job(handle)
                 continue
             try:
-                assignment, self._handles[handle.ref] = self._decode_assignment(handle), handle
+                assignment = self._decode_assignment(handle)
+                self._handles[handle.ref] = handle
                 if assignment.dispatch.body.get("is_driver"):  # Its pipes are closed, and its turn is repeated.
                     await self._remove_driver(handle.ref)
                 else:
@@ -515,7 +526,8 @@ class JobExecutor:
             command = spec if spec.function is None else self._functions.build_command(dispatch, spec)
             directory = self._files.get_job_dir(dispatch, spec)
             is_traced = self._is_traced(dispatch, spec) and dispatch.ref not in self._handles
-            site, strace = self._files.host.site, find_strace(env.get("PATH")) if is_traced else ()
+            site = self._files.host.site
+            strace = find_strace(env.get("PATH")) if is_traced else ()
             return build_job(dispatch, command, directory, env, self._secrets_dir, site=site, strace=strace, key=key)
 
         if not (spec.prefers_project_dir or spec.function or spec.secrets or dispatch.check_inputs):  # Nothing blocks.
@@ -575,7 +587,8 @@ class JobExecutor:
     async def _follow(
         self, handle: JobHandle, log_follower: JobLogFollower, progress: JobProgressTracker
     ) -> JobFinished | JobLost:
-        ending, interval_s = self._poller.get_exit_future(handle), LOG_POLL_INTERVAL_S
+        ending = self._poller.get_exit_future(handle)
+        interval_s = LOG_POLL_INTERVAL_S
         max_interval_s = MAX_REMOTE_POLL_INTERVAL_S if self._is_remote else MAX_LOCAL_POLL_INTERVAL_S
         while not ending.done():
             if (status := self._poller.get_status(handle)) is not None:
@@ -611,7 +624,8 @@ class JobExecutor:
                 await self._save_full_log(handle)
 
     async def _save_full_log(self, handle: JobHandle) -> None:
-        reader, redactor = self._target.open_output(handle), self._redactors[handle.ref]
+        reader = self._target.open_output(handle)
+        redactor = self._redactors[handle.ref]
         try:
             save = partial(self._full_logs.save, handle.ref, reader, redactor)
             await asyncio.get_running_loop().run_in_executor(self._reader_pool, save)
@@ -668,7 +682,8 @@ def _resolve_output(
     Raises:
         TaskFailedError: If the job failed.
     """
-    spec, part = assignment.parse_spec(JobSpec), None
+    spec = assignment.parse_spec(JobSpec)
+    part = None
     if isinstance(ended, JobFinished):
         checkpoint = spec.checkpoint
         if checkpoint is not None and ended.exit_code == checkpoint.exit and ended.stop_reason == "timeout":

@@ -54,7 +54,8 @@ async def open_remote_host(
 @asynccontextmanager
 async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterator[JobExecutor]:
     """Yield the executor that runs jobs on a provider's target."""
-    settings, site = provider.settings, get_site(provider.settings)
+    settings = provider.settings
+    site = get_site(provider.settings)
     access = LocalAccess.from_settings(settings)
     async with AsyncExitStack() as stack:
         stores = await stack.enter_async_context(open_site_files(settings, site))

@@ -65,7 +65,9 @@ class FunctionJobs:
     """Prepares function jobs. `remote_python` is the interpreter on a host with its own file system."""
 
     def __init__(self, job_files: JobFiles, remote_python: str = "python3") -> None:
-        self._files, self._site, self._remote_python = job_files, job_files.stores.site, remote_python
+        self._files = job_files
+        self._site = job_files.stores.site
+        self._remote_python = remote_python
         self._preloaded = LRUCache[tuple[str | None, str], tuple[str, ...]](256)
         self.has_workers = True
         """See `warrener.sdk.driver.Driver`."""
@@ -87,7 +89,9 @@ class FunctionJobs:
         """Install the SDK, and return a job's spec with the command that calls its function. This blocks."""
         with translate_os_errors("cannot install the modules that call the function"):
             _install_sdk(self._site.code_dir)
-        host, support, project_dir = self._files.host, self.get_support_dir(dispatch), self._files.get_project_dir(spec)
+        host = self._files.host
+        support = self.get_support_dir(dispatch)
+        project_dir = self._files.get_project_dir(spec)
         code = {n: path if host.is_local else support / n for n, path in self.get_code_dirs(dispatch, spec).items()}
         request = {
             "function": spec.function,
@@ -121,7 +125,9 @@ class FunctionJobs:
         has_relative_path = any(path[:1] != "/" for path in job.env.get("PYTHONPATH", "/").split(":"))
         if spec.function is None or not self._files.host.is_local or is_special or has_relative_path:
             return None
-        if (modules := self._preloaded.get(key := (spec.code, spec.function))) is None:
+        key = (spec.code, spec.function)
+        modules = self._preloaded.get(key)
+        if modules is None:
             code_dir = self.get_code_dirs(dispatch, spec)["code"]
             modules = self._preloaded[key] = await run_in_thread(list_preloaded_modules, code_dir, spec.function)
         return modules
@@ -190,7 +196,8 @@ class FunctionJobs:
         Raises:
             SerializationError: If neither `upstream` nor `constants` nor `downloaded` has one.
         """
-        found, seen = dict(downloaded or {}), set[str]()
+        found = dict(downloaded or {})
+        seen = set[str]()
         while pending := {digest: one for one in references if (digest := get_digest(one)) not in seen}:
             seen.update(pending)
             found |= await run_in_thread(_select_values, pending.keys() - found.keys(), upstream, constants)
@@ -203,7 +210,8 @@ class FunctionJobs:
         self, dispatch: Dispatch, reference: Mapping[str, Any], store: DirectoryStore, report_wait: WaitReporter
     ) -> Entry:
         """Store a parameter that was too large for the dispatch message."""
-        digest, name = get_digest(reference), reference["parameter"]
+        digest = get_digest(reference)
+        name = reference["parameter"]
         entry = Entry(f"{VALUES_DIR}/{digest}/{CONTENT_FILE}", "file", 0o444, digest=digest)
         if await run_in_thread(store.find_missing, [digest]):
             path = await run_in_thread(store.get_incoming_path, secrets.token_hex(16))
@@ -223,7 +231,8 @@ class FunctionJobs:
         Raises:
             TaskFailedError: If it has not got a file that plain Python would have given it.
         """
-        dispatch, warnings = assignment.dispatch, list[str]()
+        dispatch = assignment.dispatch
+        warnings = list[str]()
         is_private = job.directory == get_job_dir(self._files.host.site, dispatch.ref, spec.inputs)
         project_dir = None if is_private else Path(job.directory)
         if lacks_project := _lacks_project(spec, project_dir):
@@ -233,7 +242,8 @@ class FunctionJobs:
         assignment.is_uncacheable |= bool(used.read)
         if assignment.files is None or not (used.read or (lacks_project and used.missed)):
             return warnings
-        files, digest = self._files.open(dispatch), assignment.files.inputs
+        files = self._files.open(dispatch)
+        digest = assignment.files.inputs
         with translate_os_errors("cannot check the files that the function has used"):
             inputs = (await files.load_manifests([digest] if digest else [], are_inputs=True)).get(digest, Manifest())
             if lacks_project and (unknown := await run_in_thread(self._check_missed, spec, used.missed, inputs)):
@@ -349,7 +359,9 @@ def _check_not_stale(read: Iterable[Entry], upstream: FileView, dispatch: Dispat
 @cache
 def _read_sdk() -> tuple[str, dict[str, bytes]]:
     """Return a directory name for the modules that function jobs import, and their source and bytecode by path."""
-    root, digest, modules = resources.files("warrener"), hashlib.sha256(), dict[str, bytes]()
+    root = resources.files("warrener")
+    digest = hashlib.sha256()
+    modules = dict[str, bytes]()
     files = {f"warrener/{name}": root / name for name in ("__init__.py", "core/__init__.py", "core/errors.py")}
     for name, directory in (("warrener/sdk", root / "sdk"), ("fallback/cloudpickle", resources.files("cloudpickle"))):
         files |= {f"{name}/{file.name}": file for file in directory.iterdir() if file.name.endswith(".py")}
@@ -357,10 +369,8 @@ def _read_sdk() -> tuple[str, dict[str, bytes]]:
         modules[name] = source = file.read_bytes()
         digest.update(repr((name, source)).encode())
         # Compiling the copy would delay a project's first run. See PEP 552 for the header.
-        header, code = (
-            MAGIC_NUMBER + b"\3\0\0\0" + source_hash(source),
-            SourceFileLoader(name, str(file)).get_code(name),
-        )
+        header = MAGIC_NUMBER + b"\3\0\0\0" + source_hash(source)
+        code = SourceFileLoader(name, str(file)).get_code(name)
         cached = f"{Path(name).parent}/__pycache__/{Path(name).stem}.{sys.implementation.cache_tag}.pyc"
         modules[cached] = header + marshal.dumps(code)
     return f"sdk-{digest.hexdigest()[:16]}", modules
@@ -368,11 +378,13 @@ def _read_sdk() -> tuple[str, dict[str, bytes]]:
 
 def _install_sdk(directory: Path) -> None:
     """Copy the modules that function jobs import into a directory, unless they are there."""
-    (name, modules), store = _read_sdk(), ValueStore(directory)
+    (name, modules) = _read_sdk()
+    store = ValueStore(directory)
     if not store.contains(name):
         with store.create_staging_dir() as staging:
             for module, source in modules.items():
-                (path := Path(staging, module)).parent.mkdir(parents=True, exist_ok=True)
+                path = Path(staging, module)
+                path.parent.mkdir(parents=True, exist_ok=True)
                 with open_directory(path.parent) as dir_fd:
                     write_atomically(dir_fd, path.name, source, mode=0o666)
             store.commit(staging, name)

@@ -28,7 +28,8 @@ class InheritedEnv:
     """
 
     def __init__(self, *, inherit_all: bool = False, is_remote: bool = False) -> None:
-        self._inherit_all, self._is_remote = inherit_all, is_remote
+        self._inherit_all = inherit_all
+        self._is_remote = is_remote
         self._own = {} if is_remote else get_base_env(inherit_all=inherit_all)
         self._lookup = None if is_remote else COMMAND_ENV_LOOKUP.get()
 

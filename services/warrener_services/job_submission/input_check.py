@@ -119,12 +119,14 @@ async def check_inputs(
     Raises:
         TaskFailedError: If the trace cannot be read.
     """
-    site, project = files.host.site, None
+    site = files.host.site
+    project = None
     with suppress(TaskFailedError):
         project = await run_in_thread(files.access.resolve_workflow_directory, spec.directory, spec.directory_inode)
 
     def check(upstream: FileView) -> InputReport:
-        workspace, directory = Workspace(site, dispatch.ref, dispatch.project), files.get_job_dir(dispatch, spec)
+        workspace = Workspace(site, dispatch.ref, dispatch.project)
+        directory = files.get_job_dir(dispatch, spec)
         copy_dirs = [workspace.directory / "support/.values", site.get_code_dir(dispatch.project, spec.code or "none")]
         job = TracedJob(
             spec, directory.resolve(), project, workspace.list_inputs(), upstream,
@@ -161,7 +163,9 @@ class InputChecker:
     """Finds the undeclared inputs of one job. It examines the files, and therefore blocks."""
 
     def __init__(self, job: TracedJob) -> None:
-        self._job, self._base, self._is_private = job, job.project or job.directory, job.directory != job.project
+        self._job = job
+        self._base = job.project or job.directory
+        self._is_private = job.directory != job.project
         self._given = {name for entry in job.inputs for name in (entry.path, *iter_parents(entry.path))}
         in_place = (entry for entry in job.inputs if entry.source or entry.is_in_project or not self._is_private)
         self._sources = {_resolve(self._base / entry.path) for entry in in_place}
@@ -176,7 +180,9 @@ class InputChecker:
 
     def check(self, accesses: Collection[FileAccess]) -> InputReport:
         """Return what the job has used besides its inputs."""
-        read, missed, partial = set[str](), set[str](), set[str]()
+        read = set[str]()
+        missed = set[str]()
+        partial = set[str]()
         written = {os.path.normpath(access.path) for access in accesses if access.kind == "written"}
         bytecode_dir = self._job.env.get("PYTHONPYCACHEPREFIX", "").rstrip("/")
         for access in accesses:

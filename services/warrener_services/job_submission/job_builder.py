@@ -55,7 +55,8 @@ def _wrap_command(spec: JobSpec, argv: Sequence[str], tracer: Sequence[str]) -> 
 
 def _add_host_setup(spec: JobSpec, argv: Sequence[str]) -> Sequence[str]:
     """Wrap a command with the target's `init` lines, and with the versions of the modules that the run has resolved."""
-    setup, loaded = spec.setup or TargetSetupSpec(), spec.environment.modules if spec.environment else ()
+    setup = spec.setup or TargetSetupSpec()
+    loaded = spec.environment.modules if spec.environment else ()
     modules = [next((full for full in loaded if full.rpartition("/")[0] == name), name) for name in spec.modules]
     return wrap_with_setup(argv, setup.init, (*setup.modules, *modules))
 
@@ -74,7 +75,8 @@ def activate_environment(
         f"{SETUP_ERROR_PREFIX}{MISSING_ENVIRONMENT_MESSAGE}: {environment.path}; unless it was removed, check that the "
         "env_setup worker has the job's target, and that this host shares that directory and its Python"
     )
-    own, own_first = shlex.quote(python_path), shlex.quote(python_path and f"{python_path}:")
+    own = shlex.quote(python_path)
+    own_first = shlex.quote(python_path and f"{python_path}:")
     lines = [
         f'warrener_command=("$@") warrener_markers=({path}/{COMPLETE_MARKER}*); set --',
         f"[ -e {path}/{shlex.quote(environment.details.get('stamp', ''))} ] &&",
@@ -129,7 +131,8 @@ def build_job(
         task_env["WARRENER_LAST_PROGRESS"] = dispatch.progress
     if spec.checkpoint is not None:
         task_env[CHECKPOINT_ENV_VAR] = str(get_checkpoint_dir(site, dispatch))
-    commands, after = {}, spec.after
+    commands = {}
+    after = spec.after
     for step, command in (("before", spec.before), ("main", spec), ("after", after)):
         if command is not None:
             argv, script_env = hide_script(command.argv, f"WARRENER_{step.upper()}_SCRIPT")
@@ -137,11 +140,13 @@ def build_job(
             commands[step] = _wrap_command(spec, argv, tracer)
             task_env |= script_env
     reserved = {*task_env, "WARRENER_OUTPUT", "WARRENER_PROGRESS"}
-    secret, container = spec.secrets.keys() - reserved, None
+    secret = spec.secrets.keys() - reserved
+    container = None
     if spec.is_in_container:
         run_dir = site.get_run_dir(dispatch.run, dispatch.project)
         own_env = {name: value for name, value in env.items() if name not in reserved}
-        container, env = _build_container(spec, own_env, run_dir, task_env.get(CHECKPOINT_ENV_VAR)), {}
+        container = _build_container(spec, own_env, run_dir, task_env.get(CHECKPOINT_ENV_VAR))
+        env = {}
     return Job(
         argv=commands["main"],
         directory=directory,
@@ -165,7 +170,8 @@ def build_job(
 
 def _get_secret(dispatch: Dispatch, reference: str, directory: Path, key: str) -> str:
     """Return a secret from the dispatch or else, in the default project, from the worker's files."""
-    name, project = reference.removeprefix(SECRET_PREFIX), dispatch.project
+    name = reference.removeprefix(SECRET_PREFIX)
+    project = dispatch.project
     if name not in dispatch.secrets and project == DEFAULT_PROJECT:
         return read_secret(reference, directory, Path())
     try:

@@ -93,7 +93,8 @@ _MAX_SELECTION_S = 0.05
 """How long a thread works ahead on a batch. What no longer fits into the report is wasted."""
 _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
-_CONTEXT, _TASK_FILES = TypeAdapter(tuple[str, str, list[str]]), TypeAdapter(TaskFiles)
+_CONTEXT = TypeAdapter(tuple[str, str, list[str]])
+_TASK_FILES = TypeAdapter(TaskFiles)
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 _ABSENT_PATH_PATTERN = re.compile(
     r"""(?<![^\s'])(/[^\s:']+)'?: No such file|No such file or directory: ['"](/.*)['"]"""
@@ -122,7 +123,8 @@ class _Resolved(NamedTuple):
     digest: str
 
     def to_answer(self, n: int, digest: str | None = None) -> InputDigests:
-        digest, outputs = self.digest if digest is None else digest, self.selected.project_outputs
+        digest = self.digest if digest is None else digest
+        outputs = self.selected.project_outputs
         return InputDigests(n=n, digest=digest, parts=_group(self.parts), project_outputs=outputs, missing=[])
 
 
@@ -130,7 +132,10 @@ class _Batch:
     """What the jobs of one attempt share, so that a script or a program is examined only once."""
 
     def __init__(self, dispatch: Dispatch, files: RunFiles, reader: SourceReader, env: Mapping[str, str]) -> None:
-        self.dispatch, self.files, self.reader, self.env = dispatch, files, reader, env
+        self.dispatch = dispatch
+        self.files = files
+        self.reader = reader
+        self.env = env
         self.manifests: dict[str, Manifest] = {}
         self.uploads: dict[str | None, UploadedFiles | Exception | None] = {}
         self.program_names: set[str] = set()
@@ -178,8 +183,12 @@ class JobFiles:
         self, host: JobHost, stores: SiteFiles, access: LocalAccess,
         url_inputs: UrlInputFetcher, *, default_image: str = "", sandbox: Sandbox | None = None,
     ) -> None:  # fmt: skip
-        self.host, self.stores, self.access, self.sandbox = host, stores, access, sandbox
-        self._url_inputs, self._default_image = url_inputs, default_image
+        self.host = host
+        self.stores = stores
+        self.access = access
+        self.sandbox = sandbox
+        self._url_inputs = url_inputs
+        self._default_image = default_image
 
     def open(self, dispatch: Dispatch, report_wait: WaitReporter = lambda _: None) -> RunFiles:
         """Return the files of an attempt's run."""
@@ -210,7 +219,9 @@ class JobFiles:
         self, dispatch: Dispatch, queries: Sequence[InputQuery], env: Mapping[str, str], report_wait: WaitReporter
     ) -> list[Json]:
         """Return the `InputDigests` for the first few queries. `env` has the variables that the jobs would inherit."""
-        batch, answers, size_bytes = self._start_batch(dispatch, env, report_wait), list[Json](), 2
+        batch = self._start_batch(dispatch, env, report_wait)
+        answers = list[Json]()
+        size_bytes = 2
         until_s = time.monotonic() + _MAX_BATCH_S
         with translate_os_errors("cannot read the lists of upstream outputs"):
             layers = (layer for query in queries for layer in query.layers)
@@ -260,7 +271,8 @@ class JobFiles:
 
     def _select_some(self, batch: _Batch, queries: Sequence[InputQuery]) -> deque[_Selected | Exception | None]:
         """Return the result or the error of `_select` for the first few queries. This blocks."""
-        found, until_s = deque[_Selected | Exception | None](), time.monotonic() + _MAX_SELECTION_S
+        found = deque[_Selected | Exception | None]()
+        until_s = time.monotonic() + _MAX_SELECTION_S
         for query in queries:
             try:
                 is_new = _is_new_job(query)
@@ -307,7 +319,8 @@ class JobFiles:
 
     async def _find_change(self, batch: _Batch, query: InputQuery, time_s: float, now: _Resolved | None = None) -> str:
         """Say how the inputs of a task have changed, if so. Without `now`, it gets the same upstream outputs."""
-        if (recorded := query.recorded) is not None and (sources := list_sources(query.job)):
+        recorded = query.recorded
+        if recorded is not None and (sources := list_sources(query.job)):
             list_remote = partial(list_remote_glob_items, site=self.stores.site, wait_for_host=False)
             digest = await hash_sources(query.job, batch.reader, self._url_inputs.get_transfer, list_remote)
             is_glob = "pattern" in query.job.get("source", ())
@@ -342,11 +355,14 @@ class JobFiles:
         self, batch: _Batch, spec: JobSpec, job: InputQuery | Dispatch, given: Manifest | None = None
     ) -> _Selected:
         """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run. This blocks."""
-        upstream, upload = build_view(job.layers, batch.manifests), _unwrap(batch.uploads.get(spec.code))
+        upstream = build_view(job.layers, batch.manifests)
+        upload = _unwrap(batch.uploads.get(spec.code))
         direct = {layer.task for layer in job.layers if layer.is_direct}
         earlier: list[Entry] = []
         if given is not None:
-            upstream, direct, earlier = FileView([(NO_TASK, given)]), {entry.task for entry in given}, [*given]
+            upstream = FileView([(NO_TASK, given)])
+            direct = {entry.task for entry in given}
+            earlier = [*given]
         elif not spec.inputs:  # The entries of a merged map have the numbers of its items.
             manifests = (batch.manifests[layer.manifest] for layer in job.layers if layer.is_direct)
             direct |= {entry.task for found in manifests for entry in found.entries.values() if entry.tag}
@@ -362,7 +378,8 @@ class JobFiles:
 
     async def _resolve(self, batch: _Batch, selected: _Selected, report_wait: WaitReporter) -> _Resolved:
         """Add what only the job's host and the object stores know about its inputs."""
-        spec, inputs = selected.spec, selected.inputs
+        spec = selected.spec
+        inputs = selected.inputs
         parts = await self._list_other_parts(batch, spec, selected.program_names)
         if not self.host.is_local and (local := [entry.path for entry in inputs.entries if entry.path[0] == "/"]):
             raise TaskFailedError(
@@ -433,7 +450,9 @@ class JobFiles:
         self, assignment: AssignedAttempt, spec: JobSpec, resolved: _Resolved, files: RunFiles,
         support: Sequence[Entry], report_wait: WaitReporter,
     ) -> list[ContainerMount]:  # fmt: skip
-        dispatch, warnings, spec = assignment.dispatch, list[str](), apply_default_image(spec, self._default_image)
+        dispatch = assignment.dispatch
+        warnings = list[str]()
+        spec = apply_default_image(spec, self._default_image)
         selected = resolved.selected
         entries = [*resolved.entries, *await self._url_inputs.download(spec, files.local, report_wait, assignment)]
         if ignored := selected.inputs.ignored:
@@ -496,7 +515,8 @@ class JobFiles:
         """
         if not spec.is_in_container:
             return []
-        declared, mounts = PathPatterns(spec.inputs), dict[str, ContainerMount]()
+        declared = PathPatterns(spec.inputs)
+        mounts = dict[str, ContainerMount]()
         for entry in entries:
             path = Path(os.path.normpath(Path(project_dir or "/", entry.path)))
             is_declared = any(name in declared for name in (entry.path, *iter_stems(entry.path)))
@@ -529,7 +549,8 @@ class JobFiles:
         `written` has the paths to which the job itself is known to have written in place.
         """
         dispatch = assignment.dispatch
-        files, retry = self.open(dispatch, report_wait), partial(_wait_for_disk_space, report_wait)
+        files = self.open(dispatch, report_wait)
+        retry = partial(_wait_for_disk_space, report_wait)
         with translate_os_errors("cannot store the job's outputs"):
             collected = await retry(self.host.collect, dispatch.ref, dispatch.project)
             if changed := [path for path in collected.changed if path in PathPatterns(spec.inputs)]:
@@ -539,7 +560,8 @@ class JobFiles:
                 raise TaskFailedError(FailureCause.REJECTED, message)
             entries = [entry._replace(task=NO_TASK) for entry in Manifest(collected.entries).validate()]
             if entries and not spec.outputs:
-                upstream, published = await files.load(dispatch.layers), PathPatterns(spec.published)
+                upstream = await files.load(dispatch.layers)
+                published = PathPatterns(spec.published)
                 entries = await run_in_thread(lambda: [_add_base(entry, upstream, published) for entry in entries])
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
             outputs = Manifest(entries)
@@ -579,10 +601,12 @@ class JobFiles:
             return f"the job reported '{full[0]}'; its files are in {self.host.site.root}: {DISK_FULL_ADVICE}"
         if failed.linked and _HARD_LINK_PATTERN.search(error_text):
             return f"the large input {failed.linked[0]} is a hard link; to give the job a copy, set `input_mode: copy`"
-        upstream, upload = FileView(), None
+        upstream = FileView()
+        upload = None
         with suppress(OSError, TaskFailedError):
             files = self.open(dispatch)
-            upstream, upload = await files.load(dispatch.layers), await files.load_upload(spec.code)
+            upstream = await files.load(dispatch.layers)
+            upload = await files.load_upload(spec.code)
 
         def explain() -> str:
             absent = [before or after for before, after in _ABSENT_PATH_PATTERN.findall(error_text)]
@@ -630,7 +654,8 @@ def _list_found(outputs: Manifest, spec: JobSpec) -> str:
     paths = sorted({path for pattern in spec.optional for path in outputs.match(pattern)} - others)
     for path in paths:
         validate_item_name(path)
-    if len(json.dumps(text := "\n".join(paths))) > MAX_FOUND_LENGTH:
+    text = "\n".join(paths)
+    if len(json.dumps(text)) > MAX_FOUND_LENGTH:
         message = (
             f"the names of the {len(paths):,} files that match {spec.optional[0]} exceed {MAX_FOUND_LENGTH:,} bytes"
         )
@@ -654,7 +679,8 @@ def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: Jo
 
     What earlier deliveries have left in an output directory or pattern is removed, because the job would see it.
     """
-    produced, outputs = PathPatterns(spec.produced), PathPatterns(spec.upstream_outputs)
+    produced = PathPatterns(spec.produced)
+    outputs = PathPatterns(spec.upstream_outputs)
     paths = {entry.path for entry in inputs}
     given = PathPatterns([*spec.inputs, *paths])
 
@@ -701,7 +727,8 @@ def _group(parts: Mapping[str, str]) -> dict[str, str]:
 def _can_list(names: Collection[str]) -> bool:
     if len(names) > MAX_KEY_FILES or max(map(len, names), default=0) > MAX_KEY_FILE_NAME_CHARS:
         return False
-    return (text := "    ".join(names)).isprintable() and len(json.dumps(text)) <= _MAX_NAMES_BYTES
+    text = "    ".join(names)
+    return text.isprintable() and len(json.dumps(text)) <= _MAX_NAMES_BYTES
 
 
 def _hash_part(name: str, value: str) -> str:

@@ -26,7 +26,10 @@ class LocalJobHost:
     is_local = True
 
     def __init__(self, site: SiteLayout, access: LocalAccess, name: str = "") -> None:
-        self.site, self.name, self._access, self._digests = site, name, access, DigestCache(site.digests_dir)
+        self.site = site
+        self.name = name
+        self._access = access
+        self._digests = DigestCache(site.digests_dir)
         self._removal_pool = ThreadPoolExecutor(1, "work-dir-removal")
         """A dedicated thread, because a removal may involve millions of files and other jobs need the shared ones."""
 

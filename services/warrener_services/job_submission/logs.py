@@ -38,7 +38,8 @@ class FullLogStore:
 
     def __init__(self, directory: Path, get_retention: Callable[[], timedelta]) -> None:
         """Create the store. `get_retention` returns the current retention time for logs."""
-        self._directory, self._get_retention = directory, get_retention
+        self._directory = directory
+        self._get_retention = get_retention
 
     def save(self, ref: AttemptRef, reader: JobOutputReader, redactor: SecretRedactor) -> None:
         """Save everything that a job has written so far. Raises `OSError` on failure."""
@@ -145,7 +146,8 @@ class JobLogFollower:
 
     def continue_in(self, assignment: AssignedAttempt) -> None:
         """Forward the job's further output to the log of another attempt."""
-        self._assignment, self._remaining_bytes = assignment, LIVE_LOG_BYTES
+        self._assignment = assignment
+        self._remaining_bytes = LIVE_LOG_BYTES
 
     def read(self, *, ended: bool) -> None:
         """Read some of the job's new output into the buffer.

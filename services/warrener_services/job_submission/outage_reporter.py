@@ -59,9 +59,11 @@ async def _watch(provider: TargetProvider, broker: Broker | None) -> None:
 
 
 async def _report_until_connected(provider: TargetProvider, broker: Broker) -> None:
-    settings, rng = provider.settings, SystemRandom()
+    settings = provider.settings
+    rng = SystemRandom()
     pool = get_login_pool(broker.user)
-    publisher, instance_id = WorkerPublisher(broker, pool, rng, lambda: True), new_instance_id(datetime.now(UTC), rng)
+    publisher = WorkerPublisher(broker, pool, rng, lambda: True)
+    instance_id = new_instance_id(datetime.now(UTC), rng)
     while True:
         heartbeat = Heartbeat(
             worker=qualify_worker(pool, provider.worker), instance_id=instance_id, seq=1, task_kind=TaskKind.JOB,

@@ -227,7 +227,9 @@ def select_deciding_step(status: JobFinished, spec: JobSpec) -> DecidingJobStep:
     if not steps or status.stop_reason not in (None, "timeout") or status.error == EXTERNAL_STOP_MESSAGE:
         return DecidingJobStep(status)
     exit_summary = ", ".join(map(_format_step_exit, status.parts))
-    before, after, after_spec = steps.get("before"), steps.get("after"), spec.after
+    before = steps.get("before")
+    after = steps.get("after")
+    after_spec = spec.after
     if "main" not in steps and before and spec.before and before.exit_code == spec.before.skip_exit:
         return DecidingJobStep(replace(status, exit_code=0), exit_summary=f"{exit_summary}: skipped")
     failed = status.exit_code != 0 or status.stop_reason is not None or status.error is not None

@@ -76,7 +76,9 @@ class JobProgressTracker:
         *,
         is_detached: bool = False,
     ) -> None:
-        self._reader, self._assignment, self._redaction = reader, assignment, redactor
+        self._reader = reader
+        self._assignment = assignment
+        self._redaction = redactor
         self._reader_pool = readers
         self._is_detached = is_detached
         self._status: JobActive | JobStatusUnknown | None = None

@@ -29,7 +29,9 @@ class RelayServer:
     """Performs the operations on the store with the name `store`, which is on `host`."""
 
     def __init__(self, site: SiteLayout, store: str, host: RemoteJobHost) -> None:
-        self._site, self._store, self._host = site, store, host
+        self._site = site
+        self._store = store
+        self._host = host
         self._replies_dir = site.remote_dir / store / "replies"
 
     async def run(self) -> None:
@@ -41,7 +43,8 @@ class RelayServer:
                 for name, request in await run_in_thread(self._take_requests):
                     tasks.create_task(self._answer(self._replies_dir / name, request))
                     delay_s = _MIN_POLL_INTERVAL_S
-                await asyncio.sleep(delay_s := min(1.1 * delay_s, _MAX_POLL_INTERVAL_S))
+                delay_s = min(1.1 * delay_s, _MAX_POLL_INTERVAL_S)
+                await asyncio.sleep(delay_s)
 
     def _remove_abandoned_replies(self) -> None:
         with suppress(OSError):
@@ -95,7 +98,8 @@ class RelayServer:
         if not is_project_name(project):
             raise OSError("the request has an invalid project")
         current_project.set(project)
-        store, local = self._host.get_store(project), open_store(self._site, project)
+        store = self._host.get_store(project)
+        local = open_store(self._site, project)
         match method:
             case "find_missing":
                 return [*await store.find_missing(args)]

@@ -71,7 +71,8 @@ def parse_trace(lines: Iterable[str], directory: str) -> Iterator[FileAccess]:
     git_pids = set[str]()  # Once Git has opened its index, it examines the whole work tree for changes.
 
     def handle(pid: str, call: re.Match[str]) -> Iterator[FileAccess]:
-        (name, arguments, result), current = call.groups()[:3], directories[pid]
+        (name, arguments, result) = call.groups()[:3]
+        current = directories[pid]
         if name.startswith(_FORKS):
             directories[result] = current if "CLONE_FS" in arguments else [*current]
             for waiting in early.pop(result, ()):
@@ -91,7 +92,8 @@ def parse_trace(lines: Iterable[str], directory: str) -> Iterator[FileAccess]:
         else:
             early.setdefault(pid, []).append(call)
     while early:  # The parent was killed, or knows the child by its number in another namespace.
-        directories[pid := next(iter(early))] = [directory]
+        pid = next(iter(early))
+        directories[pid] = [directory]
         for call in early.pop(pid):
             yield from handle(pid, call)
 

@@ -83,7 +83,8 @@ class UrlInputFetcher(AsyncCloseable):
             return []
         from warrener.worker.transfers import get_owner_id, keep_partial_files_for_retry
 
-        report_wait(activity := f"downloading inputs: {format_size(sum(file.size_bytes for file in files))}")
+        activity = f"downloading inputs: {format_size(sum(file.size_bytes for file in files))}"
+        report_wait(activity)
         owner = TransferOwner(get_owner_id(assignment))
         remove = partial(remove_partial_files, ConfinedPath(store.incoming_dir, (owner.id,)), owner)
         async with keep_partial_files_for_retry(assignment, owner, remove):

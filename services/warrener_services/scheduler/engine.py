@@ -152,7 +152,8 @@ class SchedulerEngine:
 
     def reconfigure(self, config: SchedulerConfig) -> None:
         """Apply a changed configuration."""
-        self._config, self.state.fleet.max_workers = config, config.max_workers
+        self._config = config
+        self.state.fleet.max_workers = config.max_workers
 
     def tick(
         self,

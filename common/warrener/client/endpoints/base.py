@@ -21,9 +21,11 @@ def warn_of_undeliverable(messages: Iterable[str]) -> None:
     """Issue a `NotificationWarning` at the user's call for each of the gateway's warnings about `notify`."""
     for message in messages:
         if message.startswith("notify: "):
-            frame, level = sys._getframe(), 1  # noqa: SLF001 - this function is documented
+            frame = sys._getframe()  # noqa: SLF001
+            level = 1
             while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("warrener."):
-                frame, level = frame.f_back, level + 1
+                frame = frame.f_back
+                level = level + 1
             warnings.warn(message, NotificationWarning, stacklevel=level)
 
 

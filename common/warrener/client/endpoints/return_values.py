@@ -80,7 +80,8 @@ async def download_call_arguments(client: RunReader, run: str, call: str, node: 
     Raises:
         SerializationError: If a value has been cleaned up or changed.
     """
-    run_blocking, store = client._connection.run_blocking, ValueStore(directory)  # noqa: SLF001
+    run_blocking = client._connection.run_blocking  # noqa: SLF001
+    store = ValueStore(directory)
     references = iter_all_references(node, partial(_open_value, store))
     while (reference := await run_blocking(lambda: next(references, None))) is not None:
         await _download(client, run, get_digest(reference), directory, call)
@@ -94,7 +95,8 @@ def _create_decoder(client: RunReader, store: ValueStore) -> Decoder:
 
 async def _decode_with_files(client: RunReader, run: str, node: Json) -> Any:
     run_blocking = client._connection.run_blocking  # noqa: SLF001 - this module is part of the client
-    directory, kept = Path(tempfile.mkdtemp(prefix="warrener-result-")), set[str]()
+    directory = Path(tempfile.mkdtemp(prefix="warrener-result-"))
+    kept = set[str]()
     try:
         local = await _locate_values(client, run, node)
         store = ValueStore(directory, [local] if local else [])
@@ -103,7 +105,8 @@ async def _decode_with_files(client: RunReader, run: str, node: Json) -> Any:
             try:
                 store.locate(reference)
             except MissingValueError:
-                await _download(client, run, digest := get_digest(reference), directory)
+                digest = get_digest(reference)
+                await _download(client, run, digest, directory)
                 await run_blocking(partial(_verify, store, reference))
                 kept.update([digest] if reference.get("format") == "file" else ())
         return await run_blocking(partial(_create_decoder(client, store).decode, node))

@@ -38,7 +38,8 @@ class RunFileApi(ClientApiBase):
         Raises:
             NotFoundError: If there is no such task, or if it has no output.
         """
-        parts, start = list[str](), 0
+        parts = list[str]()
+        start = 0
         while True:
             page = await self._get(JsonTextPage, build_path("runs", run, "tasks", task, "output"), start=start)
             parts.append(page.text)
@@ -53,7 +54,8 @@ class RunFileApi(ClientApiBase):
             NotFoundError: If the run has no such directory.
             ConflictError: If the path is a file, or if no worker at the run's site responds.
         """
-        entries, start = list[DirectoryEntryView](), 0
+        entries = list[DirectoryEntryView]()
+        start = 0
         while True:
             page = await self._get_page(run, path, start)
             if page.entries is None:
@@ -126,7 +128,8 @@ class RunFileApi(ClientApiBase):
             ConflictError: If no worker at the run's site responds, or if a file changes during the download.
             OSError: If the copy cannot be written.
         """
-        destination, blocking = Path(destination), self._connection.run_blocking
+        destination = Path(destination)
+        blocking = self._connection.run_blocking
         first = page = await self._get_page(run, path, 0, inputs_of)
         await blocking(
             partial(os.makedirs, destination.parent if first.entries is None else destination, exist_ok=True)
@@ -147,7 +150,8 @@ class RunFileApi(ClientApiBase):
                 return
             await blocking(partial(file.write, b64decode(page.content)))
             while page.next is not None:
-                if (page := await self._get_page(run, path, page.next, inputs_of)).digest != first.digest:
+                page = await self._get_page(run, path, page.next, inputs_of)
+                if page.digest != first.digest:
                     raise ConflictError(f"{path} of run {run} has changed during the download; try again")
                 await blocking(partial(file.write, b64decode(page.content)))
 

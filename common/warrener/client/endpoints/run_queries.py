@@ -96,7 +96,8 @@ class RunQueryApi(ClientApiBase):
         found: list[RunView] = []
         while True:
             page = await fetch(before=before, limit=limit - len(found))
-            found, before = [*found, *page.runs], page.next
+            found = [*found, *page.runs]
+            before = page.next
             if before is None or len(found) >= limit:
                 return self._parse("runs.RunPage", {"runs": found, "next": before, "searched_until": None})
 

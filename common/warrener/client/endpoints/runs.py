@@ -162,7 +162,8 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         self._connection.expect_workflow(submits=True)
         is_python = is_python_workflow(workflow)
         if is_python or isinstance(workflow, (str, Path)):
-            source, requests = workflow, [*map(validate_run_request, runs)]
+            source = workflow
+            requests = [*map(validate_run_request, runs)]
             for project in {request.project for request in requests}:
                 workflow = await self._prepare_file(source, [request.params for request in requests], project)
         response = await self._send(
@@ -306,7 +307,8 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         """
         if workflow is not None and is_python_workflow(workflow):
             current = await self.get_status(run, max_tasks=0)
-            run, given = current.id, as_dict("params", params)
+            run = current.id
+            given = as_dict("params", params)
             workflow, params = await self._prepare_python(
                 workflow,
                 lambda declared: {name: value for name, value in current.params.items() if name in declared} | given,
@@ -315,7 +317,8 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         elif isinstance(workflow, (str, Path)):
             current = await self.get_status(run, max_tasks=0)
             param_sets = [{**current.params, **as_dict("params", params)}, None]
-            run, workflow = current.id, await self._prepare_file(workflow, param_sets, current.project)
+            run = current.id
+            workflow = await self._prepare_file(workflow, param_sets, current.project)
         return await self._send_command(
             "rerun",
             run,
@@ -619,9 +622,14 @@ class AsyncRun:
         *,
         is_python: bool = False,
     ) -> None:
-        self._client, self._connection, self._is_python = client, connection, is_python
+        self._client = client
+        self._connection = connection
+        self._is_python = is_python
         self._is_found = isinstance(run, _FoundRun)
-        self.id, self.key, self.new, self.note = run.id, run.key, run.new, run.note
+        self.id = run.id
+        self.key = run.key
+        self.new = run.new
+        self.note = run.note
 
     def __repr__(self) -> str:
         return f"AsyncRun({self.id!r}, key={self.key!r})"
@@ -724,7 +732,8 @@ class AsyncRun:
 
     async def _load_definition(self) -> dict[str, Json]:
         run = await self._client.get_status(self.id, max_tasks=0)
-        get, path = self._client._get, build_path("workflows", run.workflow)  # noqa: SLF001 - this is the same client
+        get = self._client._get  # noqa: SLF001
+        path = build_path("workflows", run.workflow)
         try:
             return (
                 await get(api.workflows.WorkflowDetailView, path, project=run.project, source_run=run.id)
@@ -753,7 +762,8 @@ class AsyncRun:
     async def rerun(self) -> RunCommandResponse:
         """Run the failed and cancelled tasks again in a linked run, to which this handle then refers."""
         response = await self._client.rerun(self.id)
-        self.id, self.key = response.id, response.key
+        self.id = response.id
+        self.key = response.key
         return response
 
     async def explain(self) -> RunExplanationView:

@@ -44,9 +44,11 @@ class TransferProgress:
     """Reports how much of some files has been transferred."""
 
     def __init__(self, verb: str, files: Collection[Entry], done_bytes: int, report: ProgressMessages | None) -> None:
-        self._total_bytes, self._done_bytes = sum(file.size_bytes for file in files), done_bytes
+        self._total_bytes = sum(file.size_bytes for file in files)
+        self._done_bytes = done_bytes
         self._subject = f"{verb} {len(files):,} file{'s' * (len(files) != 1)}"
-        self._report, self._next_s = report if files else None, 0.0
+        self._report = report if files else None
+        self._next_s = 0.0
         self.add(0)
 
     def add(self, size_bytes: int) -> None:
@@ -136,7 +138,8 @@ class UploadApi(ClientApiBase):
         from warrener.client.overrides import add_overrides
 
         workflow = await self._connection.run_blocking(partial(add_overrides, workflow, self._connection.configuration))
-        definition, upload = workflow.definition.definition, workflow.package
+        definition = workflow.definition.definition
+        upload = workflow.package
         self._connection.expect_workflow()
         if not await self._is_directory_shared(definition, project):
             from warrener.packaging.uploads import replace_directory
@@ -185,7 +188,8 @@ class UploadApi(ClientApiBase):
         """Return the SHA-256 digests of the contents that a project lacks, each with how many bytes it has of them."""
         from warrener.api.uploads import MAX_LISTED_DIGESTS, MissingContentsResponse
 
-        missing, pending = dict[str, int](), iter(digests)
+        missing = dict[str, int]()
+        pending = iter(digests)
         while batch := [*islice(pending, MAX_LISTED_DIGESTS)]:
             response = await self._post(
                 MissingContentsResponse, "/uploads/missing", {"digests": batch}, project=project
@@ -214,7 +218,8 @@ class UploadApi(ClientApiBase):
                 file = reader.files[chunk["digest"]]
                 if file.digest in response.rejected:
                     raise _build_changed_error(file, response.rejected[file.digest])
-                progress.add((start := response.missing.get(file.digest, file.size_bytes)) - missing[file.digest])
+                start = response.missing.get(file.digest, file.size_bytes)
+                progress.add(start - missing[file.digest])
                 if file.digest in response.missing:
                     missing[file.digest] = start
                 else:
@@ -244,12 +249,14 @@ class _ContentReader(NamedTuple):
         """Return the chunks for one request, given where each upload continues."""
         from warrener.api.uploads import CHUNK_BYTES, MAX_CHUNKS
 
-        chunks, free_bytes = list[dict[str, Json]](), CHUNK_BYTES
+        chunks = list[dict[str, Json]]()
+        free_bytes = CHUNK_BYTES
         for digest, start in islice(missing.items(), MAX_CHUNKS):
             file = self.files[digest]
             if chunks and file.size_bytes - start > free_bytes:
                 break
-            content = self.read(file, start := min(start, file.size_bytes), free_bytes)
+            start = min(start, file.size_bytes)  # noqa: PLW2901
+            content = self.read(file, start, free_bytes)
             free_bytes -= len(content)
             fields = {"digest": digest, "size_bytes": file.size_bytes, "start": start}
             chunks.append({**fields, "content": b64encode(content).decode()})

@@ -91,7 +91,8 @@ def upgrade(connection: Connection) -> str:
         StoreUnavailableError: If older services use the database, or the backup or a script fails.
     """
     acquire_lock(connection)
-    revision, scripts = read_revision(connection), list_scripts(connection.dialect.name)
+    revision = read_revision(connection)
+    scripts = list_scripts(connection.dialect.name)
     if revision == len(scripts):
         return ""
     notice = f"Migrated the database from schema revision {revision} to {len(scripts)}." if revision else ""

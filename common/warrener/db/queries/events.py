@@ -175,7 +175,8 @@ def _build_select_in(
 def _build_select_lineage_links(dialect: str, *, is_upstream: bool) -> tuple[Select[Any], SqlRowListParameter]:
     derives_from_read = (versions.c.root == reads.c.run) & (versions.c.offset > reads.c.since)
     if is_upstream:
-        known, other = versions, versions.alias("source")
+        known = versions
+        other = versions.alias("source")
         links = versions.join(reads, derives_from_read).outerjoin(other, other.c.offset == reads.c.offset)
         query = select(versions.c.offset.label("known"), other).select_from(links)
     else:
@@ -193,7 +194,8 @@ def _build_delete(table: Table, dialect: str) -> tuple[Executable, SqlRowListPar
 
 @lru_cache
 def _build_find(table: Table, equal: _ColumnNames, *, is_bounded: bool, backwards: bool) -> Select[Any]:
-    keys, query = [*table.primary_key], select(table).where(*_build_equalities(table, equal)).limit(LIMIT_PARAMETER)
+    keys = [*table.primary_key]
+    query = select(table).where(*_build_equalities(table, equal)).limit(LIMIT_PARAMETER)
     if is_bounded:
         query = query.where(keys[-1] < bindparam("after") if backwards else keys[-1] > bindparam("after"))
     return query.order_by(*(key.desc() if backwards else key for key in keys))
@@ -448,7 +450,8 @@ def _build_select_lengths(table: Table, equal: tuple[str, ...]) -> Select[Any]:
 
 @lru_cache
 def _build_select_latest(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
-    bound, inner = SqlRowListParameter(dialect, {"topic": Text(), "partition": Text()}), versions.alias()
+    bound = SqlRowListParameter(dialect, {"topic": Text(), "partition": Text()})
+    inner = versions.alias()
     last = select(inner.c.offset).where(inner.c.topic == bound.table.c.topic)
     # The range condition and this sort order force the planner to use the index on partitions.
     last = last.where(inner.c.partition.between(bound.table.c.partition, bound.table.c.partition))
@@ -459,7 +462,8 @@ def _build_select_latest(dialect: str) -> tuple[Select[Any], SqlRowListParameter
 @lru_cache
 def _build_mark_used(dialect: str) -> tuple[Executable, SqlRowListParameter]:
     bound = SqlRowListParameter(dialect, {"key": Text(), "ticket": Text(), "task_id": Text()})
-    use, now = bound.table.c, bindparam("now", type_=results.c.used_at.type)
+    use = bound.table.c
+    now = bindparam("now", type_=results.c.used_at.type)
     is_used = results.c.key == use["key"], results.c.ticket == use.ticket, results.c.output.is_not(None)
     return update(results).where(*is_used).values(
         task_id=use.task_id, used_at=now, holder_run=bindparam("holder")

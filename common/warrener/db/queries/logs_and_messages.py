@@ -143,9 +143,11 @@ class LogAndDeadLetterQueries(BaseQueries):
             .order_by(dead_letters.c.id.desc())
             .limit(max_count + 1)
         )
-        count, size = 0, 0
+        count = 0
+        size = 0
         for number, length in self._connection.execute(newest):
-            count, size = count + 1, size + length
+            count = count + 1
+            size = size + length
             if count > max_count or size > max_bytes:
                 return self._delete(dead_letters, dead_letters.c.id <= number)
         return 0

@@ -180,7 +180,8 @@ class MonitoringQueries(BaseQueries):
             query = select(*runs.c["accepted_at", "id"]).limit(MAX_EXAMINED_RUNS + 1)
             first_end = max(before.as_of + _MICROSECOND, since or NO_RUN_END)
             query = query.where(runs.c.shard.in_(self._shards), runs.c.finished_at >= first_end)
-            if len(ended := self._list_positions(query, before.as_of)) <= MAX_EXAMINED_RUNS:
+            ended = self._list_positions(query, before.as_of)
+            if len(ended) <= MAX_EXAMINED_RUNS:
                 return before.as_of, sorted((position for position in ended if position < before), reverse=True)
         return self.get_latest_end(), []
 
@@ -274,14 +275,17 @@ class MonitoringQueries(BaseQueries):
         """Count the tasks of these runs, except for maps with items, without reading the ordinary ones."""
         if not ids:
             return {}
-        execute, in_runs = self._connection.execute, self._is_in(tasks.c.run, ids)
+        execute = self._connection.execute
+        in_runs = self._is_in(tasks.c.run, ids)
         by_state = select(tasks.c.run, tasks.c.state, func.count(), func.count(case((_IS_HANDLED, 1))))
         by_state = by_state.where(in_runs, IS_UNSUCCESSFUL, ~IS_FILE_REQUEST, IS_COUNTED)
-        states, handled = defaultdict[RunId, Counter[str]](Counter), Counter[RunId]()
+        states = defaultdict[RunId, Counter[str]](Counter)
+        handled = Counter[RunId]()
         for run, state, number, handled_number in execute(by_state.group_by(tasks.c.run, tasks.c.state)):
             states[run][state] = number
             handled[run] += handled_number
-        totals, shard_numbers = {}, set()
+        totals = {}
+        shard_numbers = set()
         is_open_driver = tasks.c.run == runs.c.id, tasks.c.n == 0, ~IS_COUNTED, tasks.c.finished_at.is_(None)
         open_drivers = select(func.count()).select_from(tasks).where(*is_open_driver)
         visible = runs.c.tasks - func.coalesce(runs.c.hidden_tasks, 0)
@@ -616,7 +620,8 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
 @lru_cache
 def _build_select_first_failures(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
     """Return a query for each bound run, with the numbers of its first failed task and its first failed map item."""
-    bound, parent = build_text_parameter(dialect), tasks.alias("map_task")
+    bound = build_text_parameter(dialect)
+    parent = tasks.alias("map_task")
     # The sums keep the database from reading the tasks of the run, or of all runs, in this order until one matches.
     order = type_coerce(tasks.c.finished_at, BigInteger) + 0, tasks.c.n + 0
     failed = select(tasks.c.n).where(tasks.c.run == bound.table.c.text, HAS_FAILED).order_by(*order).limit(1)
@@ -646,7 +651,8 @@ def _build_count_finished(ended: Select[Any], all_shards: tuple[int, ...]) -> Se
 
 def shorten_message(message: ColumnElement[str]) -> ColumnElement[str]:
     """Return the beginning and the end of a long message, which are all that `summarize_error` needs."""
-    length, size = func.length(message), _MESSAGE_END_CHARS
+    length = func.length(message)
+    size = _MESSAGE_END_CHARS
     ends = func.substr(message, 1, size, type_=Text).concat("\n").concat(func.substr(message, length - size))
     return case((length > 2 * size, ends), else_=message)
 
@@ -657,7 +663,8 @@ def _to_s(microseconds: int | None) -> float | None:
 
 def _take_within_budget(candidates: Sequence[RunCandidate]) -> list[RunId]:
     """Return the IDs of the first runs, up to and including the one whose tasks reach `MAX_EXAMINED_TASKS`."""
-    ids, total = list[RunId](), 0
+    ids = list[RunId]()
+    total = 0
     for position, number in candidates:
         if total >= MAX_EXAMINED_TASKS:
             break

@@ -130,7 +130,8 @@ class RunGraphQueries(BaseQueries):
         rows = self._connection.execute(query).all()
         edges = select(*needs.c["upstream", "n", "condition", "cases"])
         edges = edges.where(needs.c.run == run, needs.c.upstream <= (rows[-1].n if rows else -1))
-        upstreams, conditions = defaultdict[int, list[int]](list), defaultdict[int, dict[int, EdgeCondition]](dict)
+        upstreams = defaultdict[int, list[int]](list)
+        conditions = defaultdict[int, dict[int, EdgeCondition]](dict)
         for upstream, n, on, cases in self._connection.execute(edges):
             upstreams[n].append(upstream)
             if on is not None and (condition := parse_condition(on, cases)):
@@ -289,7 +290,8 @@ def _build_count_by_group(dialect: str) -> Select[Any]:
         *tasks.c["ready_at", "finished_at", "changed"],
     ).where(_build_range_condition(tasks))
     task = rows.subquery().c
-    run_time, queue_time = _as_number(task.finished_at) - task.started_at, task.started_at - _as_number(task.ready_at)
+    run_time = _as_number(task.finished_at) - task.started_at
+    queue_time = task.started_at - _as_number(task.ready_at)
     return select(
         func.max(task.changed),
         task.group_index,

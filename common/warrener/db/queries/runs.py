@@ -190,7 +190,8 @@ _HAS_STARTED = select(
 )
 _SELECT_DEFINITION = select(workflows.c.definition).where(workflows.c.digest == bindparam("digest"))
 _SELECT_PLAN = _SELECT_DEFINITION.with_only_columns(workflows.c.plan)
-_SHORT_DEFINITION_BYTES, _SHORT_PLAN_BYTES = 16 * 1024, 64 * 1024
+_SHORT_DEFINITION_BYTES = 16 * 1024
+_SHORT_PLAN_BYTES = 64 * 1024
 _LONG_DEFINITION_BYTES = 256 * 1024
 """A longer definition is not loaded with its accepted run, because planning that run takes too long for one tick."""
 _MAX_DEFINITION_BATCH_BYTES = 8 * 1024 * 1024
@@ -303,7 +304,8 @@ class RunQueries(BaseQueries):
 
         A paused run needs one only while it has an attempt in flight.
         """
-        is_unfinished, is_paused = runs.c.finished_at.is_(None), runs.c.paused_at.is_not(None)
+        is_unfinished = runs.c.finished_at.is_(None)
+        is_paused = runs.c.paused_at.is_not(None)
         is_in_flight = exists().where(tasks.c.run == runs.c.id, tasks.c.state.in_(sorted(IN_FLIGHT_STATES)))
         queries = [
             (runs.c.id, select(runs.c.id).where(is_unfinished, ~is_paused | is_in_flight)),
@@ -485,10 +487,12 @@ class RunQueries(BaseQueries):
             positions = {position.run: position for position in self._list_by_end_time(criteria, index, size)}
             ids = [*positions]
         else:
-            positions, ids = {}, [*self._connection.scalars(index.select_newest(size, criteria.before))]
+            positions = {}
+            ids = [*self._connection.scalars(index.select_newest(size, criteria.before))]
         has_more = len(ids) == size
         if criteria.outputs and (affordable := self._count_affordable(ids)) < len(ids):
-            ids, has_more = ids[:affordable], True
+            ids = ids[:affordable]
+            has_more = True
         # Select by ID only, so that the database cannot prefer the index of another condition, such as the workflow.
         conditions = [_build_select_filtered(replace(criteria, before=None)).whereclause]
         conditions += build_search_conditions(criteria, self._dialect)
@@ -511,7 +515,9 @@ class RunQueries(BaseQueries):
     def _list_by_end_time(self, criteria: RunFilter, index: _CandidateIndex, size: int) -> Sequence[RunEndPosition]:
         """Return the next candidates that are within the time range, latest end first."""
         before = None if criteria.before is None else self._get_end_position(criteria.before)
-        since, until, monitoring = criteria.since, criteria.until, MonitoringQueries(self._connection)
+        since = criteria.since
+        until = criteria.until
+        monitoring = MonitoringQueries(self._connection)
         monitoring.visible_projects = self.visible_projects
         if index is _ALL_RUNS:
             found = monitoring.iter_by_end_time(criteria.states, since, until, before, size)
@@ -598,7 +604,8 @@ def _build_select_accepted(dialect: str, shards: tuple[int, ...], *, excludes: b
 
 @lru_cache
 def _build_select_timers(shards: tuple[int, ...]) -> Executable:
-    condition, limit = build_shard_condition(runs.c.shard, shards), LIMIT_PARAMETER
+    condition = build_shard_condition(runs.c.shard, shards)
+    limit = LIMIT_PARAMETER
     earliest = (
         select(moment, runs.c.id).where(moment <= bindparam("by"), condition).order_by(moment).limit(limit).subquery()
         for moment in (runs.c.not_before, runs.c.expires_at)

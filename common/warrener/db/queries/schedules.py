@@ -120,7 +120,8 @@ class ScheduleOccurrenceQueries(BaseQueries):
         These summaries replace old occurrences. At most `limit` times are returned. Manually triggered occurrences are
         omitted, and so are times that were never due, such as holidays.
         """
-        at, found = compacted_occurrences.c, dict[datetime, ScheduleOccurrenceState]()
+        at = compacted_occurrences.c
+        found = dict[datetime, ScheduleOccurrenceState]()
         days = select(compacted_occurrences).where(
             at.schedule == schedule, at.day >= _truncate_to_day(start.astimezone(UTC)), at.day < end
         )
@@ -130,7 +131,8 @@ class ScheduleOccurrenceQueries(BaseQueries):
             for second in _iter_set_bits(due):
                 if len(found) >= limit:
                     return found
-                if start <= (time := row.day + second * SECOND) < end:
+                time = row.day + second * SECOND
+                if start <= time < end:
                     found[time] = (
                         ScheduleOccurrenceState.STARTED if started >> second & 1 else ScheduleOccurrenceState.SKIPPED
                     )
@@ -227,7 +229,8 @@ class ScheduleOccurrenceQueries(BaseQueries):
         skipped_seconds = 0 if old is None else _decompress_bitmap(old.skipped_seconds)
         clock_times = [old and old.first_clock_at, *(row.logical_time for row in rows if row.origin_type == "schedule")]
         for row in rows:
-            started, skipped = started + (row.run is not None), skipped + (row.run is None)
+            started = started + (row.run is not None)
+            skipped = skipped + (row.run is None)
             if row.run is not None and row.origin_type != "manual":
                 seconds |= _get_second_bit(row.logical_time)
             elif row.run is None and row.reason not in NEVER_DUE:

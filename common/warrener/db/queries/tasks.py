@@ -258,7 +258,8 @@ class TaskQueries(BaseQueries):
         The order `state` is failed tasks, then tasks in flight, then all others, each by number. The order `duration`
         is longest first, and is the only one that has to read all tasks.
         """
-        query, order = self._build_select_listed(run, criteria), [tasks.c.n.asc()]
+        query = self._build_select_listed(run, criteria)
+        order = [tasks.c.n.asc()]
         if sort == "duration":
             end = func.coalesce(type_coerce(tasks.c.finished_at, BigInteger), to_microseconds(now))
             order.insert(0, (end - type_coerce(tasks.c.started_at, BigInteger)).desc().nulls_last())
@@ -309,7 +310,8 @@ class TaskQueries(BaseQueries):
     def _build_group_condition(self, run: RunId, group: str | GroupMembers) -> ColumnElement[bool]:
         """Return the condition that a task of a run belongs to a group."""
         if isinstance(group, GroupMembers):
-            first, last = group.members.find(group.group), group.members.rfind(group.group)
+            first = group.members.find(group.group)
+            last = group.members.rfind(group.group)
             members = literal(group.members[first : last + 1], LargeBinary)
             # PostgreSQL rejects an index that is out of range, and may test the conditions in any order.
             in_range = tasks.c.n.between(first, last)
@@ -353,7 +355,8 @@ class TaskQueries(BaseQueries):
 
         Tasks that belong to one of the `full_groups` are omitted. Each combination of groups costs at most one query.
         """
-        bound, found = {"run": run, "after": "", "limit": limit}, list[Row[Any]]()
+        bound = {"run": run, "after": "", "limit": limit}
+        found = list[Row[Any]]()
         while page := self._connection.execute(_SELECT_HELD, bound).all():
             found += (row for row in page if {*full_groups}.isdisjoint(_parse_names(row[0])))
             bound["after"] = page[0][0]
@@ -455,7 +458,8 @@ class TaskQueries(BaseQueries):
         )
         query = select(ranked.c.n, ranked.c.upstream).where(ranked.c.rank <= limit).order_by(ranked.c.upstream)
         edges = [(n, TaskRef(run, upstream)) for n, upstream in self._connection.execute(query)]
-        rows, found = self.load({ref for _, ref in edges}), dict[int, list[TaskRow]]()
+        rows = self.load({ref for _, ref in edges})
+        found = dict[int, list[TaskRow]]()
         for n, ref in edges:
             if ref in rows:
                 found.setdefault(n, []).append(rows[ref])

@@ -30,7 +30,8 @@ class UploadQueries(BaseQueries):
         self, project: str, digests: Collection[str], now: datetime | None = None
     ) -> dict[str, UploadRow]:
         """Return the contents that a project has, in whole or in part. With `now`, also record that they are needed."""
-        found, ordered = dict[str, UploadRow](), sorted(digests)
+        found = dict[str, UploadRow]()
+        ordered = sorted(digests)
         for start in range(0, len(ordered), _BATCH_ROWS):
             named = (uploads.c.project == project) & uploads.c.digest.in_(ordered[start : start + _BATCH_ROWS])
             if now is not None:
@@ -50,7 +51,8 @@ class UploadQueries(BaseQueries):
 
     def append(self, project: str, digest: str, start: int, content: bytes, *, is_verified: bool) -> None:
         """Add a chunk if it continues an unfinished content. `is_verified` says that the chunk is the whole of it."""
-        end, names = start + len(content), {"project": project, "digest": digest}
+        end = start + len(content)
+        names = {"project": project, "digest": digest}
         fits = uploads.c.size_bytes == end if is_verified else uploads.c.size_bytes >= end
         unfinished = update(uploads).filter_by(**names, received_bytes=start, is_verified=False).where(fits)
         if (
@@ -102,7 +104,9 @@ class UploadQueries(BaseQueries):
         An upload that no definition refers to may be about to be submitted, and is left to `collect`. `kept` was
         determined at `now`, so the uploads of the runs since then are kept too.
         """
-        is_submitted, used, unused = exists().where(workflows.c.package == uploads.c.digest), set[str](), set[str]()
+        is_submitted = exists().where(workflows.c.package == uploads.c.digest)
+        used = set[str]()
+        unused = set[str]()
         recent = select(workflows.c.package).join(runs, runs.c.digest == workflows.c.digest)
         kept = {*kept, *self._connection.scalars(recent.where(runs.c.finished_at.is_(None), runs.c.accepted_at >= now))}
         query = select(uploads, is_submitted).where(uploads.c.project == project, uploads.c.is_manifest)
@@ -134,7 +138,8 @@ class UploadQueries(BaseQueries):
         # Manifests go first, so that no workflow can refer to one that has lost some of its files.
         for found in self._connection.execute(old.order_by(uploads.c.is_manifest.desc()).limit(_BATCH_ROWS)).all():
             self.delete(UploadRow(*found))
-            count, size_bytes = count + 1, size_bytes + found.size_bytes
+            count = count + 1
+            size_bytes = size_bytes + found.size_bytes
             if size_bytes > _MAX_DELETED_BYTES:
                 break
         return count

@@ -39,7 +39,8 @@ class WorkerQueries(BaseQueries):
 
         With `names`, only these workers are read. Callers share the rows, and must not modify their lists.
         """
-        found, query = [], select(workers).where(_is_recent(now))
+        found = []
+        query = select(workers).where(_is_recent(now))
         query = query if names is None else query.where(self._is_in(workers.c.name, names))
         for row in self._connection.execute(query).all():
             try:

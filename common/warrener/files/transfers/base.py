@@ -402,7 +402,8 @@ def load_transfer_class(url: str) -> type[Transfer]:
     try:
         return TRANSFERS.load(scheme)
     except PluginError as error:
-        if scheme in (installed := TRANSFERS.list_names()):
+        installed = TRANSFERS.list_names()
+        if scheme in installed:
             raise ValueError(str(error)) from error
     if scheme in ("ssh", "rsync"):
         hint = "; use sftp:, which the same servers support"

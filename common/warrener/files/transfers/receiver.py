@@ -392,7 +392,8 @@ def _describe_disk_full(error: OSError, destination: ConfinedPath, size_bytes: i
 
 def build_no_space_error(source: str, to: str, free_bytes: int, required_bytes: int) -> TaskFailedError:
     """Return the error for a transfer that is not started because the destination has too little space."""
-    free, required = format_binary_size(free_bytes), format_binary_size(required_bytes)
+    free = format_binary_size(free_bytes)
+    required = format_binary_size(required_bytes)
     return TaskFailedError(
         FailureCause.STAGE,
         f"cannot stage {source} to {to}: {free} free at the destination, {required} needed; free up space",

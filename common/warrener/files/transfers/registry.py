@@ -36,7 +36,8 @@ class TransferRegistry(AsyncCloseable):
 
     def get_object_store(self, url: str) -> ObjectStoreTransfer:
         """Like `get_for_url`, but also raise `TaskFailedError` if the URL is not in an object store."""
-        if not isinstance(transfer := self.get_for_url(url), ObjectStoreTransfer):
+        transfer = self.get_for_url(url)
+        if not isinstance(transfer, ObjectStoreTransfer):
             raise TaskFailedError(FailureCause.REJECTED, f"use a stage task for {url.partition(':')[0]}: URLs")
         return transfer
 

@@ -50,19 +50,22 @@ class StagingConnectionPool(SshConnectionPool):
         pool = super().from_settings(settings, user=user)
         named = {AllowedSshDirectory.parse(root).host for root in settings.stage_sftp}
         pool.state = settings.state
-        pool.named_hosts, pool.private_hosts = frozenset(named), frozenset(map(str.lower, settings.stage_hosts))
+        pool.named_hosts = frozenset(named)
+        pool.private_hosts = frozenset(map(str.lower, settings.stage_hosts))
         return pool
 
     async def resolve(self, host: SshHost) -> SshDestination:
         """Return the configuration for a host. Raises `TaskFailedError` if its address is not allowed."""
-        destination, name = await super().resolve(host), SshLocation(*host, "").host_name
+        destination = await super().resolve(host)
+        name = SshLocation(*host, "").host_name
         targets = await asyncio.to_thread(list_registered_targets, self.state) if self.state else ()
         if name in self.named_hosts:
             return destination
         for target in targets:
             if (target.host, target.port) == host:  # A URL in a workflow cannot name the user.
                 return await replace(self.client, user=target.user).resolve(host) if target.user else destination
-        real_name, port = destination.get("hostname"), int(destination.get("port"))
+        real_name = destination.get("hostname")
+        port = int(destination.get("port"))
         if not {name.lower(), real_name.lower(), f"{real_name.lower()}:{port}"} & self.private_hosts:
             if destination.proxy:
                 raise TaskFailedError(
@@ -147,7 +150,8 @@ def _parse_location(url: str) -> SshLocation:
     scheme = url.partition(":")[0]
     try:
         parts = urlsplit(url)
-        host, port = parts.hostname, parts.port
+        host = parts.hostname
+        port = parts.port
     except ValueError as error:
         raise TaskFailedError(
             FailureCause.REJECTED, f"{url[:200]!r} is not a URL; write it as {scheme}://host/path"
@@ -177,7 +181,8 @@ class SshHostToHostCopier(ABC):
     """
 
     def __init__(self, hosts: SshConnectionPool, allowed: Sequence[str]) -> None:
-        self.hosts, self.allowed = hosts, allowed
+        self.hosts = hosts
+        self.allowed = allowed
 
     @abstractmethod
     def can_copy(self, source: SshLocation, to: SshLocation) -> bool:

@@ -315,7 +315,8 @@ class SerfAgentSupervisor:
         directory = self.directory
         directory.kill_leftover_agent()
         self.name = directory.get_member_name(self.config.host, self._rng)
-        port, auth = find_free_port(), new_token(self._rng)
+        port = find_free_port()
+        auth = new_token(self._rng)
         self._rpc = port, auth
         directory.write_tags(self.config.tags)
         configuration = render_config_file(
@@ -344,9 +345,12 @@ class SerfAgentSupervisor:
 
     async def _run_health_checks(self) -> str:
         """Check the agent and periodically rejoin the seeds. Return once several consecutive checks have failed."""
-        timeouts, loop = self._timeouts, asyncio.get_running_loop()
-        misses, rejoin_at_s = 0, loop.time() + timeouts.rejoin_interval_s
-        first, pause_s = True, 0.05
+        timeouts = self._timeouts
+        loop = asyncio.get_running_loop()
+        misses = 0
+        rejoin_at_s = loop.time() + timeouts.rejoin_interval_s
+        first = True
+        pause_s = 0.05
         while misses < timeouts.max_missed_checks:
             await asyncio.sleep(pause_s)
             try:
@@ -354,7 +358,8 @@ class SerfAgentSupervisor:
                     await serf.get_stats()
                     if first:
                         log.info("Serf agent is running", member=self.name)
-                    first, misses = False, 0
+                    first = False
+                    misses = 0
                     self.ready.set()
                     if self.config.seeds and loop.time() >= rejoin_at_s:
                         rejoin_at_s = loop.time() + timeouts.rejoin_interval_s

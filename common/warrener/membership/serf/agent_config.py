@@ -118,7 +118,8 @@ def _split_host_port(variable: str, text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":") if not text.endswith("]") else (text, "", "")
     # There is no port, or the colons belong to an IPv6 address.
     if not colon or (":" in host and not host.startswith("[")):
-        host, port = text, str(DEFAULT_GOSSIP_PORT)
+        host = text
+        port = str(DEFAULT_GOSSIP_PORT)
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isdecimal() or not 0 < int(port) < 65_536:  # noqa: PLR2004 - the range of valid ports
         raise InvalidSettingsError(

@@ -48,7 +48,9 @@ class ConfigSubscriber:
     def __init__(
         self, membership: SerfMembership, verifier: DispatchVerifier, on_change: Callable[[Mapping[str, str]], None]
     ) -> None:
-        self._membership, self._verifier, self._on_change = membership, verifier, on_change
+        self._membership = membership
+        self._verifier = verifier
+        self._on_change = on_change
         self.version = 0
 
     async def run(self) -> None:

@@ -57,7 +57,8 @@ class SerfMembership(AsyncCloseable):
     def from_locator(cls, locate: AgentLocator, description: object) -> Self:
         """Create an instance that calls `locate` before each connection. `description` names the agent in messages."""
         membership = cls("", 0)
-        membership._locate, membership._address = locate, str(description)
+        membership._locate = locate
+        membership._address = str(description)
         return membership
 
     def __repr__(self) -> str:

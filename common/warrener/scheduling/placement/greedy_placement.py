@@ -62,9 +62,11 @@ class PlacementCostTable:
         """
         cohort_costs = self._costs_by_candidate.get(candidate)
         if cohort_costs is None:
-            if (new := candidate.names - self._names) and (new := new & self._attribute_names):
+            new = candidate.names - self._names
+            if new and (new := new & self._attribute_names):
                 self._build_cohorts(self._names | new)
-            costs, missing = self._compute_costs(candidate), get_cache_miss_cost_ms(candidate, ())
+            costs = self._compute_costs(candidate)
+            missing = get_cache_miss_cost_ms(candidate, ())
             cohort_costs = self._costs_by_candidate[candidate] = [
                 (cost + missing, self._cohorts[k]) for k, cost in costs.items()
             ]
@@ -83,7 +85,8 @@ class PlacementCostTable:
 
     def _compute_costs(self, candidate: PlacementCandidate) -> dict[int, int]:
         """Return a task's placement cost, excluding cache misses, by the index of each worker group that can run it."""
-        eligible, samples = self._find_eligible(candidate), self._samples
+        eligible = self._find_eligible(candidate)
+        samples = self._samples
         for requirement in candidate.requires:
             eligible = eligible & self._find_matching(requirement)
         costs = dict.fromkeys(sorted(eligible), 0)
@@ -129,7 +132,9 @@ class PlacementCostTable:
 
         A worker that is reserved for a large task forms a group of its own.
         """
-        self._names, self._cohorts, self._cohort_of = names, list[EquivalentNodeGroup](), list[int]()
+        self._names = names
+        self._cohorts = list[EquivalentNodeGroup]()
+        self._cohort_of = list[int]()
         self._matches: dict[WorkerPredicate, frozenset[int]] = {}
         self._eligible: dict[object, frozenset[int]] = {}
         numbers: dict[object, int] = {}
@@ -174,7 +179,8 @@ class FreeCapacity:
     """Tracks the free capacity of a set of nodes as tasks are placed on them."""
 
     def __init__(self, cost_table: PlacementCostTable) -> None:
-        self.cost_table, self._nodes = cost_table, cost_table.nodes
+        self.cost_table = cost_table
+        self._nodes = cost_table.nodes
         self.free = [node.free for node in self._nodes]
         self._spare = {n: node.backfill.spare for n, node in enumerate(self._nodes) if node.backfill is not None}
         # Both hold heaps of (cost, negated free slots, node). A stale entry can only look too good, so it is refreshed
@@ -197,7 +203,8 @@ class FreeCapacity:
 
     def find_cheapest(self, candidate: PlacementCandidate) -> tuple[int, int] | None:
         """Return the index and cost of the cheapest node with capacity, or None. Ties go to the most free slots."""
-        costs, heap = self.cost_table.get_costs(candidate), self._cohorts.get(candidate)
+        costs = self.cost_table.get_costs(candidate)
+        heap = self._cohorts.get(candidate)
         if heap is None:
             heap = self._cohorts[candidate] = [
                 (cost + group.min_delay_ms, -math.inf, 0, k) for k, (cost, group) in enumerate(costs)
@@ -220,7 +227,9 @@ class FreeCapacity:
         self, candidate: PlacementCandidate, cohort: EquivalentNodeGroup
     ) -> tuple[int, int, int] | None:
         """Return the heap entry of the cheapest worker in a group that has capacity for a task, or None if none has."""
-        free, nodes, need = self.free, self._nodes, candidate.need
+        free = self.free
+        nodes = self._nodes
+        need = candidate.need
         if len(cohort.members) == 1:
             n = cohort.members[0]
             return (cohort.min_delay_ms, -free[n][0], n) if free[n][0] and self.count_fitting(candidate, n) else None

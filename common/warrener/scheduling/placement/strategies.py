@@ -116,7 +116,8 @@ def fill_greedily(
 ) -> Iterator[NodeAssignment]:
     """Greedily place the tasks in `requests`, which holds pairs of a group index and a task count."""
     for k, tasks in requests:
-        candidate, remaining = groups[k].candidate, tasks
+        candidate = groups[k].candidate
+        remaining = tasks
         while (
             remaining and (found := capacity.find_cheapest(candidate)) is not None and found[1] < groups[k].unplaced_ms
         ):

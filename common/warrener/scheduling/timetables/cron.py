@@ -23,7 +23,8 @@ from cronsim.cronsim import Field
 from warrener.core.timezones import DAY, SUPPORTED_YEARS
 from warrener.core.validation_messages import format_name
 
-FIRST_DAY, LAST_DAY = date(SUPPORTED_YEARS[0], 1, 1), date(SUPPORTED_YEARS[-1], 12, 31)
+FIRST_DAY = date(SUPPORTED_YEARS[0], 1, 1)
+LAST_DAY = date(SUPPORTED_YEARS[-1], 12, 31)
 _DAY_COUNT = (LAST_DAY - FIRST_DAY).days + 1
 
 
@@ -83,7 +84,8 @@ class DaySet:
         if direction is SearchDirection.EARLIER:
             earlier = self.bits & ((1 << max(0, min(index + 1, _DAY_COUNT))) - 1)
             return FIRST_DAY + (earlier.bit_length() - 1) * DAY if earlier else None
-        later = self.bits >> (index := max(0, index))
+        index = max(0, index)
+        later = self.bits >> index
         return FIRST_DAY + (index + (later & -later).bit_length() - 1) * DAY if later else None
 
     def shift_closed_days(self, closed: DaySet, direction: SearchDirection) -> DaySet:
@@ -125,13 +127,14 @@ class _CronColumn(NamedTuple):
     unit: str = ""  # The suffix of this unit in an `every` duration.
 
 
-_MINUTE, _HOUR, _DAY, _MONTH, _WEEKDAY = _COLUMNS = (
+_COLUMNS = (
     _CronColumn(Field.MINUTE, "minute", range(60), "m"),
     _CronColumn(Field.HOUR, "hour", range(24), "h"),
     _CronColumn(Field.DAY, "day of the month", range(1, 32), "d"),
     _CronColumn(Field.MONTH, "month", range(1, 13)),
     _CronColumn(Field.DOW, "day of the week", range(7), "d"),
 )
+_MINUTE, _HOUR, _DAY, _MONTH, _WEEKDAY = _COLUMNS
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -192,14 +195,10 @@ def _parse_days(of_month: str, months: str, of_week: str) -> tuple[DaySet, DaySe
     """Return the days that match either day field, and the days that match both."""
     if (of_month, months, of_week) == ("*", "*", "*"):
         return EVERY_DAY, EVERY_DAY
-    parsed, month_numbers = (
-        CronSim(f"0 0 {of_month} * {of_week}", _ANY_TIME),
-        CronSim(f"0 0 * {months} *", _ANY_TIME).months,
-    )
-    by_date, by_weekday = (
-        DaySet.from_monthly_rule(month_numbers, parsed.match_dom),
-        DaySet.from_monthly_rule(month_numbers, parsed.match_dow),
-    )
+    parsed = CronSim(f"0 0 {of_month} * {of_week}", _ANY_TIME)
+    month_numbers = CronSim(f"0 0 * {months} *", _ANY_TIME).months
+    by_date = DaySet.from_monthly_rule(month_numbers, parsed.match_dom)
+    by_weekday = DaySet.from_monthly_rule(month_numbers, parsed.match_dow)
     is_unrestricted = (
         parsed.days >= {*_DAY.values} or DaySet.from_monthly_rule(_MONTH.values, parsed.match_dow) == EVERY_DAY
     )
@@ -210,7 +209,9 @@ def _parse_days(of_month: str, months: str, of_week: str) -> tuple[DaySet, DaySe
 def _validate_term(column: _CronColumn, term: str, *, is_only_term: bool) -> None:
     span, _, step = term.partition("/")
     first, dash, last = span.partition("-")
-    low, high, printable_term = column.values[0], column.values[-1], format_name(term)
+    low = column.values[0]
+    high = column.values[-1]
+    printable_term = format_name(term)
     try:
         if dash and column.field.int(first) > column.field.int(last):
             raise ValueError(f"the range {printable_term} is reversed; write {first}-{high},{low}-{last}")

@@ -62,7 +62,8 @@ def parse_window(text: str) -> RelativeTimeWindow:
         ValueError: If the window is malformed or can never be satisfied.
     """
     start, dots, end = text.replace(" ", "").partition("..")
-    first, last = _BOUND_PATTERN.fullmatch(start), _BOUND_PATTERN.fullmatch(end if dots else start)
+    first = _BOUND_PATTERN.fullmatch(start)
+    last = _BOUND_PATTERN.fullmatch(end if dots else start)
     if first is None or last is None:
         units = "TODAY, HOUR, MINUTE, SECOND, LAST_RUN and LAST_SUCCESS"
         raise ValueError(f"expected a window such as TODAY-6..TODAY, got {describe_value(text)}; the units are {units}")

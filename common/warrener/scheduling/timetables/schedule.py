@@ -39,7 +39,8 @@ T = TypeVar("T", float, datetime)
 EPSILON = timedelta(microseconds=1)
 """Searches exclude their starting time. To include it, start the search this much earlier."""
 _MINUTE = timedelta(minutes=1)
-_MAX_SEARCH_DAYS, _MAX_SEARCH_JUMPS = 12, 100
+_MAX_SEARCH_DAYS = 12
+_MAX_SEARCH_JUMPS = 100
 """A search gives up after this many matching days without an instant, or this many jumps over excluded days."""
 
 
@@ -87,7 +88,8 @@ class CronRecurrence:
                 return pick_nearest((found, candidate), direction)
             if candidate is not None and _get_midnight_without_dst(matching_day, self.zone):
                 return candidate
-            found, day = candidate, matching_day + direction * DAY
+            found = candidate
+            day = matching_day + direction * DAY
         return found
 
     def _seek_on_day(self, day: date, moment: datetime, direction: SearchDirection) -> datetime | None:
@@ -163,7 +165,8 @@ def _list_dst_day_instants(cron: CronExpression, day: date, zone: ZoneInfo, dst_
         if first <= second:
             found.update((first, second) if dst_policy.twice else (first,))
         elif first - second <= dst_policy.max_gap and gap_ends_at is None:
-            found.add(gap_ends_at := resolve_wall_time(wall, zone))
+            gap_ends_at = resolve_wall_time(wall, zone)
+            found.add(gap_ends_at)
     return sorted(found)
 
 
@@ -210,18 +213,21 @@ class Timetable:
     def iter_times(self, moment: datetime, direction: SearchDirection = SearchDirection.LATER) -> Iterator[datetime]:
         """Yield the logical times before or after `moment`, nearest first."""
         while (found := self.seek(moment, direction)) is not None:
-            yield (moment := found)
+            moment = found
+            yield moment
 
     def get_next_entry(self, moment: datetime) -> tuple[datetime | None, OccurrenceSkipReason | None]:
         """Return the next scheduled time after `moment`, and the reason why it is skipped, or None if it is not.
 
         Unlike `seek`, this includes the times that a calendar or a DST change excludes, so that they can be recorded.
         """
-        first, skip_reason = self.seek(moment), None
+        first = self.seek(moment)
+        skip_reason = None
         for reason, recurrences in self.excluded.items():
             found = self._seek(recurrences, moment, SearchDirection.LATER)
             if found is not None and (first is None or found < first):
-                first, skip_reason = found, reason
+                first = found
+                skip_reason = reason
         return first, skip_reason
 
     def _seek(self, recurrences: Sequence[Recurrence], moment: datetime, direction: SearchDirection) -> datetime | None:

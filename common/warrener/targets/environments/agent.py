@@ -52,7 +52,8 @@ class EnvironmentAgent:
     """Does the work of one attempt in a site's `envs` directory. All methods may raise `OSError`."""
 
     def __init__(self, envs_dir: Path, checker: EnvironmentIntegrityChecker | None = None) -> None:
-        self._envs_dir, self._checker = envs_dir.absolute(), checker or EnvironmentIntegrityChecker()
+        self._envs_dir = envs_dir.absolute()
+        self._checker = checker or EnvironmentIntegrityChecker()
         self._builds: dict[str, tuple[int, ExitStack]] = {}
         self._commands: dict[str, tuple[asyncio.Task[int], _OutputQueue]] = {}
         self._had_uses: dict[Path, bool] = {}
@@ -98,7 +99,8 @@ class EnvironmentAgent:
 
     def _acquire(self, key: str, run: RunId | None, python: str | None) -> dict[str, Any]:
         self._envs_dir.mkdir(parents=True, exist_ok=True)
-        candidates, damage = _iter_candidate_dirs(self._envs_dir, key), ""
+        candidates = _iter_candidate_dirs(self._envs_dir, key)
+        damage = ""
         while True:
             directory = next(candidate for candidate in candidates if not is_damaged(candidate))
             had_uses = self._had_uses.setdefault(directory, bool(list_uses(directory)))
@@ -187,7 +189,9 @@ class SandboxedEnvironmentAgent(EnvironmentAgent):
         scratch: Path,
     ) -> None:
         super().__init__(envs_dir, checker)
-        self._build_command, self._environ, self._scratch = build_command, environ, scratch
+        self._build_command = build_command
+        self._environ = environ
+        self._scratch = scratch
 
     async def close(self) -> None:
         await super().close()
@@ -198,7 +202,8 @@ class SandboxedEnvironmentAgent(EnvironmentAgent):
         return await super().describe() | {"environ": self._environ}
 
     async def start_command(self, key: str, argv: Sequence[str], environ: Mapping[str, str], path: str | None) -> None:
-        builds, output = [*map(Path, self._builds)], _OutputQueue(_MAX_BUFFERED_CHUNKS)
+        builds = [*map(Path, self._builds)]
+        output = _OutputQueue(_MAX_BUFFERED_CHUNKS)
         for directory in builds:
             await run_in_thread(get_sandbox_marker(directory).touch)
         prefix = await run_in_thread(self._build_command, self._scratch, [*self._had_uses], builds)

@@ -124,7 +124,9 @@ class EnvironmentHost:
         """
         variables = {**self.environ, **(env or {})}.items()
         environ = {name: value for name, value in variables if value is not None and not name.startswith("WARRENER_")}
-        key, output, code = secrets.token_hex(8), {"stdout": "", "stderr": ""}, None
+        key = secrets.token_hex(8)
+        output = {"stdout": "", "stderr": ""}
+        code = None
         await self.call("start_command", key=key, argv=[*argv], environ=environ, path=directory and str(directory))
         while code is None:
             update = await self.call("read_command", key=key)
@@ -142,7 +144,8 @@ class EnvironmentHost:
 
     def _redact(self, text: str) -> str:
         for name in self.hidden_variables:
-            if len(value := self.environ.get(name, "")) >= _MIN_HIDDEN_CHARS:
+            value = self.environ.get(name, "")
+            if len(value) >= _MIN_HIDDEN_CHARS:
                 text = text.replace(value, f"${{{name}}}")
         return redact_urls(text)
 

@@ -32,7 +32,8 @@ class ImageReference(NamedTuple):
                 f"{text[:80]!r} is not a valid image; write a name such as debian:12 or quay.io/lab/tool:1.2, "
                 "or the path of a .sif file on the target"
             )
-        registry, repository = found["registry"] or "docker.io", found["repository"]
+        registry = found["registry"] or "docker.io"
+        repository = found["repository"]
         if registry == "docker.io" and "/" not in repository:
             repository = f"library/{repository}"
         return cls(registry, repository, found["tag"] or "latest", found["digest"] or "")

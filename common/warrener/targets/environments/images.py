@@ -40,7 +40,8 @@ def format_usage_tag(repository: str, tag: str, usage_id: str) -> str:
 
 def parse_usage_tag(name: str) -> str | None:
     """Return the `REPOSITORY:TAG` or `REPOSITORY` that a usage tag stands for, or `None` for any other name."""
-    return name[: found.start()] if (found := _USAGE_PATTERN.search(name)) else None
+    found = _USAGE_PATTERN.search(name)
+    return name[: found.start()] if found else None
 
 
 def release_image(directory: Path) -> bool:

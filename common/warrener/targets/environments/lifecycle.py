@@ -231,7 +231,8 @@ def lock_if_unused(directory: Path, known: Mapping[str, float]) -> Iterator[bool
 
 
 def _unpublish_if_unused(directory: Path, known: Mapping[str, float]) -> bool:
-    marker, withdrawn_marker = directory / COMPLETE_MARKER, directory / f"{COMPLETE_MARKER}.withdrawn"
+    marker = directory / COMPLETE_MARKER
+    withdrawn_marker = directory / f"{COMPLETE_MARKER}.withdrawn"
     with suppress(FileNotFoundError, NotADirectoryError):
         marker.rename(withdrawn_marker)
     if list_uses(directory) == known:

@@ -54,7 +54,8 @@ async def get_or_build(
     plan = await builder.plan(request, host)
     key = compute_key(request, plan.platform, host.project)
     found = await _acquire(host, key, plan)
-    directory, is_ready = Path(found["path"]), found["state"] == "ready"
+    directory = Path(found["path"])
+    is_ready = found["state"] == "ready"
     exact = builder.pin(request, pinned) if pinned and found.get("packages") != [*pinned] else request
     # What a plan retains needs its environment even if the run does not, because cleanup would not find it otherwise.
     if not is_ready and exact != request and plan.retain is None:

@@ -95,7 +95,8 @@ class FunctionEventLoop:
     def __init__(self) -> None:
         self._calls: set[CoroutineCall] = set()
         """The calls that have been submitted and have not completed."""
-        self._has_answered, self._is_probing = True, False
+        self._has_answered = True
+        self._is_probing = False
         self._probe_count = 0
         """Probe intervals since the last ping. The thread never writes this, because it could answer in mid-probe."""
         self._pending: deque[CoroutineCall] = deque()
@@ -108,7 +109,8 @@ class FunctionEventLoop:
         if self._thread is None:
             self._worker_loop = asyncio.get_running_loop()
             self._loop = type(self._worker_loop)()
-            (thread := threading.Thread(target=self._serve, name="warrener-coroutines", daemon=True)).start()
+            thread = threading.Thread(target=self._serve, name="warrener-coroutines", daemon=True)
+            thread.start()
             self._thread = thread
         self._calls.add(call)
         self._pending.append(call)
@@ -121,7 +123,8 @@ class FunctionEventLoop:
 
     async def run(self, assignment: AssignedAttempt, start: CoroutineFactory) -> Any:
         """Run the coroutine that `start` creates, and return its result."""
-        self._submit(call := CoroutineCall(assignment, start))
+        call = CoroutineCall(assignment, start)
+        self._submit(call)
         try:
             await call.done.wait()
         except asyncio.CancelledError:
@@ -145,7 +148,8 @@ class FunctionEventLoop:
         if self._loop.is_closed():
             return
         if self._has_answered:
-            self._has_answered, self._probe_count = False, 0
+            self._has_answered = False
+            self._probe_count = 0
             self._loop.call_soon_threadsafe(self._acknowledge_probe)
         self._probe_count += 1
         if self._probe_count == BLOCKED_AFTER_PROBES and (blocker := self._find_running()) is not None:

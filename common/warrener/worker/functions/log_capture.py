@@ -78,7 +78,9 @@ class _CapturedStdStream:
     """
 
     def __init__(self, forwarder: _LogForwarder, name: Stream, real: Any) -> None:
-        self._forwarder, self._name, self._real = forwarder, name, real
+        self._forwarder = forwarder
+        self._name = name
+        self._real = real
 
     def write(self, text: str) -> int:
         assignment = current_assignment.get()
@@ -168,7 +170,8 @@ class _OutputCapture:
         for handler in root.handlers:
             handler.addFilter(_is_outside_call)
             self._installed.callback(handler.removeFilter, _is_outside_call)
-        root.addHandler(task_handler := _TaskLogHandler(forwarder))
+        task_handler = _TaskLogHandler(forwarder)
+        root.addHandler(task_handler)
         self._installed.callback(root.removeHandler, task_handler)
 
     def stop(self) -> None:

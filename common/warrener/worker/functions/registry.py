@@ -52,8 +52,11 @@ class RegisteredFunction:
     """A function of a worker. Coroutine functions run on an event loop, and all others in a thread."""
 
     def __init__(self, name: str, task: WorkerTask) -> None:
-        self.name, self.call, self.isolate = name, task.function, bool(task.settings.get("isolate"))
-        self.is_async, self.signature = inspect.iscoroutinefunction(self.call), inspect.signature(self.call)
+        self.name = name
+        self.call = task.function
+        self.isolate = bool(task.settings.get("isolate"))
+        self.is_async = inspect.iscoroutinefunction(self.call)
+        self.signature = inspect.signature(self.call)
         self._code = inspect.unwrap(self.call).__code__
         named = [
             one for one in self.signature.parameters.values() if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)

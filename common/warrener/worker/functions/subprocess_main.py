@@ -69,7 +69,8 @@ def _fork_watchdog(liveness_fd: int) -> None:
 
 class _FunctionCallServer:
     def __init__(self, sock: socket.socket, reader: IO[bytes]) -> None:
-        self._socket, self._reader = sock, reader
+        self._socket = sock
+        self._reader = reader
         self._owner_pid = os.getpid()
         self._send_lock = threading.Lock()
         self._progress: tuple[float | None, str] | None = None
@@ -102,7 +103,8 @@ class _FunctionCallServer:
             self.send(reply | {"needs_restart": needs_restart})
 
     def _execute(self, functions: dict[str, RegisteredFunction], request: dict[str, Any]) -> dict[str, Any]:
-        progress.previous_progress_line, self._progress = request["progress"], None
+        progress.previous_progress_line = request["progress"]
+        self._progress = None
         try:
             output = functions[request["body"]["function"]].prepare(request["body"], request["pickle_key"])()
             if inspect.isawaitable(output):

@@ -55,7 +55,9 @@ class Worker:
     def __init__(self, app: str, tasks: Iterable[WorkerTask], modules: Sequence[str] = ()) -> None:
         if not is_valid_name(app):
             raise InvalidSettingsError(f"the worker name {app!r} is not valid: {NAME_RULE}")
-        self.app, self.modules, self.functions = app, modules, register_functions(app, tasks)
+        self.app = app
+        self.modules = modules
+        self.functions = register_functions(app, tasks)
 
     async def serve(self, settings: Settings, broker: Broker | None = None) -> None:
         """Serve calls until cancelled.
@@ -83,7 +85,8 @@ class _SourceWatcher:
         modules = {*worker.modules, *(function.call.__module__ for function in worker.functions.values())}
         files = (getattr(sys.modules.get(name), "__file__", None) for name in modules)
         self._versions = {Path(file): _get_file_version(Path(file)) for file in files if file}
-        self._next_check_s, self._warning = 0.0, ""
+        self._next_check_s = 0.0
+        self._warning = ""
 
     def get_warning(self) -> str:
         """Return a warning if a file has changed, or else an empty string. The files are checked once a second."""
@@ -98,7 +101,8 @@ class _SourceWatcher:
 
 def _get_file_version(path: Path) -> tuple[int, int] | None:
     with suppress(OSError):
-        return (stats := path.stat()).st_mtime_ns, stats.st_size
+        stats = path.stat()
+        return stats.st_mtime_ns, stats.st_size
     return None
 
 

@@ -32,7 +32,8 @@ def detect_host_attributes(
         targets: The targets that the worker serves.
         directory: The directory whose file system size is reported.
     """
-    devices, size_mib = list_gpu_devices(), 0
+    devices = list_gpu_devices()
+    size_mib = 0
     model, gpu_memory_mib = _find_smallest_gpu() if devices else ("", 0)
     with suppress(OSError):
         size_mib, _ = get_disk_usage_mib(directory)

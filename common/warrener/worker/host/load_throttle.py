@@ -100,7 +100,8 @@ class LoadThrottle:
         self._update_average(load, now_s)
         target = self._compute_withheld_slots(slots, 1.0, sample.memory_free)
         if target >= self.withheld:
-            self.withheld, self._quiet_since_s = target, None
+            self.withheld = target
+            self._quiet_since_s = None
         elif (
             self._compute_withheld_slots(slots, _HYSTERESIS_FACTOR, sample.memory_free / _HYSTERESIS_FACTOR)
             >= self.withheld
@@ -176,7 +177,8 @@ def _read_cgroup_free_memory(proc: Path, cgroup_root: Path) -> float:
 def _read_cgroup_headroom(directory: Path, names: tuple[str, str, str]) -> float | None:
     limit_name, usage_name, cache_name = names
     try:
-        limit, usage = (directory / limit_name).read_text().strip(), int((directory / usage_name).read_text())
+        limit = (directory / limit_name).read_text().strip()
+        usage = int((directory / usage_name).read_text())
         stat = dict(line.split() for line in (directory / "memory.stat").read_text().splitlines())
     except (OSError, ValueError):
         return None

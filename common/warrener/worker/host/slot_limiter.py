@@ -41,7 +41,10 @@ class SlotLimiter:
         on_change: Callable[[], None],
     ) -> None:
         """Create the limiter. If `thresholds` is `None`, the host's load is ignored."""
-        self._slots, self._storage, self._clock, self._on_change = slots, storage, clock, on_change
+        self._slots = slots
+        self._storage = storage
+        self._clock = clock
+        self._on_change = on_change
         self._sample_host = sample_host
         self._throttle = LoadThrottle(thresholds) if thresholds else None
         self.limit: int | None = None
@@ -82,7 +85,9 @@ class SlotLimiter:
 
     def sample_load(self) -> None:
         """Measure the host's load once, and update the number of slots that are kept empty because of it."""
-        sample, throttle, slots = self._sample_host(), self._throttle, self._slots
+        sample = self._sample_host()
+        throttle = self._throttle
+        slots = self._slots
         if sample is None or throttle is None:
             return
         taken = max(0, slots.count - slots.free)

@@ -127,7 +127,8 @@ def _read_entries(path: Path) -> tuple[dict[str, bytes], bool]:
         OSError: If the file may be intact but cannot be read now, for example for lack of file descriptors.
     """
     entries: dict[str, bytes] = {}
-    damaged, is_complete = 0, True
+    damaged = 0
+    is_complete = True
     try:
         with open_regular_file(path) as file:
             for line in read_lines_limited(file, MAX_RECORD_BYTES):

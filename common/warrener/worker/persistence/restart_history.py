@@ -42,7 +42,8 @@ class WorkerRestartHistory:
     """
 
     def __init__(self, identity: WorkerIdentity, storage: WorkerStorage) -> None:
-        self._identity, self._storage = identity, storage
+        self._identity = identity
+        self._storage = storage
         self._previous: list[EndedWorkerInstance] = []
         self.attempt_table = RunningAttemptTable()
         self._current: EndedWorkerInstance | None = None

@@ -88,7 +88,8 @@ class RunningAttemptTable:
         if not self._free_offsets:
             return
         offset = self._offsets[id(attempt)] = self._free_offsets.pop()
-        dispatch, assignment = attempt.assignment.dispatch, attempt.assignment
+        dispatch = attempt.assignment.dispatch
+        assignment = attempt.assignment
         entry = (
             f"{assignment.instance_id} {dispatch.run} {dispatch.n} {dispatch.attempt} {assignment.token} "
             f"{dispatch.task_name}"

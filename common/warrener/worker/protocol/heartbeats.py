@@ -65,9 +65,14 @@ class HeartbeatSender:
         spooled_reports: SpooledReportSender,
         lease_s: float,
     ) -> None:
-        self._instance, self._dependencies, self._lease_s = instance, dependencies, lease_s
-        self._leases, self._history, self._spooled_reports = leases, history, spooled_reports
-        self._slots, self._slot_limiter = slots, slot_limiter
+        self._instance = instance
+        self._dependencies = dependencies
+        self._lease_s = lease_s
+        self._leases = leases
+        self._history = history
+        self._spooled_reports = spooled_reports
+        self._slots = slots
+        self._slot_limiter = slot_limiter
         self.digest = dependencies.attributes.digest
         self.member = instance.identity.member
         """The name of the local gossip agent, once it is known. It may change."""
@@ -138,7 +143,8 @@ class HeartbeatSender:
             await self._wait_until_due(pause_s if arrived else min(pause_s, _RETRY_S))
 
     async def send_heartbeat(self) -> bool:
-        self._last_s, self._leases.has_news = self._instance.clock.uptime_s(), False
+        self._last_s = self._instance.clock.uptime_s()
+        self._leases.has_news = False
         attempts = self._list_held_attempts()
         batches = list(_split_into_batches(attempts))
         ended = self._history.list_ended(leaving=self.state == "leaving") if self.recovery_complete else []
@@ -163,7 +169,8 @@ class HeartbeatSender:
         self, instances: Sequence[EndedWorkerInstance], attempts: Sequence[HeartbeatAttempt]
     ) -> list[HeartbeatAttempt]:
         """Return the attempts that were granted to these instances, without their progress and job."""
-        instance_ids, current_id = {instance.instance_id for instance in instances}, self._instance.identity.instance_id
+        instance_ids = {instance.instance_id for instance in instances}
+        current_id = self._instance.identity.instance_id
         return [
             held.model_copy(update={"progress": None, "job": None})
             for held in attempts
@@ -173,7 +180,8 @@ class HeartbeatSender:
     async def _send(self, attempts: list[HeartbeatAttempt], ended: list[EndedWorkerInstance], *, total: int) -> bool:
         self._seq += 1
         self._sent_s[self._seq] = self._instance.clock.uptime_s()
-        identity, include_attributes = self._instance.identity, self._include_attributes
+        identity = self._instance.identity
+        include_attributes = self._include_attributes
         failover = self._dependencies.failover
         body = Heartbeat(
             worker=identity.name,
@@ -263,7 +271,8 @@ def _split_into_batches(attempts: list[HeartbeatAttempt]) -> Iterator[list[Heart
         size_bytes = _ATTEMPT_BYTES + estimate_status_bytes(held.progress, held.job)
         if batch and batch_bytes + size_bytes > MAX_ATTEMPTS_PER_HEARTBEAT * _ATTEMPT_BYTES:
             yield batch
-            batch, batch_bytes = [], 0
+            batch = []
+            batch_bytes = 0
         batch.append(held)
         batch_bytes += size_bytes
     yield batch

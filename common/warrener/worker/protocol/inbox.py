@@ -26,7 +26,8 @@ from warrener.runtime.messaging import decode_deliveries
 from warrener.worker.instance_context import WorkerInstanceContext
 
 _PREFETCH = 100
-_MIN_POLL_S, _MAX_POLL_S = 0.005, 1.0
+_MIN_POLL_S = 0.005
+_MAX_POLL_S = 1.0
 _RESEND_S = 2.0
 _REFRESH_S = 300.0
 _OVERDUE_LEASE_FRACTION = 0.4
@@ -53,15 +54,20 @@ class WorkerInbox:
         on_restored: Callable[[], None],
     ) -> None:
         """Create the inbox. `on_restored` is called when the inbox exists again after it was deleted."""
-        self._instance, self._identity = instance, instance.identity
-        self._lease_s, self._holds_leases, self._on_restored = lease_s, holds_leases, on_restored
+        self._instance = instance
+        self._identity = instance.identity
+        self._lease_s = lease_s
+        self._holds_leases = holds_leases
+        self._on_restored = on_restored
         self._exchange = get_upstream_exchange(self._identity.pool)
         self._queue = QueueDeclaration(
             get_inbox_queue(self._identity.name, self._identity.instance_id).name, passive=True
         )
         self.is_open = asyncio.Event()
         self.on_probe: Callable[[], None] = lambda: None
-        self._is_due, self._was_requested, self._is_confirmed = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._is_due = asyncio.Event()
+        self._was_requested = asyncio.Event()
+        self._is_confirmed = asyncio.Event()
         self._is_missing = True
         self._last_message_s = 0.0
 
@@ -91,7 +97,8 @@ class WorkerInbox:
         The probe reaches no queue, because a pool may not publish to its own inboxes. The subscription itself detects
         messages that are queued but not delivered.
         """
-        broker, message_id = self._instance.broker, new_token(self._instance.rng)
+        broker = self._instance.broker
+        message_id = new_token(self._instance.rng)
         await broker.publish(
             Message(self._exchange, "probe", PROBE_KIND, b"{}", message_id, durable=False, mandatory=False)
         )
@@ -123,7 +130,8 @@ class WorkerInbox:
         return max(_MAX_POLL_S, delay_s)
 
     async def _request_until_confirmed(self) -> None:
-        identity, now_s = self._identity, asyncio.get_running_loop().time
+        identity = self._identity
+        now_s = asyncio.get_running_loop().time
         request = QueueRequest(
             worker=identity.name,
             instance_id=identity.instance_id,

@@ -31,7 +31,8 @@ class AttemptLeaseTracker:
     """Tracks the leases of the attempts that this worker holds."""
 
     def __init__(self, instance: WorkerInstanceContext, executor: TaskExecutor, history: WorkerRestartHistory) -> None:
-        self._instance, self._history = instance, history
+        self._instance = instance
+        self._history = history
         self._recoverable_executor = executor if isinstance(executor, RecoverableExecutor) else None
         self._changed = asyncio.Event()
         self.held: dict[AttemptRef, ActiveAttempt] = {}

@@ -203,7 +203,8 @@ class LogSender:
             buffer.missing[stream] += missing
         if missing or self._buffered_chars > MAX_BUFFERED_CHARS:
             buffer.head_capacity = 0
-        first, rest = text[: buffer.head_capacity], text[buffer.head_capacity :]
+        first = text[: buffer.head_capacity]
+        rest = text[buffer.head_capacity :]
         self._buffered_chars += len(text)
         if first:
             buffer.head_capacity -= len(first)

@@ -48,7 +48,9 @@ class DirectCallReportSender:
     def __init__(
         self, instance: WorkerInstanceContext, log_sender: LogSender, on_confirmed: Callable[[ActiveAttempt], None]
     ) -> None:
-        self._instance, self._log_sender, self._on_confirmed = instance, log_sender, on_confirmed
+        self._instance = instance
+        self._log_sender = log_sender
+        self._on_confirmed = on_confirmed
         self._waiting: dict[int, list[ActiveAttempt]] = {}
         self._senders = 0
         self._starting = False
@@ -178,7 +180,10 @@ class SpooledReportSender:
     def __init__(
         self, instance: WorkerInstanceContext, spool: WorkerStorage, executor: TaskExecutor, log_sender: LogSender
     ) -> None:
-        self._instance, self._spool, self._executor, self._log_sender = instance, spool, executor, log_sender
+        self._instance = instance
+        self._spool = spool
+        self._executor = executor
+        self._log_sender = log_sender
         self._keeps_files = isinstance(executor, RecoverableExecutor)
         self._entries: dict[AttemptRef, _PendingReport] = {}
         self._unwritten: list[_PendingReport] = []

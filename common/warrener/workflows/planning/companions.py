@@ -47,7 +47,9 @@ class CompanionFinder:
     def __init__(
         self, tasks: Sequence[TaskSpec], known: Mapping[str, Json] | None, is_before: Callable[[int, int], bool]
     ) -> None:
-        self._tasks, self._parser, self._is_before = tasks, PathParser(known), is_before
+        self._tasks = tasks
+        self._parser = PathParser(known)
+        self._is_before = is_before
         self._written = [self._list_paths(task, "outputs") for task in tasks]
         self._by_stem = defaultdict[str, list[_Output]](list)
         for n, paths in enumerate(self._written):
@@ -61,7 +63,8 @@ class CompanionFinder:
                 paths.setdefault(word.text, word.text)
             for path in paths:
                 self._readers[path].add(n)
-        self._stem_index, self._read_index = PathIndex(self._by_stem), PathIndex(self._readers)
+        self._stem_index = PathIndex(self._by_stem)
+        self._read_index = PathIndex(self._readers)
 
     def _list_paths(self, task: TaskSpec, field: str) -> dict[str, str]:
         """Return how each of a task's declared paths is written, by its pattern."""
@@ -70,7 +73,8 @@ class CompanionFinder:
 
     def iter_jobs(self) -> Iterator[tuple[int, tuple[str, ...], str]]:
         """Yield the number, the `companion_outputs` and the warning of each job that has any."""
-        forms, missing = defaultdict[int, set[str]](set), defaultdict[int, dict[str, int]](dict)
+        forms = defaultdict[int, set[str]](set)
+        missing = defaultdict[int, dict[str, int]](dict)
         for path, readers in self._readers.items():
             check_cpu_limit()
             stems = (stem for stem in map(str, self._stem_index.iter_candidates(path)) if _may_equal(path, stem))
@@ -105,7 +109,8 @@ class CompanionFinder:
     def _has_index(self, n: int, index: _Output) -> bool:
         if not (self._is_before(index.n, n) or self._tasks[n].policy.is_finally):
             return n == index.n
-        temporary, texts = self._tasks[index.n].spec.get("temporary", ()), self._written[index.n]
+        temporary = self._tasks[index.n].spec.get("temporary", ())
+        texts = self._written[index.n]
         is_kept = texts[index.path] not in temporary or texts.get(index.stem) in temporary
         return is_kept or any(read == index.path or _may_include(read, index.path) for read in self._read[n])
 

@@ -52,7 +52,8 @@ def apply_default_cache(
     needs: dict[int, list[int]] = {}
     for n in TopologicalSorter(dict(enumerate(edges))).static_order():
         check_cpu_limit()
-        task, used = tasks[n], references[n].task
+        task = tasks[n]
+        used = references[n].task
         needs[n] = _list_working_needs(task, tasks, numbers, needs)
         if "cache" not in task.data and not _is_candidate(task, workflow):
             continue
@@ -114,7 +115,8 @@ def _is_incoming(item: Json) -> bool:
 
 def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowSpec) -> str:
     """Return the first feature of a task that rules out caching it by default, or an empty string."""
-    policy, variable = task.policy, find_attempt_variable(task.spec)
+    policy = task.policy
+    variable = find_attempt_variable(task.spec)
     conflicts = {
         "the workflow's defaults have cache: false": workflow.default_cache is False,
         "it is a finally task": policy.is_finally,

@@ -460,7 +460,9 @@ def _build_graph(
 
 def _link_tasks(graph: _DeclaredGraph, problems: list[ValidationProblem]) -> tuple[ParsedTask, ...]:
     """Combine the declared and inferred edges, check the complete graph, and return its tasks."""
-    tasks, files, edges = _add_produced(graph), graph.files.by_task, [*graph.edges]
+    tasks = _add_produced(graph)
+    files = graph.files.by_task
+    edges = [*graph.edges]
     for n, inferred in files.items():
         edges[n] = dict(sorted({**edges[n], **inferred.edges}.items()))
     reachability = compute_reachability(tasks, edges, problems)
@@ -494,7 +496,8 @@ def _add_temporary_needs(task: ParsedTask, needs: Mapping[str, bool]) -> ParsedT
 
 def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
     """Return the tasks with `produced` in their specs. Tasks share a spec only if `_parse_task` treats them alike."""
-    tasks, specs = [*graph.workflow.tasks], dict[object, dict[str, Json]]()
+    tasks = [*graph.workflow.tasks]
+    specs = dict[object, dict[str, Json]]()
     for n, task in enumerate(tasks):
         files = graph.files.by_task.get(n, _NO_FILES)
         fields = {
@@ -523,7 +526,8 @@ def _map_by_spec(tasks: Sequence[TaskSpec], build: Callable[[int], T], problems:
     found: list[T] = []
     for n, task in enumerate(tasks):
         check_cpu_limit()
-        spec_id, problem_count = id(task.spec), len(problems)
+        spec_id = id(task.spec)
+        problem_count = len(problems)
         value = cache[spec_id] if spec_id in cache else build(n)
         if len(problems) == problem_count:
             cache[spec_id] = value
@@ -551,8 +555,11 @@ def _bind_task(shared: ParsedTask, n: int, task: TaskSpec, graph: _DeclaredGraph
 def _parse_task(
     n: int, task: TaskSpec, graph: _DeclaredGraph, for_each: ParsedForEach | None, problems: list[ValidationProblem]
 ) -> ParsedTask:
-    task_refs, numbers = graph.references[n], graph.numbers
-    spec, references, is_workerless = task.spec, task_refs.task, task.kind in WORKERLESS_KINDS
+    task_refs = graph.references[n]
+    numbers = graph.numbers
+    spec = task.spec
+    references = task_refs.task
+    is_workerless = task.kind in WORKERLESS_KINDS
     gather = _build_item_fields(n, graph) if for_each is None and graph.files.by_task.get(n, _NO_FILES).links else None
     is_plain = not gather and task.when is None and task.for_each is None and not task.data
     is_constant = is_plain and references == NO_REFERENCES and not is_workerless and not task.environment
@@ -593,8 +600,10 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
     `uses` has all item variables of its templates, and `labels` those outside of `inputs`. `lists` has the inputs that
     are written together in one list. The other entries are those of `ItemRule` and `TaskFileDependencies`.
     """
-    task, files = graph.workflow.tasks[n], graph.files.by_task.get(n, _NO_FILES)
-    rule, inputs = task.item_rule, list_declared_paths(task, "inputs")
+    task = graph.workflow.tasks[n]
+    files = graph.files.by_task.get(n, _NO_FILES)
+    rule = task.item_rule
+    inputs = list_declared_paths(task, "inputs")
     selection = graph.workflow.selection
     has_tables = any(variable.source == TABLES for variable in rule.variables)
     lists: defaultdict[JsonPath, list[str]] = defaultdict(list)
@@ -619,7 +628,8 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
 
 
 def _parse_for_each(n: int, graph: _DeclaredGraph) -> ParsedForEach | None:
-    tasks, files = graph.workflow.tasks, graph.files.by_task.get(n, _NO_FILES)
+    tasks = graph.workflow.tasks
+    files = graph.files.by_task.get(n, _NO_FILES)
     task = tasks[n]
     if (for_each := task.for_each) is None:
         return None

@@ -71,7 +71,8 @@ def _find_output_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Validati
     for writer, file in islice(_iter_overlapping_pairs(files), _MAX_SEARCH_STEPS):
         if ordering.is_exhausted:
             return
-        first, other = graph.tasks[writer.n], graph.tasks[file.n]
+        first = graph.tasks[writer.n]
+        other = graph.tasks[file.n]
         # Two stage tasks may copy the same source, so they are checked separately.
         is_comparable = TaskKind.JOB in (first.kind, other.kind) and (
             writer.items == file.items or not (writer.items and file.items)
@@ -152,7 +153,8 @@ def _find_embedded_conflicts(graph: _TaskConcurrencyAnalyzer) -> Iterator[Valida
                 embedded[normalize_path(name)][content].append(n)
     if not embedded:
         return
-    ordering, pairs = Ancestry([*map(get_guaranteed_edges, graph.tasks, graph.edges)], _MAX_SEARCH_STEPS), 0
+    ordering = Ancestry([*map(get_guaranteed_edges, graph.tasks, graph.edges)], _MAX_SEARCH_STEPS)
+    pairs = 0
     for path, by_content in embedded.items():
         for n, m in _iter_pairs_across([*by_content.values(), outputs[path]]):
             pairs += 1
@@ -204,7 +206,8 @@ class _TaskConcurrencyAnalyzer(NamedTuple):
 
     def may_overlap(self, n: int, m: int, ordering: Ancestry) -> bool:
         """Return whether the tasks with the numbers `n` and `m` might run at the same time, or False if unknown."""
-        first, other = self.tasks[n], self.tasks[m]
+        first = self.tasks[n]
+        other = self.tasks[m]
         return not (
             first.policy.is_finally != other.policy.is_finally
             or (self.reachability is not None and are_mutually_exclusive(self.reachability[n], self.reachability[m]))

@@ -148,7 +148,8 @@ def infer_file_dependencies(
     order = Ancestry([{*needs, *by_task[n].edges} if n in by_task else needs for n, needs in enumerate(declared)])
     for n, outputs, notice in CompanionFinder(tasks, known, order.is_before).iter_jobs():
         result = by_task.setdefault(n, TaskFileDependencies())
-        result.companion_outputs, result.notice = outputs, notice
+        result.companion_outputs = outputs
+        result.notice = notice
     return FileDependencies(by_task, matcher.parser.needs_params)
 
 
@@ -201,7 +202,9 @@ class _FileMatcher:
     def __init__(
         self, tasks: Sequence[TaskSpec], references: Sequence[TaskTemplateReferences], known: Mapping[str, Json] | None
     ) -> None:
-        self._tasks, self._references, self.parser = tasks, references, PathParser(known)
+        self._tasks = tasks
+        self._references = references
+        self.parser = PathParser(known)
         self._list_owners = {task.item_rule.list_id: n for n, task in enumerate(tasks) if not task.inherits_items}
         self._items: dict[str, list[dict[str, Json]] | None] = {}
         self._expansions: dict[tuple[str, str], tuple[Sequence[PathPattern], PathIndex] | None] = {}
@@ -282,7 +285,8 @@ class _FileMatcher:
         is_undecided = overlap is Overlap.POSSIBLE or (overlap is Overlap.SAME_SHAPE and has_unknowns(read.pattern))
         if not is_undecided:
             return overlap
-        inputs, outputs = self._expand(read), self._expand(written)
+        inputs = self._expand(read)
+        outputs = self._expand(written)
         if inputs is not None or outputs is not None:
             index = PathIndex([written.pattern]) if outputs is None else outputs[1]
             found = [
@@ -361,7 +365,10 @@ class _EdgeBuilder:
         self, tasks: Sequence[TaskSpec], declared: Sequence[TaskEdges], matcher: _FileMatcher,
         problems: list[ValidationProblem],
     ) -> None:  # fmt: skip
-        self._tasks, self._declared, self._matcher, self._problems = tasks, declared, matcher, problems
+        self._tasks = tasks
+        self._declared = declared
+        self._matcher = matcher
+        self._problems = problems
         self._declared_order = Ancestry(declared)
         self._results: defaultdict[int, TaskFileDependencies] = defaultdict(TaskFileDependencies)
         self._skippable: set[int] = set()
@@ -467,14 +474,17 @@ class _EdgeBuilder:
 
     def _can_precede(self, match: _Match) -> bool:
         """Return whether the declared structure of the workflow lets the writer run before the reader."""
-        reader, writer = match.read.n, match.written.n
+        reader = match.read.n
+        writer = match.written.n
         if match.read.is_listing:  # A map does not wait for the tasks that run for its own items.
             own = self._tasks[reader].item_rule.variables[0].source
             if self._matcher.has_same_items(reader, writer) or own in _list_item_sources(match.written.pattern):
                 return self._declared_order.is_before(writer, reader)
         elif match.overlap < Overlap.INSIDE and self._is_listed_path(match.read):
             return self._declared_order.is_before(writer, reader)
-        if (reader_phase := self._get_phase(reader)) != (writer_phase := self._get_phase(writer)):
+        reader_phase = self._get_phase(reader)
+        writer_phase = self._get_phase(writer)
+        if reader_phase != writer_phase:
             return writer_phase < reader_phase
         if self._declared_order.is_before(reader, writer):
             return False
@@ -482,7 +492,8 @@ class _EdgeBuilder:
 
     def _is_listed_path(self, read: _PathUse) -> bool:
         """Return whether an input is nothing but a cell or a line of a file. It would overlap with every output."""
-        for_each, sources = self._tasks[read.n].for_each, _list_item_sources(read.pattern)
+        for_each = self._tasks[read.n].for_each
+        sources = _list_item_sources(read.pattern)
         is_listed = TABLES in sources or bool(sources and for_each and for_each.files)
         return is_listed and not to_stars(read.pattern).strip("*/")
 
@@ -529,7 +540,9 @@ class _EdgeBuilder:
         )
 
     def _add_dependencies(self, n: int, matches: Sequence[_Match]) -> None:
-        task, declared, result = self._tasks[n], self._declared[n], self._results[n]
+        task = self._tasks[n]
+        declared = self._declared[n]
+        result = self._results[n]
         result.writers = {match.written.n for match in matches}
         result.certain_writers = {m.written.n for m in matches if m.overlap > Overlap.POSSIBLE or m.is_same_item}
         result.produced = self._list_produced(n, matches)
@@ -543,7 +556,8 @@ class _EdgeBuilder:
         conditions = self._choose_conditions(n, matches)
         result.followed = self._choose_followed(n, matches, conditions)
         self._add_links(n, matches, conditions)
-        needed, links = {need.task for need in task.needs}, {link.n: link for link in result.links}
+        needed = {need.task for need in task.needs}
+        links = {link.n: link for link in result.links}
         # The items of a map decide among alternative writers, unless one of those may have no items at all.
         certain = result.by_item - self._skippable
         alternatives = {writer for writer, condition in conditions.items() if condition == ON_ANY_PRODUCER}
@@ -570,7 +584,8 @@ class _EdgeBuilder:
 
     def _add_links(self, n: int, matches: Sequence[_Match], conditions: TaskEdges) -> None:
         """Link a task to the writers whose items its own items are built from, or wait for."""
-        task, result = self._tasks[n], self._results[n]
+        task = self._tasks[n]
+        result = self._results[n]
         by_writer: dict[int, list[_Match]] = {writer: [] for writer in result.followed}
         optional = {match.read for match in matches if self._is_optional(match)}
         if task.for_each is None and not optional and not task.item_rule.sources:
@@ -579,7 +594,8 @@ class _EdgeBuilder:
             by_writer.setdefault(match.written.n, []).append(match)
         linked: set[_Match] = set()
         for writer, found in by_writer.items():
-            is_map, is_followed = self._tasks[writer].for_each is not None, writer in result.followed
+            is_map = self._tasks[writer].for_each is not None
+            is_followed = writer in result.followed
             has_optional = any(match.read in optional for match in found)
             same = [match for match in found if is_followed and match.is_same_item]
             by_path = [m for m in found if m not in same and (self._is_read_by_item(m) if is_map else has_optional)]
@@ -625,9 +641,11 @@ class _EdgeBuilder:
         )
 
     def _find_temporary_writers(self, n: int, matches: Sequence[_Match]) -> set[int]:
-        task, found = self._tasks[n], set[int]()
+        task = self._tasks[n]
+        found = set[int]()
         for match in matches:
-            writer, text = self._tasks[match.written.n], match.written.path.text
+            writer = self._tasks[match.written.n]
+            text = match.written.path.text
             if text not in writer.spec.get("temporary", ()):
                 continue
             found.add(match.written.n)
@@ -651,7 +669,8 @@ class _EdgeBuilder:
         """Return the outputs that need not exist for every name of their form, so that leftovers can be ignored."""
         found = []
         for match in matches:
-            writer, pattern = self._tasks[match.written.n], to_stars(match.written.pattern)
+            writer = self._tasks[match.written.n]
+            pattern = to_stars(match.written.pattern)
             are_jobs = self._tasks[n].kind is writer.kind is TaskKind.JOB
             if not are_jobs or match.read.is_listing or self._matcher.is_updater(match.written):
                 continue
@@ -663,7 +682,8 @@ class _EdgeBuilder:
 
     def _is_produced(self, match: _Match) -> bool:
         """Return whether all files of an input must come from the writer, and none from the workflow's directory."""
-        read, written = match.read, match.written
+        read = match.read
+        written = match.written
         is_staged = self._tasks[written.n].kind is TaskKind.STAGE
         if self._matcher.is_updater(written) or (is_staged and written.path.text.endswith("/")):
             return False
@@ -699,7 +719,8 @@ class _EdgeBuilder:
         self, n: int, matches: Sequence[_Match], conditions: TaskEdges
     ) -> dict[int, EdgeCondition | None]:
         """Return the maps whose items the task's items wait for, with the conditions of the edges between the items."""
-        task, declared = self._tasks[n], self._declared[n]
+        task = self._tasks[n]
+        declared = self._declared[n]
         writers = dict.fromkeys(match.written.n for match in matches if match.is_same_item)
         if task.inherits_items:
             explicit = {need: None for need, condition in declared.items() if condition == ON_EACH}
@@ -749,10 +770,13 @@ class _EdgeBuilder:
 
 def _iter_acyclic(matches: Sequence[_Match], edges: Sequence[Collection[int]]) -> Iterator[_Match]:
     """Yield the matches whose edges can be added without a cycle, preferring writers that precede their readers."""
-    extended, steps = [{*needs} for needs in edges], 0
+    extended = [{*needs} for needs in edges]
+    steps = 0
     for match in sorted(matches, key=lambda match: match.written.n > match.read.n):
-        reader, writer = match.read.n, match.written.n
-        pending, seen = [] if writer in extended[reader] else [writer], {writer}
+        reader = match.read.n
+        writer = match.written.n
+        pending = [] if writer in extended[reader] else [writer]
+        seen = {writer}
         while pending and reader not in seen:
             needs = extended[pending.pop()]
             steps += 1 + len(needs)

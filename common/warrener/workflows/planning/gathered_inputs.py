@@ -47,7 +47,9 @@ def select_inputs(fields: Mapping[str, Json], item: MapItem, load_results: Resul
     """
     if missing := [name for name, value in item.variables.items() if value == UNKNOWN]:
         return SelectedInputs({}, f"there is no {missing[0]}, because the split has written no files")
-    links, gathered, absent = list_links(fields), dict[str, list[Mapping[str, Json]]](), dict[str, str]()
+    links = list_links(fields)
+    gathered = dict[str, list[Mapping[str, Json]]]()
+    absent = dict[str, str]()
     are_skipped: list[bool] = []
     for text, files in item.files.items():
         present, is_skipped = _list_written(text, files, links, load_results)
@@ -57,7 +59,8 @@ def select_inputs(fields: Mapping[str, Json], item: MapItem, load_results: Resul
         elif is_skipped:
             return SelectedInputs({}, f"the task that writes {format_name(files[0][0])} was skipped")
         elif not present:
-            gathered[text], absent[text] = [], files[0][0]
+            gathered[text] = []
+            absent[text] = files[0][0]
     if are_skipped and all(are_skipped) and "files" in fields:
         return SelectedInputs({}, "all items that it gathers were skipped")
     for text, path in absent.items():
@@ -88,9 +91,11 @@ def _list_written(
     for position, link in enumerate(links):
         indexes = sorted({n for _, _, writers, _ in files for of, n in writers if of == position})
         for n, (state, found) in zip(indexes, load_results(link, indexes) if indexes else (), strict=True):
-            results[position, n] = state, (index := OutputIndex())
+            index = OutputIndex()
+            results[position, n] = state, index
             index.add(0, found)
-    present, skipped = [], 0
+    present = []
+    skipped = 0
     for path, values, writers, _ in files:
         ran = [(links[of], *results[of, n]) for of, n in writers if results[of, n][0] is not TaskState.SKIPPED]
         is_written = any(text not in link.optional_inputs or index.find(path) for link, _, index in ran)

@@ -204,7 +204,8 @@ class Ancestry:
     """Answers whether one task depends on another, directly or indirectly, in a graph without cycles."""
 
     def __init__(self, edges: Sequence[Collection[int]], max_steps: int = MAX_SEARCH_STEPS) -> None:
-        self._edges, self._remaining_steps = edges, max_steps
+        self._edges = edges
+        self._remaining_steps = max_steps
         self._answers: defaultdict[int, dict[int, bool]] = defaultdict(dict)
 
     @property
@@ -225,10 +226,13 @@ class Ancestry:
             return True
         if not self._edges[other] or self.is_exhausted or self._depths[first] >= self._depths[other]:
             return False
-        answers, depth = self._answers[first], self._depths[first]
-        pending, seen = [other], {other}
+        answers = self._answers[first]
+        depth = self._depths[first]
+        pending = [other]
+        seen = {other}
         while pending:
-            needs = self._edges[n := pending.pop()]
+            n = pending.pop()
+            needs = self._edges[n]
             if answers.get(n) or first in needs:
                 answers[other] = True
                 return True
@@ -307,7 +311,8 @@ def collect_references(
         ((*for_each_path, "over"), for_each.over),
         *(((*for_each_path, "matrix", name), values) for name, values in for_each.matrix.items()),
     ]
-    if isinstance(file := for_each.over, str) and _ITEM_FILE_PATTERN.fullmatch(file):
+    file = for_each.over
+    if isinstance(file, str) and _ITEM_FILE_PATTERN.fullmatch(file):
         field = "json_lines" if file.endswith(".jsonl") else "table" if file.endswith("sv") else "lines"
         message = f"to use each line of a file as an item, write for_each: {{{field}: {file}}}"
         problems.append(ValidationProblem(for_each_path, message))
@@ -433,12 +438,11 @@ def build_edges(
 
     A `finally` task can read the results of regular tasks without an edge, because they have all finished by then.
     """
-    referenced, states = references.tasks, references.states
+    referenced = references.tasks
+    states = references.states
     if task.policy.is_finally:
-        referenced, states = (
-            referenced.intersection(workflow.finally_tasks),
-            states.intersection(workflow.finally_tasks),
-        )
+        referenced = referenced.intersection(workflow.finally_tasks)
+        states = states.intersection(workflow.finally_tasks)
     elif references.run_status:
         message = f"run.{min(references.run_status)}: available only in finally tasks; add this task to finally"
         problems.append(ValidationProblem(task.task_path, message))
@@ -468,7 +472,8 @@ def add_environment_edges(
     tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges], numbers: Mapping[str, int]
 ) -> tuple[list[TaskSpec], list[TaskEdges]]:
     """Make jobs wait for the tasks that build their environments, without changing the result of any join."""
-    tasks, edges = [*tasks], [*edges]
+    tasks = [*tasks]
+    edges = [*edges]
     for n, task in enumerate(tasks):
         if not task.environment:
             continue

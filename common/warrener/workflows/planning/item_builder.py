@@ -179,8 +179,10 @@ class _ItemBuilder:
         self, spec: Mapping[str, Json], context: Mapping[str, Json], *,
         is_partial: bool,
     ) -> None:  # fmt: skip
-        self._fields, self._is_map = get_item_fields(spec), "for_each" in spec
-        self._context, self._is_partial = {**spec["known"], **context}, is_partial
+        self._fields = get_item_fields(spec)
+        self._is_map = "for_each" in spec
+        self._context = {**spec["known"], **context}
+        self._is_partial = is_partial
         self._links = list_links(self._fields)
         self._keys: list[str] = [*dict.fromkeys((*self._fields.get("group_by", ()), *self._fields.get("keys", ())))]
         self._inputs = [ItemPath(text, spec["known"]) for text in self._fields.get("inputs", ())]
@@ -190,7 +192,8 @@ class _ItemBuilder:
         self._sources: dict[str, _Source] = {}
         self._compared = _list_compared(self._fields.get("when") or spec.get("when"))
         self._own_columns: set[str] = set()
-        self._edges, self._has_unknown_items = 0, False
+        self._edges = 0
+        self._has_unknown_items = False
         self._selector = ItemSelector(**self._fields["selection"]) if "selection" in self._fields else None
 
     def build(self, linked: Sequence[LinkedItems | None], listed: Iterable[Json] | None) -> Steps[list[MapItem]]:
@@ -223,8 +226,11 @@ class _ItemBuilder:
     # ── The rows ────────────────────────────────────────────────────────────────────────────────────────────
 
     def _load_link(self, position: int, upstream: LinkedItems) -> Steps[None]:
-        link, items, index = self._links[position], list[MapItem](), OutputIndex()
-        self._upstream[position], self._indexes[position] = items, index
+        link = self._links[position]
+        items = list[MapItem]()
+        index = OutputIndex()
+        self._upstream[position] = items
+        self._indexes[position] = index
         splits = {text: ItemPath(to_star_pattern(output), self._context) for text, output in link.splits.items()}
         self._has_unknown_items |= upstream.is_partial
         owners: dict[str, MapItem] = {}
@@ -303,7 +309,8 @@ class _ItemBuilder:
         if not files:
             yield MapItem("", {})
             return
-        table, name = reduce(join_tables, (parse_table(*file) for file in files)), self._fields["as"]
+        table = reduce(join_tables, (parse_table(*file) for file in files))
+        name = self._fields["as"]
         # A column such as `run` or `read length` is only available as `item.run` or `item['read length']`.
         names = [column for column in table.columns if column.isidentifier() and column not in RESERVED_NAMES]
         headers = ", ".join(f"{file}:1" for file, _ in files)
@@ -336,7 +343,9 @@ class _ItemBuilder:
 
     def _regroup(self, own: Sequence[_Group]) -> Steps[list[_Group]]:
         """Do step 2."""
-        is_grouped, keys, columns = "group_by" in self._fields, {*self._keys}, {*self._own_columns}
+        is_grouped = "group_by" in self._fields
+        keys = {*self._keys}
+        columns = {*self._own_columns}
         rows = [(0 if is_grouped else n, group.rows[0]) for n, group in enumerate(own)]
         if (
             is_grouped
@@ -357,7 +366,8 @@ class _ItemBuilder:
         firsts: dict[Hashable, _Row] = {}
         varying: set[str] = set()
         for n, row in rows:
-            members[key := (n, _get_key(row.variables, self._keys))].append(row)
+            key = (n, _get_key(row.variables, self._keys))
+            members[key].append(row)
             first = row if row.is_skipped else firsts.setdefault(key, row)
             varying.update(name for name, value in first.variables.items() if row.variables.get(name) != value)
             yield
@@ -378,7 +388,8 @@ class _ItemBuilder:
         for n, row in rows:
             for other in self._find_rows(source, [row], on, is_required=not (self._selector or self._is_skipped(row))):
                 origin = ", ".join(filter(None, (row.origin, other.origin)))
-                variables, is_skipped = {**other.variables, **row.variables}, row.is_skipped or other.is_skipped
+                variables = {**other.variables, **row.variables}
+                is_skipped = row.is_skipped or other.is_skipped
                 joined.append((n, _Row(variables, origin, is_skipped, row.writers + other.writers)))
                 yield
         return joined
@@ -415,7 +426,8 @@ class _ItemBuilder:
 
     def _complete(self, group: _Group) -> MapItem:
         """Do steps 3 and 4."""
-        item, writers = group.item, [writer for row in group.rows for writer in row.writers]
+        item = group.item
+        writers = [writer for row in group.rows for writer in row.writers]
         if self._inputs or self._outputs:
             item = self._add_source_columns(_Group(item._replace(is_skipped=self._is_skipped(item)), group.rows))
             if "when" in self._fields and item.variables is not group.item.variables:
@@ -462,7 +474,8 @@ class _ItemBuilder:
 
     def _list_rows(self, group: _Group, path: ItemPath | None, unbound: Sequence[str]) -> list[_Row]:
         """Return the rows from which an item gets the values of some variables that it lacks."""
-        item, columns = group.item, group.rows[0].variables.keys()
+        item = group.item
+        columns = group.rows[0].variables.keys()
         is_own = path is not None and path.text in self._sources and not self._own_columns.issuperset(unbound)
         if not is_own and columns >= {*unbound}:
             return [row._replace(writers=()) for row in group.rows]
@@ -480,7 +493,9 @@ class _ItemBuilder:
 
     def _select_rows(self, group: _Group, path: ItemPath, unbound: Sequence[str]) -> list[_Row]:
         """Return the rows for a gathered input. One like `{{ tumour }}_{{ lane }}` has only the rows that write it."""
-        rows, source, item = self._list_rows(group, path, unbound), self._sources.get(path.text), group.item
+        rows = self._list_rows(group, path, unbound)
+        source = self._sources.get(path.text)
+        item = group.item
         if source is None or source.names <= {*path.names} or not (rows and rows[0].writers):
             return rows
         selected = [
@@ -635,7 +650,8 @@ class _ItemBuilder:
             for item in items:
                 values = {label: value for path in paths for label, value in path.list_values(item.variables).items()}
                 key = ",".join(map(str, values.values()))
-                other, is_valid = named.get(key), _NAME_PATTERN.fullmatch(key)
+                other = named.get(key)
+                is_valid = _NAME_PATTERN.fullmatch(key)
                 if paths is self._outputs and values:  # `when` may select one of several rows for each output.
                     if item.is_skipped and (other or not is_valid):
                         continue

@@ -50,12 +50,15 @@ class ItemPath:
     """An entry of `inputs` or `outputs`. `context` has `params` and `run`."""
 
     def __init__(self, text: str, context: Mapping[str, Json]) -> None:
-        self.text, self.names, self._context = text, list_variables(text), context
+        self.text = text
+        self.names = list_variables(text)
+        self._context = context
         self._template = compile_template(text)
         self._pieces = [p if isinstance(p, str) else Template.from_expression(p) for p in self._template.pieces]
         for n, piece in enumerate(self._pieces):
             if isinstance(piece, Template) and not piece.references.names:
-                self._pieces[n] = value if isinstance(value := self._evaluate(piece, {}), str) else piece
+                value = self._evaluate(piece, {})
+                self._pieces[n] = value if isinstance(value, str) else piece
 
     def render(self, variables: Mapping[str, Json]) -> list[str]:
         """Return the normalized paths for an item. A template that cannot be evaluated yet becomes `*`."""
@@ -114,11 +117,13 @@ class OutputIndex:
     def find(self, path: str) -> list[int]:
         """Return the items with an output that a path or pattern selects, or that is a directory above it."""
         if path not in self._found:
-            prefix, parents = f"{path}/".partition("*")[0], [*iter_parents(path)]
+            prefix = f"{path}/".partition("*")[0]
+            parents = [*iter_parents(path)]
             start = bisect_left(self._paths, prefix)
             found = self._paths[start : bisect_left(self._paths, prefix + chr(sys.maxunicode), start)]
             if "*" in path:
-                depth, text = path.count("/"), max(path.split("*")[1:], key=len)
+                depth = path.count("/")
+                text = max(path.split("*")[1:], key=len)
                 has_directories = "*" in "".join(parents[:1]) and self._min_depth < depth
                 above = [p for p in found if p.count("/") < depth and may_overlap(p, path)] if has_directories else []
                 found = [one for one in found if text in one and is_selected(one, path)] + above
@@ -136,7 +141,8 @@ class ItemSelector:
     """Tests items against the fields of an `ItemSelection`."""
 
     def __init__(self, values: Sequence[Mapping[str, Json]], paths: Iterable[str]) -> None:
-        self._values, self._paths = values, OutputIndex()
+        self._values = values
+        self._paths = OutputIndex()
         self._paths.add(0, paths)
 
     def iter_values(self, variables: Mapping[str, Json]) -> Iterator[Mapping[str, Json]]:

@@ -64,7 +64,9 @@ def _list_path_variables(task: TaskSpec, field: str) -> dict[DeclaredPath, list[
 
 class _RuleBuilder:
     def __init__(self, tasks: Sequence[TaskSpec], problems: list[ValidationProblem]) -> None:
-        self._tasks, self._problems, self._parser = list(tasks), problems, PathParser(None)
+        self._tasks = list(tasks)
+        self._problems = problems
+        self._parser = PathParser(None)
         self._numbers = {task.name: n for n, task in enumerate(tasks)}
         self._splits: dict[int, dict[str, str]] = {}
         self._outputs: defaultdict[PathPattern, list[tuple[int, str]]] = defaultdict(list)
@@ -104,7 +106,8 @@ class _RuleBuilder:
         }
         while pending:
             check_cpu_limit()
-            count, waiting = len(pending), list[int]()
+            count = len(pending)
+            waiting = list[int]()
             for n, sources in [*pending.items()]:
                 upstream = {*(source.writer for source in sources), *self._list_followed(self._tasks[n])}
                 if pending.keys().isdisjoint(upstream):
@@ -112,7 +115,8 @@ class _RuleBuilder:
                 elif self._tasks[n].for_each or upstream - pending.keys():
                     waiting.append(n)
             if len(pending) == count:  # Some tasks update a file in place, or overwrite one after it was read.
-                sources = pending.pop(n := next(iter(waiting or pending)))
+                n = next(iter(waiting or pending))
+                sources = pending.pop(n)
                 self._add_rule(n, [source for source in sources if source.writer not in pending])
         return tuple(self._tasks)
 
@@ -125,7 +129,8 @@ class _RuleBuilder:
 
         With `is_loose`, the input may have text in place of the other variables, as in `{{ patient }}/tumour.bam`.
         """
-        found, own = [], {*task.for_each.variables} if task.for_each and not task.for_each.table else set()
+        found = []
+        own = {*task.for_each.variables} if task.for_each and not task.for_each.table else set()
         for path, names in _list_path_variables(task, "inputs").items():
             for read in () if own.issuperset(names) else self._parse(path.text):
                 for written in self._index.iter_candidates(read):
@@ -144,22 +149,26 @@ class _RuleBuilder:
     def _add_rule(self, n: int, sources: Sequence[InputSource]) -> None:
         task = self._tasks[n]
         sources = [one for one in sources if one.split or self._tasks[one.writer].for_each]
-        inputs, outputs = _list_path_variables(task, "inputs"), _list_path_variables(task, "outputs")
+        inputs = _list_path_variables(task, "inputs")
+        outputs = _list_path_variables(task, "outputs")
         can_gather = task.kind is TaskKind.JOB and (
             task.spec.get("outputs") or (task.for_each and task.for_each.group_by)
         )
         paths = outputs if can_gather else outputs | inputs
         keys = tuple(dict.fromkeys(name for names in paths.values() for name in names))
-        followed, for_each = self._choose_followed(task, keys, sources), task.for_each
+        followed = self._choose_followed(task, keys, sources)
+        for_each = task.for_each
         if for_each is not None:
             list_id = "" if for_each.table else for_each.source_key
             glob = None if for_each.batch else for_each.glob
             own = [ItemVariable(name, list_id or TABLES, glob) for name in for_each.variables]
         elif followed is not None and followed.for_each is not None:
-            own, list_id = [*followed.item_rule.variables], followed.item_rule.list_id
+            own = [*followed.item_rule.variables]
+            list_id = followed.item_rule.list_id
             for_each = followed.for_each.model_copy(update=_NOT_INHERITED)
         else:
-            own, list_id = [], ""
+            own = []
+            list_id = ""
             if inputs and not sources and not self._outputs and "item" not in next(iter(inputs.values())):
                 return  # The name is reported as unknown.
             if inputs and not sources:
@@ -203,9 +212,11 @@ class _RuleBuilder:
 
     def _choose_followed(self, task: TaskSpec, keys: Sequence[str], sources: Sequence[InputSource]) -> TaskSpec | None:
         """Return a map whose items are exactly those of a task."""
-        explicit, location = [self._tasks[n] for n in self._list_followed(task)], (*task.task_path, "needs")
+        explicit = [self._tasks[n] for n in self._list_followed(task)]
+        location = (*task.task_path, "needs")
         for upstream in explicit:
-            name, first = format_name(upstream.name), format_name(explicit[0].name)
+            name = format_name(upstream.name)
+            first = format_name(explicit[0].name)
             if upstream.for_each is None:
                 self._problems.append(ValidationProblem(location, f"'{name}' has no for_each; remove each"))
             elif explicit[0].item_rule.list_id not in ("", upstream.item_rule.list_id):
@@ -216,7 +227,8 @@ class _RuleBuilder:
         keyed = [source for source in sources if not {*keys}.isdisjoint(source.variables)]
         if explicit or task.for_each or not keyed:
             return next((upstream for upstream in explicit if upstream.for_each), None)
-        upstream, names = self._tasks[keyed[0].writer], {*keyed[0].variables}
+        upstream = self._tasks[keyed[0].writer]
+        names = {*keyed[0].variables}
         is_same = names <= {*keys} and all(
             source.is_same_item and self._tasks[source.writer].item_rule.list_id == upstream.item_rule.list_id
             if source.input == keyed[0].input

@@ -242,7 +242,8 @@ class JobRenderer:
         return compile_template(text).render(self.context, self.budget)
 
     def _render_argument(self, text: str) -> Json:
-        value, (first, *others) = self._render_value(text), compile_template(text).pieces
+        value = self._render_value(text)
+        (first, *others) = compile_template(text).pieces
         if not others and not isinstance(first, (str, nodes.Const)) and is_option_string(first, value):
             raise build_option_string_error(format_name(text), value)
         return value
@@ -328,6 +329,7 @@ def _to_resource_variables(resources: Json) -> dict[str, Json]:
     with suppress(ValueError):
         if resources:
             request = ResourcesSpec.model_validate(resources)
-            cpus, memory_bytes = request.cpus, request.memory
+            cpus = request.cpus
+            memory_bytes = request.memory
     memory_mib = (memory_bytes or FIRST_MEMORY_BYTES) // MIB  # `memory: auto` has an amount only in an attempt.
     return {"cpus": math.ceil(cpus or 1), "memory": f"{memory_mib}M", "memory_mib": memory_mib}

@@ -35,7 +35,8 @@ from warrener.workflows.templates.filters import (
 
 MAX_KEYED_ITEMS = 20_000
 """The maximum number of items in a map with a custom `key`. All keys are compared before the first item starts."""
-CHUNK_MAX_ITEMS, CHUNK_MAX_CHARS = 1_000, 1_000_000
+CHUNK_MAX_ITEMS = 1_000
+CHUNK_MAX_CHARS = 1_000_000
 """The maximum number of items and of characters in one chunk. A chunk with a single item may be longer."""
 _MAX_KEY_LENGTH = 100
 _NATURAL_KEY_PATTERN = re.compile(r"\w[\w.+@=,: -]{0,63}(?<! )")
@@ -163,7 +164,8 @@ def resolve_values(fields: Mapping[str, Json], context: Mapping[str, Json], budg
 
 def check_item_count(fields: Mapping[str, Json], count: int) -> None:
     """Raise `TemplateError` if a map may not have this many items."""
-    if count > (max_items := fields.get("max_items", DEFAULT_MAX_ITEMS)):
+    max_items = fields.get("max_items", DEFAULT_MAX_ITEMS)
+    if count > max_items:
         raise TemplateError(f"{count:,} items exceed max_items ({max_items:,}); raise max_items if this is intended")
 
 
@@ -196,7 +198,8 @@ def _evaluate_list(over: Json, context: Mapping[str, Json], budget: TemplateOutp
 
 def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
     values = {name: _evaluate_list(over, context, budget) for name, over in fields["matrix"].items()}
-    max_items, size = fields.get("max_items", DEFAULT_MAX_ITEMS), math.prod(map(len, values.values()))
+    max_items = fields.get("max_items", DEFAULT_MAX_ITEMS)
+    size = math.prod(map(len, values.values()))
     if size > max_items * 10:  # This is the size before `exclude` is applied.
         raise TemplateError(
             f"{size:,} combinations exceed max_items ({max_items:,}); raise max_items if this is intended"
@@ -267,19 +270,23 @@ def chunk_items(items: Sequence[MapItem]) -> Iterator[ItemChunk]:
     for start in range(0, len(items), CHUNK_MAX_ITEMS):
         chunk = [item if any(item[2:]) else item[:2] for item in items[start : start + CHUNK_MAX_ITEMS]]
         # This is ten times faster than encoding each item separately.
-        if len(text := dump_json(chunk)) <= CHUNK_MAX_CHARS:
+        text = dump_json(chunk)
+        if len(text) <= CHUNK_MAX_CHARS:
             yield start, text
         else:
             yield from _chunk_by_length(chunk, start)
 
 
 def _chunk_by_length(items: Sequence[Json], start: int) -> Iterator[ItemChunk]:
-    texts, length = list[str](), 0
+    texts = list[str]()
+    length = 0
     for n, item in enumerate(items, start):
         text = dump_json(item)
         if texts and length + len(text) > CHUNK_MAX_CHARS:
             yield start, f"[{','.join(texts)}]"
-            start, texts, length = n, [], 0
+            start = n
+            texts = []
+            length = 0
         texts.append(text)
         length += len(text)
     if texts:
@@ -354,7 +361,8 @@ class ListingSpec(TaskKindSpec):
 
 def build_listing(spec: Mapping[str, Json], context: Mapping[str, Json], task_queue: str = "") -> ListingSpec:
     """Return the request for the first page of a map's glob or files. Raise `TemplateError` if a path is invalid."""
-    fields, source = spec["for_each"], spec["for_each"]["source"]
+    fields = spec["for_each"]
+    source = spec["for_each"]["source"]
 
     def render(text: str) -> Json:
         return compile_template(text).render(context, TemplateOutputBudget(_MAX_PATH_LENGTH))

@@ -116,7 +116,8 @@ class PathParser:
         self, node: nodes.Expr, item: Mapping[str, Json], scope: ItemScope | None, *, is_whole: bool
     ) -> PathPattern | list[Json]:
         template = Template.from_expression(node)
-        references, expression = template.references, repr(node)
+        references = template.references
+        expression = repr(node)
         if (context := self.get_context(references, item)) is not None:
             budget = TemplateOutputBudget()
             try:
@@ -188,7 +189,8 @@ def compare_paths(read: PathPattern, written: PathPattern) -> Overlap:
         return Overlap.SAME
     check_cpu_limit()
     if isinstance(read, str) and isinstance(written, str) and "*" not in written:  # The common case is much faster.
-        patterns, names = read.split("/"), written.split("/")
+        patterns = read.split("/")
+        names = written.split("/")
         if not all(map(matches_glob, patterns, names)):
             return Overlap.NONE
         if len(patterns) <= len(names):
@@ -199,7 +201,8 @@ def compare_paths(read: PathPattern, written: PathPattern) -> Overlap:
 
 def _compare_patterns(read: PathPattern, written: PathPattern) -> Overlap:
     shared = {part for part in read if isinstance(part, Unknown)}.intersection(written)
-    first, second = _freeze(read, shared), _freeze(written, shared)
+    first = _freeze(read, shared)
+    second = _freeze(written, shared)
     if first[: len(second) + 1] == (*second, "/"):
         return Overlap.INSIDE
     if not _may_overlap(first, second) and not _may_overlap(second, first):
@@ -261,12 +264,14 @@ def _intersect(first: Sequence[_Part], second: Sequence[_Part]) -> bool:
                 return False
     if len(first) * len(second) > _MAX_COMPARISON_STEPS and any(map(_is_wildcard, (*first, *second))):
         return True
-    pending, seen = [(0, 0)], {(0, 0)}
+    pending = [(0, 0)]
+    seen = {(0, 0)}
     while pending:
         i, j = pending.pop()
         if (i, j) == (len(first), len(second)):
             return True
-        left, right = first[i] if i < len(first) else "", second[j] if j < len(second) else ""
+        left = first[i] if i < len(first) else ""
+        right = second[j] if j < len(second) else ""
         steps = [(i + 1, j + 1)] if left == right else []
         if left and (_is_wildcard(left) or _can_absorb(right, left)):
             steps.append((i + 1, j))

@@ -177,7 +177,8 @@ def plan_tasks(
     Raises:
         InvalidWorkflowError: If any task cannot be planned. The details are also added to `problems`.
     """
-    tasks, size = [], 0
+    tasks = []
+    size = 0
     large = LargeParameters(known["params"])
     for_commands = {**known, "params": {**known["params"], **command_params}}
     for task in parsed:
@@ -207,7 +208,8 @@ def add_to_run_group(tasks: Sequence[TaskPlan]) -> tuple[TaskPlan, ...]:
 
 def _refer_to_large_params(task: ParsedTask, large: LargeParameters) -> ParsedTask:
     """Replace the large parameters in a function's arguments with references, which its worker downloads."""
-    spec, used = task.plan.spec, task.references.params
+    spec = task.plan.spec
+    used = task.references.params
     if not used or "kwargs" not in spec:
         return task
     replaced: set[str] = set()
@@ -288,10 +290,13 @@ def _render_or_defer(
     Return the spec and whether it is unresolved. Templates that can already be rendered are evaluated now to find
     errors early, unless `when` may prevent the task from running.
     """
-    plan, path, references = task.plan, task.plan.spec_path, task.references
+    plan = task.plan
+    path = task.plan.spec_path
+    references = task.references
     guarded = task.when is not None and not _is_true_at_submission(task, known, problems)
     if not guarded and "gather" not in task.data:
-        context, is_deferred = {**known, "attempt": 1}, references.is_deferred
+        context = {**known, "attempt": 1}
+        is_deferred = references.is_deferred
         rendered = render_spec(plan.kind, plan.spec, context, path, problems, keep_deferred=is_deferred)
         body = {} if is_deferred else validate_spec(plan.kind, rendered, path, problems)
         if not plan.is_unresolved:
@@ -306,7 +311,9 @@ def _plan_map(
     problems: list[ValidationProblem],
 ) -> TaskPlan:
     """Plan a `for_each` task. Its items are resolved now, unless they depend on the results of other tasks."""
-    plan, fields, when = task.plan, dict(for_each.fields), task.when
+    plan = task.plan
+    fields = dict(for_each.fields)
+    when = task.when
     # Variables from other maps may multiply the items.
     is_listed = fields.keys() & {"over", "matrix"} and not any(link.sources for link in list_links(fields))
     if when is not None and for_each.is_when_per_item:
@@ -341,7 +348,9 @@ def _build_unresolved_spec(
 
     `extra` may contain `when` (if it is still undecided) and `for_each`. Values of None are omitted.
     """
-    plan, references, params = task.plan, task.references, context["params"]
+    plan = task.plan
+    references = task.references
+    params = context["params"]
     # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
     uses_run_status = plan.policy.is_finally and (references.is_deferred or has_reader(extra.get("for_each", {})))
     # The same holds for a job with an environment, which may be rebuilt in another directory.
@@ -373,7 +382,8 @@ def _build_unresolved_spec(
 
 def _validate_rendered_spec(task: ParsedTask, context: Mapping[str, Json], problems: list[ValidationProblem]) -> None:
     """Add the problems that the task's spec would have if it were rendered with `context`."""
-    plan, path = task.plan, task.plan.spec_path
+    plan = task.plan
+    path = task.plan.spec_path
     is_deferred = task.references.is_deferred
     found: list[ValidationProblem] = []
     spec = render_spec(plan.kind, plan.spec, context, path, found, keep_deferred=is_deferred)

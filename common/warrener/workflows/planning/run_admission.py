@@ -51,7 +51,8 @@ class SubmissionPlanner:
 
     def __init__(self, definition: WorkflowDefinition, sequence_start: int = 0) -> None:
         """Create a planner. `sequence_start` is the number of runs already accepted with the same timestamp."""
-        self._definition, self._sequence = definition, itertools.count(sequence_start)
+        self._definition = definition
+        self._sequence = itertools.count(sequence_start)
 
     def create_run(
         self,
@@ -159,7 +160,8 @@ def get_run_context(run: RunRow) -> RunAttributes:
 
 def build_definition_row(definition: WorkflowDefinition) -> WorkflowDefinitionRow:
     """Return the database row for a definition and its plan."""
-    package_digest = code["digest"] if (code := definition.definition.get("code")) else None
+    code = definition.definition.get("code")
+    package_digest = code["digest"] if code else None
     return WorkflowDefinitionRow(
         definition.digest,
         definition.text,
@@ -204,6 +206,7 @@ def get_concurrency_rejection(tx: Transaction, run: RunRow, pending_count: int) 
 
 def format_concurrency_full(run: RunRow, others: Sequence[RunRow]) -> str:
     """Return the message that a run's concurrency key has reached its limit."""
-    key, max_runs = format_name((run.concurrency or "").partition("/")[2]), run.max_runs or 1
+    key = format_name((run.concurrency or "").partition("/")[2])
+    max_runs = run.max_runs or 1
     holders = ", ".join(other.id for other in others[:3]) or "runs of this submission"
     return f"the key '{key}' allows {max_runs} concurrent run{'s' * (max_runs > 1)}, and is held by {holders}"

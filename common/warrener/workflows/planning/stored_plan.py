@@ -71,7 +71,8 @@ def dump_tasks(tasks: Sequence[ParsedTask]) -> dict[str, Json]:
 
 def load_tasks(stored: Mapping[str, Json]) -> Iterator[ParsedTask]:
     """Yield the tasks that `dump_tasks` has converted."""
-    shared, policies = [*map(_load_shared_fields, stored["shared"])], [*map(parse_policy, stored["policies"])]
+    shared = [*map(_load_shared_fields, stored["shared"])]
+    policies = [*map(parse_policy, stored["policies"])]
     for n, row in enumerate(stored["rows"]):
         plan_fields, task_fields = shared[row.get("shared", 0)]
         plan = TaskPlan(
@@ -90,7 +91,8 @@ def load_tasks(stored: Mapping[str, Json]) -> Iterator[ParsedTask]:
 
 
 def _dump_shared_fields(task: ParsedTask) -> dict[str, Json]:
-    plan, for_each = task.plan, task.for_each
+    plan = task.plan
+    for_each = task.for_each
     return _omit_empty(
         kind=plan.kind,
         task_queue=plan.scheduling_key.task_queue,
@@ -113,7 +115,8 @@ def _dump_shared_fields(task: ParsedTask) -> dict[str, Json]:
 
 def _load_shared_fields(stored: Mapping[str, Json]) -> tuple[dict[str, Json], dict[str, Json]]:
     """Return the arguments for `TaskPlan` and for `ParsedTask` that several tasks may have in common."""
-    limits, for_each = tuple(map(LimitUse._make, stored.get("limits", ()))), stored.get("for_each")
+    limits = tuple(map(LimitUse._make, stored.get("limits", ())))
+    for_each = stored.get("for_each")
     plan_fields = {
         "kind": TaskKind(stored["kind"]),
         "scheduling_key": SchedulingKey(stored["task_queue"], limits, stored.get("site", "")),

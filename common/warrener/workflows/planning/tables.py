@@ -49,7 +49,8 @@ def parse_table(name: str, text: str) -> Table:
     if (first := next(records, None)) is None:
         raise TemplateError(f"{name}:1: the table is empty; its first line must name the columns")
     header = [cell.strip() for cell in first[1]]
-    columns, seen = [*filter(None, header)], set[str]()
+    columns = [*filter(None, header)]
+    seen = set[str]()
     for column in columns:
         if column in seen:
             raise TemplateError(f"{first[0]}: two columns have the name '{format_name(column)}'; rename one")
@@ -70,7 +71,8 @@ def parse_table(name: str, text: str) -> Table:
 
 
 def _iter_records(name: str, text: str, delimiter: str) -> Iterator[tuple[str, list[str]]]:
-    reader, line = csv.reader(StringIO(text, newline=""), delimiter=delimiter, strict=True), 1
+    reader = csv.reader(StringIO(text, newline=""), delimiter=delimiter, strict=True)
+    line = 1
     try:
         for cells in reader:
             if reader.line_num > line and delimiter == "\t" and any("\t" in cell for cell in cells):

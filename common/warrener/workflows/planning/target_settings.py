@@ -121,7 +121,8 @@ def _validate_task_count(
 
     A node may run only one process, unless the target has a maximum for `tasks`.
     """
-    tasks_path, nodes = (*path, "resources", "tasks"), resources.get("nodes") or 1
+    tasks_path = (*path, "resources", "tasks")
+    nodes = resources.get("nodes") or 1
     tasks = resources.get("tasks") or nodes
     if tasks < nodes:
         yield ValidationProblem(tasks_path, f"{nodes} nodes need at least {nodes} tasks, got {tasks}")
@@ -141,7 +142,8 @@ def get_extra_time_s(spec: Mapping[str, Json]) -> float:
     """
     total_s = 0.0
     for part, name, default in _EXTRA_TIMES:
-        if isinstance(fields := spec.get(part), Mapping) and name in fields:
+        fields = spec.get(part)
+        if isinstance(fields, Mapping) and name in fields:
             with suppress(ValidationError):
                 total_s += max(0.0, (_DURATION_ADAPTER.validate_python(fields[name]) - default).total_seconds())
     return total_s

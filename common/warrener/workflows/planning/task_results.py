@@ -51,7 +51,8 @@ def load_task_results(
     for name, ref in refs.items():
         if ref not in found:
             continue
-        (state, output), row = found[ref], maps[ref] if ref in maps and maps[ref].size else None
+        (state, output) = found[ref]
+        row = maps[ref] if ref in maps and maps[ref].size else None
         results[name] = (
             _build_task_result(name, state, output)
             if row is None

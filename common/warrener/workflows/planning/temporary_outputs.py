@@ -30,7 +30,8 @@ def find_temporary_problems(tasks: Sequence[TaskSpec], edges: Sequence[TaskEdges
         for path in list_declared_paths(task, "outputs"):
             writers.setdefault(path.text.rstrip("/"), []).append(n)
     for n, task in producers.items():
-        location, temporary = (*task.spec_path, "temporary"), task.spec["temporary"]
+        location = (*task.spec_path, "temporary")
+        temporary = task.spec["temporary"]
         if "defer" in task.data:
             yield ValidationProblem(location, "a task with defer cannot have temporary outputs; remove one of them")
         for text in (*temporary, *task.spec.get("inputs", ())):
@@ -51,7 +52,8 @@ def list_temporary_needs(
     Besides the tasks that its declared paths lead to, these are the tasks that a command without `inputs` needs,
     because it gets all of their outputs, and those from whose results a job takes the path of an input.
     """
-    task, own = tasks[n], files.get(n, _NO_FILES)
+    task = tasks[n]
+    own = files.get(n, _NO_FILES)
     found = {writer: writer in own.by_item for writer in own.temporary_writers}
     if task.kind is TaskKind.JOB and not any(map(task.spec.get, ("inputs", "function"))):
         found |= {need: need in own.followed for need in edges[n] if _has_temporary(tasks[need])}

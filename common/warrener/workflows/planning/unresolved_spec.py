@@ -141,8 +141,11 @@ def evaluate_switch(unresolved_spec: Mapping[str, Json], results: TaskResults) -
     Raises:
         TaskFailedError: With the cause `TEMPLATE`, if no case matches or an expression cannot be evaluated.
     """
-    switch, context = unresolved_spec["template"], build_context(unresolved_spec, results)
-    cases, default, on = switch["cases"], switch.get("default"), switch.get("on")
+    switch = unresolved_spec["template"]
+    context = build_context(unresolved_spec, results)
+    cases = switch["cases"]
+    default = switch.get("default")
+    on = switch.get("on")
     with _evaluate_field(unresolved_spec["task"], "cases" if on is None else "on") as budget:
         if on is None:
             found = next((name for text, name in cases.items() if evaluate_condition(text, context, budget)), default)
@@ -170,7 +173,8 @@ def resolve_spec(
     Raises:
         TaskFailedError: With the cause `TEMPLATE`. The message names the task, the field and the missing value.
     """
-    kind, task = TaskKind(unresolved_spec["kind"]), unresolved_spec["task"]
+    kind = TaskKind(unresolved_spec["kind"])
+    task = unresolved_spec["task"]
     path = get_spec_path(task, kind)
     problems: list[ValidationProblem] = []
     context = build_context(unresolved_spec, results, item)
@@ -237,7 +241,8 @@ def render_spec(
     keep_deferred: bool = False,
 ) -> dict[str, Json]:
     """Render the templates in a task spec. With `keep_deferred`, templates that need task results are kept as is."""
-    literal, budget = LITERAL_FIELDS[kind], TemplateOutputBudget()
+    literal = LITERAL_FIELDS[kind]
+    budget = TemplateOutputBudget()
     if kind is TaskKind.JOB:
         return JobRenderer(spec, context, budget, path, problems, keep_deferred).render()
     return {

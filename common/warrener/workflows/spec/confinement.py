@@ -92,7 +92,8 @@ def confine_container(dispatch: Dispatch) -> Dispatch:
     """Return a task with an image as a confined one, or raise `TaskFailedError`. No engine can run in a sandbox."""
     if reason := find_host_requirement(dispatch.task_kind, dispatch.body):
         raise TaskFailedError(FailureCause.REJECTED, f"a worker with a sandbox confines containers, but {reason}")
-    check_dispatch(confined := dispatch.model_copy(update={"is_confined": True}))
+    confined = dispatch.model_copy(update={"is_confined": True})
+    check_dispatch(confined)
     return confined
 
 

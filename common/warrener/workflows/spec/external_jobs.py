@@ -16,7 +16,8 @@ from warrener.messages.base import NameText
 from warrener.workflows.spec.base import SpecModel
 from warrener.workflows.spec.data_fields import validate_to_dict
 
-EXTERNAL_FIELD, LAUNCH_FUNCTION = "external", "launch"
+EXTERNAL_FIELD = "external"
+LAUNCH_FUNCTION = "launch"
 TOKEN_ARGUMENT = "warrener-token"  # noqa: S105 - an argument name, not a secret
 
 
@@ -33,7 +34,9 @@ def convert_to_call(
     fields: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]
 ) -> dict[str, Json] | None:
     """Translate a task's `external` section to the `call` section that launches the job, or return None if invalid."""
-    problem_count, defer, retry = len(problems), fields.get("defer", True), fields.get("retries")
+    problem_count = len(problems)
+    defer = fields.get("defer", True)
+    retry = fields.get("retries")
     external_spec = validate_to_dict(ExternalJobSpec, fields[EXTERNAL_FIELD], (*path, EXTERNAL_FIELD), problems)
     if defer is not True and (not isinstance(defer, dict) or "timeout" in defer):
         message = "an external task always defers until the task's timeout; only {every: …} is allowed here"

@@ -89,7 +89,8 @@ def match_glob(glob: str, paths: Iterable[str]) -> dict[str, Json]:
         it has one, and a mapping by variable if it has several. If several paths give the same item, as they can for
         `{sample}_R*.fastq`, only the first one is listed.
     """
-    pattern, wildcards = _WILDCARD_PATTERN.sub("*", normalize_path(glob)), _WILDCARD_PATTERN.findall(glob)
+    pattern = _WILDCARD_PATTERN.sub("*", normalize_path(glob))
+    wildcards = _WILDCARD_PATTERN.findall(glob)
     items: dict[str, Json] = {}
     seen: set[tuple[str, ...]] = set()
     for path in sorted(paths):
@@ -102,7 +103,8 @@ def match_glob(glob: str, paths: Iterable[str]) -> dict[str, Json]:
 
 def bind_wildcards(pattern: str, wildcards: Sequence[str], path: str) -> dict[str, str] | None:
     """Return the value of each variable if a path matches a pattern. `wildcards` names each `*` in that."""
-    remaining, values = iter(wildcards), dict[str, str]()
+    remaining = iter(wildcards)
+    values = dict[str, str]()
     if pattern.count("/") != path.count("/") or pattern.count("*") != len(wildcards):
         return None
     for component, name in zip(pattern.split("/"), path.split("/"), strict=True):
@@ -114,7 +116,8 @@ def bind_wildcards(pattern: str, wildcards: Sequence[str], path: str) -> dict[st
 
 def _match_name(pieces: Sequence[str], name: str, values: dict[str, str]) -> bool:
     """Match one name against alternating texts and wildcards, and add the text of each variable to `values`."""
-    texts, wildcards = [pieces[0]], list[str]()
+    texts = [pieces[0]]
+    wildcards = list[str]()
     for wildcard, text in zip(pieces[1::2], pieces[2::2], strict=True):
         if wildcard in values:  # A directory further up has already bound this variable.
             texts[-1] += values[wildcard] + text
@@ -125,7 +128,8 @@ def _match_name(pieces: Sequence[str], name: str, values: dict[str, str]) -> boo
         return name == texts[0]
     if not name.startswith(texts[0]) or not name.endswith(texts[-1]) or (name.startswith(".") and not texts[0]):
         return False
-    start, end = len(texts[0]), len(name) - len(texts[-1])
+    start = len(texts[0])
+    end = len(name) - len(texts[-1])
     for n, wildcard in reversed([*enumerate(wildcards)]):
         latest = end - (wildcard != "*")
         before = texts[n] if n else ""

@@ -49,11 +49,13 @@ def resolve_output_list(
     job: Mapping[str, Json], field: str, path: JsonPath, problems: list[ValidationProblem]
 ) -> dict[str, Json]:
     """Return a valid job whose `temporary` or `optional`, if it has that, is a list of entries of its `outputs`."""
-    value, outputs = job.get(field), job.get("outputs")
+    value = job.get(field)
+    outputs = job.get("outputs")
     rest = {name: one for name, one in job.items() if name != field}
     if not value:
         return rest
-    paths, names = list_paths(outputs), outputs if isinstance(outputs, Mapping) else {}
+    paths = list_paths(outputs)
+    names = outputs if isinstance(outputs, Mapping) else {}
     if not paths:
         problems.append(ValidationProblem((*path, field), "the task has no outputs; declare them in outputs"))
         return rest

@@ -42,7 +42,8 @@ def build_json_schema() -> JsonSchemaValue:
 
 def _add_job_fields(definitions: dict[str, JsonSchemaValue]) -> None:
     """Add the fields of a job to the schema of a task. Only a task with a command can have them."""
-    task, job = definitions["TaskFieldsSpec"], JobSpec.model_json_schema(schema_generator=_WorkflowSchemaGenerator)
+    task = definitions["TaskFieldsSpec"]
+    job = JobSpec.model_json_schema(schema_generator=_WorkflowSchemaGenerator)
     definitions |= job["$defs"]
     task["properties"] |= job["properties"]
     task["oneOf"] += job["oneOf"]
@@ -53,10 +54,12 @@ class _WorkflowSchemaGenerator(GenerateJsonSchema):
     """Generates a JSON Schema for the YAML that users write: with descriptions, short forms and durations as text."""
 
     def model_schema(self, schema: core_schema.ModelSchema) -> JsonSchemaValue:
-        model, result = schema["cls"], super().model_schema(schema)
+        model = schema["cls"]
+        result = super().model_schema(schema)
         del result["title"]
         result["description"] = result["description"].partition("\n\n")[0]  # The rest is written for developers.
-        properties, docstrings = result["properties"], _get_field_docstrings(model)
+        properties = result["properties"]
+        docstrings = _get_field_docstrings(model)
         for name, field in model.model_fields.items():
             if (key := field.alias or name) not in properties:
                 continue
@@ -73,7 +76,8 @@ class _WorkflowSchemaGenerator(GenerateJsonSchema):
 
         The default is listed only if a user could write it, and not if it merely means "not set".
         """
-        result, default = self.generate_inner(schema["schema"]), schema.get("default")
+        result = self.generate_inner(schema["schema"])
+        default = schema.get("default")
         if isinstance(default, timedelta):
             default = format_duration(default.total_seconds())
         return {**result, "default": default} if isinstance(default, (int, float, str)) and default != "" else result

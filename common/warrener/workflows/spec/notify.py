@@ -109,7 +109,8 @@ def hide_webhook_paths(definition: Mapping[str, Any]) -> dict[str, Any]:
     shown = dict(definition)
     if "notify" in shown:
         shown["notify"] = hide(shown["notify"])
-    if isinstance(inner := shown.get("workflows"), Mapping):  # Definitions that version 0.2 stored may have these.
+    inner = shown.get("workflows")
+    if isinstance(inner, Mapping):  # Definitions that version 0.2 stored may have these.
         shown["workflows"] = {
             name: hide_webhook_paths(item) if isinstance(item, Mapping) else item for name, item in inner.items()
         }

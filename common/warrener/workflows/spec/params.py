@@ -82,7 +82,8 @@ def validate_pattern(pattern: str) -> None:
 
 def estimate_expanded_length(pattern: str) -> int:
     """Return an upper bound for a pattern's length, in characters and classes, with counted repetitions expanded."""
-    single, nested = len(pattern), 1
+    single = len(pattern)
+    nested = 1
     for before, numbers in _REPETITION_PATTERN.findall(pattern):
         max_repeats = max((int(number) for number in re.findall("[0-9]+", numbers)), default=1)
         if before in (")", "}"):
@@ -258,7 +259,8 @@ def get_project_paths(
 
     Commands get them in this form, which is valid on every target.
     """
-    prefix, files = f"{directory}/", {name: values[name] for name, spec in specs.items() if spec.type == "file"}
+    prefix = f"{directory}/"
+    files = {name: values[name] for name, spec in specs.items() if spec.type == "file"}
     return {
         name: "./" * path.startswith("-", len(prefix)) + path.removeprefix(prefix)
         for name, path in files.items()

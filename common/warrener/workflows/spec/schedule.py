@@ -172,7 +172,8 @@ _MINUTES_PER_DAY = 24 * 60
 
 def parse_excluded_days(fields: ScheduleWithCalendarsSpec, problems: list[ValidationProblem]) -> DaySet:
     """Return the days that a schedule's `except` field excludes. All calendars are validated, even unused ones."""
-    named, calendars = fields.schedule.excluded, fields.calendars
+    named = fields.schedule.excluded
+    calendars = fields.calendars
     entries: dict[JsonPath, str] = {
         ("schedule", "except", n): entry for n, entry in enumerate(named) if entry not in calendars
     }
@@ -350,7 +351,8 @@ def _get_default_overlap(definition: Mapping[str, Json]) -> int | None:
 
 class _ScheduleParser:
     def __init__(self, fields: ScheduleWithCalendarsSpec) -> None:
-        self._fields, self._zone = fields.schedule, get_timezone("UTC")
+        self._fields = fields.schedule
+        self._zone = get_timezone("UTC")
         self.problems: list[ValidationProblem] = []
         self._warnings: list[str] = []
         with self._catch_errors("zone"):
@@ -600,7 +602,8 @@ def find_self_dependency(definition: Mapping[str, Json]) -> str | None:
 
 def _iter_timezone_warnings(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:
     locations = (format_path(path) for path, text in iter_strings(definition, ()) if _UTC_DATE_PATTERN.search(text))
-    if (zone := schedule.zone.key) not in ("UTC", "Etc/UTC") and (location := next(locations, None)):
+    zone = schedule.zone.key
+    if zone not in ("UTC", "Etc/UTC") and (location := next(locations, None)):
         yield (
             f"`run.logical_time | date` in {location[:200]} gives the date and time in UTC; for the schedule's "
             f"time zone, write `run.logical_time | shift(0, 'days', '{zone}') | date`, "

@@ -71,7 +71,8 @@ def extract_secrets(spec: dict[str, Json], params: Mapping[str, ParamSpec], path
     Returns:
         A problem for each variable that looks like a reference but has neither of the two valid forms.
     """
-    env, problems = spec.get("env"), list[ValidationProblem]()
+    env = spec.get("env")
+    problems = list[ValidationProblem]()
     if not isinstance(env, dict):
         return problems
     secrets: dict[str, Json] = {}

@@ -261,7 +261,8 @@ class TaskParser:
             return None
         fields = reject_misplaced_fields(raw, "task", path, self.problems)
         fields = self._reject_misplaced_fields(fields, path)
-        input_fields = approve.get("fields") if isinstance(approve := fields.get("approve"), dict) else None
+        approve = fields.get("approve")
+        input_fields = approve.get("fields") if isinstance(approve, dict) else None
         task = self._validate_fields(fields, path)
         kind = (
             self._get_kind(fields, path)
@@ -279,7 +280,8 @@ class TaskParser:
                 return None
             # The timeout applies to the external job, not to the call that launches it.
             defer = (task.defer or DeferredCompletionSpec()).model_copy(update={"timeout": task.timeout})
-            fields, task = {**fields, "call": call}, task.model_copy(update={"timeout": None, "defer": defer})
+            fields = {**fields, "call": call}
+            task = task.model_copy(update={"timeout": None, "defer": defer})
         return self._build_task(name, task, kind, fields)
 
     def _reject_misplaced_fields(self, fields: dict[str, Json], path: JsonPath) -> dict[str, Json]:
@@ -310,7 +312,8 @@ class TaskParser:
         if kind is TaskKind.JOB:
             section, has_auto_memory = self._apply_job_defaults(fields)
         else:
-            section, has_auto_memory = fields[get_section_name(kind)], False
+            section = fields[get_section_name(kind)]
+            has_auto_memory = False
         spec = spec_parser.parse(kind, section, get_spec_path(name, kind))
         if task is None or spec is None:
             return None
@@ -378,9 +381,11 @@ class TaskParser:
         if not isinstance(job.get("resources", {}), dict):
             return job, False
         defaults = dict(self.defaults.get("resources") or {})
-        if isinstance(options := job.get("target_options"), dict) and options.keys() & {"mem-per-cpu", "mem-per-gpu"}:
+        options = job.get("target_options")
+        if isinstance(options, dict) and options.keys() & {"mem-per-cpu", "mem-per-gpu"}:
             defaults.pop("memory", None)
-        resources = drop_auto_memory(merged := defaults | job.pop("resources", {}))
+        merged = defaults | job.pop("resources", {})
+        resources = drop_auto_memory(merged)
         return job | ({"resources": resources} if resources else {}), len(resources) < len(merged)
 
     def _validate_fields(self, fields: Mapping[str, Json], path: JsonPath) -> TaskFieldsSpec | None:

@@ -83,7 +83,8 @@ def _get_task_field_tree(task: Mapping[str, Any]) -> FieldTree:
     field_tree: dict[str, Any] = dict(_TASK_FIELDS)
     if "on" not in task.get("switch", {"on": None}):
         field_tree["switch"] = {"cases": _EXEMPT}  # Without `on`, the keys of `cases` are expressions.
-    if isinstance(for_each := task.get("for_each"), dict) and for_each.get("literal"):
+    for_each = task.get("for_each")
+    if isinstance(for_each, dict) and for_each.get("literal"):
         field_tree["for_each"] = {
             **field_tree["for_each"],
             **dict.fromkeys(("over", "matrix", "include", "exclude"), _EXEMPT),

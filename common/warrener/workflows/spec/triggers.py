@@ -87,7 +87,8 @@ class DatasetTriggerSpec(_EventConsumerSpec):
 
     @model_validator(mode="after")
     def _validate_satisfiable(self) -> Self:
-        found, size = _QUORUM_PATTERN.fullmatch(self.when), len(self.datasets)
+        found = _QUORUM_PATTERN.fullmatch(self.when)
+        size = len(self.datasets)
         if self.when not in ("all", "any") and not (found and int(found[1]) <= int(found[2]) == size):
             raise ValueError(f'when: expected all, any, or "N of {size}", got {describe_value(self.when)}')
         return self

@@ -331,7 +331,8 @@ def _attach_code(job: TaskSpec, code: UploadSpec | None) -> None:
 def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:
     """Pass the workflow's directory on to its jobs, stage tasks and file sensors."""
     fields = header.model_dump(include={"directory", "directory_inode"}, exclude_none=True)
-    job_fields, sources = dict(fields), frozenset(header.source_paths)
+    job_fields = dict(fields)
+    sources = frozenset(header.source_paths)
     if publish := next((task.spec["publish"] for task in tasks if task.name == PUBLISH_TASK_NAME), None):
         to = normalize_path(to_wildcards(publish.get("to", "results"))).removeprefix(f"{header.directory}/")
         # A name that starts with a template could be any directory, including those with the sources.

@@ -199,7 +199,8 @@ def _evaluate_concat(node: Any, context: Mapping[str, Json], budget: TemplateOut
 
 
 def _evaluate_add(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
-    left, right = evaluate(node.left, context, budget), evaluate(node.right, context, budget)
+    left = evaluate(node.left, context, budget)
+    right = evaluate(node.right, context, budget)
     if isinstance(left, str) and isinstance(right, str):
         return budget.consume_text(left + right)
     if isinstance(left, list) and isinstance(right, list):
@@ -212,7 +213,8 @@ def _build_arithmetic(
     compute: Callable[[Any, Any], Any],
 ) -> Callable[[Any, Mapping[str, Json], TemplateOutputBudget], Json]:
     def evaluator(node: Any, context: Mapping[str, Json], budget: TemplateOutputBudget) -> Json:
-        left, right = evaluate(node.left, context, budget), evaluate(node.right, context, budget)
+        left = evaluate(node.left, context, budget)
+        right = evaluate(node.right, context, budget)
         return _validate_number(compute(_require_number(left), _require_number(right)))
 
     return evaluator

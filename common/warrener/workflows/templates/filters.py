@@ -124,9 +124,11 @@ class TemplateOutputBudget:
 
 def charge_value_size(value: Json, budget: TemplateOutputBudget) -> None:
     """Deduct the size of a value from the output budget. Raise `TemplateError` if it is not JSON or is too deep."""
-    pending, visited = [(value, 0)], 0
+    pending = [(value, 0)]
+    visited = 0
     while pending:
-        if not (visited := visited + 1) % _VALUES_PER_POLL:
+        visited = visited + 1
+        if not visited % _VALUES_PER_POLL:
             check_cpu_limit()
         item, depth = pending.pop()
         if depth > MAX_VALUE_DEPTH:
@@ -181,7 +183,8 @@ def _filter_join(budget: TemplateOutputBudget, value: Json, separator: Json = ""
 
 
 def _filter_prefix(budget: TemplateOutputBudget, value: Json, option: Json) -> FileList:
-    flag, words = _require_string(option, "prefix"), FileList(())
+    flag = _require_string(option, "prefix")
+    words = FileList(())
     for item in value if isinstance(value, (list, tuple)) else [value]:
         text = to_text(item, budget)
         words.extend(map(budget.consume_text, [flag + text] if flag.endswith("=") else [flag, text]))
@@ -210,11 +213,9 @@ def _filter_split(budget: TemplateOutputBudget, value: Json) -> list[str]:
 
 
 def _filter_replace(budget: TemplateOutputBudget, value: Json, old: Json, new: Json) -> str:
-    text, old_text, new_text = (
-        _require_string(value, "replace"),
-        _require_string(old, "replace"),
-        _require_string(new, "replace"),
-    )
+    text = _require_string(value, "replace")
+    old_text = _require_string(old, "replace")
+    new_text = _require_string(new, "replace")
     budget.consume(len(text) + len(new_text) * text.count(old_text))
     return text.replace(old_text, new_text)
 
@@ -342,7 +343,8 @@ def _build_path_filter(name: str, compute: Callable[[str], str]) -> TemplateFilt
     def apply(budget: TemplateOutputBudget, path: Json) -> str:
         if not isinstance(path, FilePattern):
             return budget.consume_text(compute(_require_string(path, name)))
-        if "*" in (part := compute(path.text)):
+        part = compute(path.text)
+        if "*" in part:
             raise path.build_error()
         return budget.consume_text(part)
 

@@ -25,7 +25,12 @@ from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import parse_template
 
 MAX_REQUIREMENT_LENGTH = 300
-_NUMBER, _TEXT, _BOOLEAN, _LIST, _VERSION, _ANY = "a number", "text", "true or false", "a list", "a version", ""
+_NUMBER = "a number"
+_TEXT = "text"
+_BOOLEAN = "true or false"
+_LIST = "a list"
+_VERSION = "a version"
+_ANY = ""
 BUILT_IN_ATTRIBUTES = {
     **dict.fromkeys(("cpus", "memory", "disk", "disk.free", "gpu.count", "gpu.memory", "slots", "speed"), _NUMBER),
     **dict.fromkeys(("os", "arch", "gpu.model", "host", "worker", "site", "kind", "python", "warrener"), _TEXT),
@@ -118,11 +123,9 @@ class _RequirementCompiler:
                 inner = self.compile_condition(node.node)
                 return _CompiledSubexpression(lambda attributes: _negate(inner(attributes)), _BOOLEAN)
             case nodes.And() | nodes.Or():
-                left, right, is_or = (
-                    self.compile_condition(node.left),
-                    self.compile_condition(node.right),
-                    isinstance(node, nodes.Or),
-                )
+                left = self.compile_condition(node.left)
+                right = self.compile_condition(node.right)
+                is_or = isinstance(node, nodes.Or)
                 return _CompiledSubexpression(
                     lambda attributes: _combine((left(attributes), right(attributes)), is_or=is_or), _BOOLEAN
                 )
@@ -131,7 +134,8 @@ class _RequirementCompiler:
             case nodes.Test():
                 return self._compile_test(node)
             case nodes.Filter(name="default", args=[default_node]):
-                part, default = self._compile_node(node.node), _parse_constant(default_node)
+                part = self._compile_node(node.node)
+                default = _parse_constant(default_node)
                 if part.value_type not in (_ANY, _get_type(default)):
                     raise ValueError(f"the default has to be {part.value_type}")
                 return _CompiledSubexpression(
@@ -167,7 +171,8 @@ class _RequirementCompiler:
         raise ValueError("the supported tests are `x is defined`, `x is undefined`, and for text `x like 'a*'`")
 
     def _compile_comparison(self, left_node: nodes.Node, op: str, right_node: nodes.Node) -> _CompiledSubexpression:
-        left, right = self._compile_node(left_node), self._compile_node(right_node)
+        left = self._compile_node(left_node)
+        right = self._compile_node(right_node)
         types = {left.value_type, right.value_type}
         if op in ("in", "notin"):
             if right.value_type != _LIST:
@@ -198,7 +203,8 @@ class _RequirementCompiler:
 def _get_dotted_name(node: nodes.Node) -> str:
     """Return the dotted name that a node represents, or an empty string for any other node."""
     if isinstance(node, nodes.Getattr):
-        return f"{prefix}.{node.attr}" if (prefix := _get_dotted_name(node.node)) else ""
+        prefix = _get_dotted_name(node.node)
+        return f"{prefix}.{node.attr}" if prefix else ""
     return node.name if isinstance(node, nodes.Name) else ""
 
 

@@ -107,7 +107,8 @@ class UnsafeTemplateError(ValueError):
 
     def __init__(self, index: int, reason: str, correction: Correction | None = None) -> None:
         super().__init__(reason)
-        self.index, self.correction = index, correction
+        self.index = index
+        self.correction = correction
 
 
 class Correction(NamedTuple):
@@ -256,7 +257,9 @@ class _ScriptScanner:
 
     def _read_commands(self) -> None:
         """Read the whole script or, inside a substitution, the commands up to its closing parenthesis."""
-        subshells, pipeline_start, is_piped = 0, self.position, False
+        subshells = 0
+        pipeline_start = self.position
+        is_piped = False
         while True:
             words = self._read_simple_command()
             self._check_command(words, pipeline_start)
@@ -357,7 +360,8 @@ class _ScriptScanner:
     # ── Words ───────────────────────────────────────────────────────────────────────────────────────────────
 
     def _read_word(self, *, is_pattern: bool = False) -> _Word:
-        start, text = self.position, ""
+        start = self.position
+        text = ""
         while self.position < len(self.script):
             if self._is_at("<(", ">("):
                 text += self._read_substitution()
@@ -406,12 +410,14 @@ class _ScriptScanner:
         return self._read_double_quotes() if self._is_at('"') else self._read_expansion_or_character()
 
     def _read_double_quotes(self) -> str:
-        start, text = self.position, ""
+        start = self.position
+        text = ""
         self.position += 1
         while not self._is_at('"'):
             if self.position >= len(self.script):
                 self._give_up("a quote that is not closed")
-            if PLACEHOLDER in self.script[self.position : (end := self.position + 1 + self._is_at("$", "\\"))]:
+            end = self.position + 1 + self._is_at("$", "\\")
+            if PLACEHOLDER in self.script[self.position : end]:
                 if plain := _PLAIN_DOUBLE_QUOTES_PATTERN.match(self.script, start):
                     self._reject_quoted(start, plain.end(), '"', can_correct=self.script[start - 1 : start] != "$")
                 self._reject_quoted(self.position, end, '"', can_correct=False)
@@ -488,7 +494,8 @@ class _ScriptScanner:
         self._leave()
 
     def _read_arithmetic(self, opening: str, closing: str) -> None:
-        start, open_brackets = self.position, 0
+        start = self.position
+        open_brackets = 0
         self._enter(opening)
         while open_brackets or not self._is_at(")", "]"):
             open_brackets += self._is_at("(", "[") - self._is_at(")", "]")
@@ -526,7 +533,8 @@ class _ScriptScanner:
         self._check_prefixes(all_words[: len(all_words) - len(words)])
         if not words:
             return
-        command, arguments = words[0], words[1:]
+        command = words[0]
+        arguments = words[1:]
         if "/" not in command.text:
             self._reject_words([command], _AS_COMMAND)
         if self._check_builtin(command.text, arguments):
@@ -632,7 +640,8 @@ def _format_code_reason(program: str) -> str:
 
 def _skip_prefixes(words: Sequence[_Word]) -> Sequence[_Word]:
     """Return the words of a command from its name on, without keywords, assignments and wrappers such as `exec`."""
-    n, is_wrapped = 0, False
+    n = 0
+    is_wrapped = False
     while n < len(words):
         word = words[n]
         if word.source == "function" or (word.source in ("for", "select") and _is_at_keyword(words, n + 2, "do")):

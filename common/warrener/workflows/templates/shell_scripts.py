@@ -129,7 +129,8 @@ def compile_script(text: str) -> ScriptTemplate:
 
 
 def _compile(text: str) -> ScriptTemplate:
-    texts, expressions = [""], list[nodes.Expr]()
+    texts = [""]
+    expressions = list[nodes.Expr]()
     for piece in _unescape(compile_template(text).pieces):
         if isinstance(piece, str):
             texts[-1] += piece

@@ -47,7 +47,9 @@ class ComposeDriver:
     """Manages the containers of one Compose service. `drain_timeout_s` is how long a container may take to drain."""
 
     def __init__(self, group: str, config: ComposeDriverConfig, *, drain_timeout_s: float) -> None:
-        self._group, self._config, self._drain_timeout_s = group, config, drain_timeout_s
+        self._group = group
+        self._config = config
+        self._drain_timeout_s = drain_timeout_s
         self._draining: dict[str, tuple[str, float]] = {}
         """Maps the ID of each draining container to its start time and the time at which the drain began."""
 

@@ -45,7 +45,8 @@ _KILL_AFTER_S = 60.0
 _STARTUP_FAILURE_WINDOW_S = 30.0
 """A worker that fails within this time counts as a startup failure, which the next worker would probably repeat."""
 _MAX_HOST_CHARS = 24
-_LOG_TAIL_BYTES, _MAX_LOG_LINE_CHARS = 4096, 200
+_LOG_TAIL_BYTES = 4096
+_MAX_LOG_LINE_CHARS = 200
 _PER_PROCESS_FILES = ("pid", "leaving", "stopped", "killed")
 """The files to delete before a worker number is reused. The last three record the signals sent to the worker."""
 _PID_BYTES = 100
@@ -100,8 +101,12 @@ class ProcessDriver:
         environment: Mapping[str, str],
         drain_timeout_s: float,
     ) -> None:
-        self._group, self._argv, self._directory, self._host = group, list(argv), directory, host
-        self._environment, self._drain_timeout_s = environment, drain_timeout_s
+        self._group = group
+        self._argv = list(argv)
+        self._directory = directory
+        self._host = host
+        self._environment = environment
+        self._drain_timeout_s = drain_timeout_s
         self._children: dict[int, _SpawnedWorker] = {}
         self._signalled: set[int] = set()
         """The IDs of children that have been signalled. Their marker files disappear if a new child reuses the number.
@@ -157,7 +162,8 @@ class ProcessDriver:
                     wrapped, env=environment, start_new_session=True, pass_fds=[lock],
                     stdin=subprocess.DEVNULL, stdout=log_fd, stderr=log_fd,
                 )  # fmt: skip
-                pid, process.returncode = process.pid, 0  # `_reap_child` waits for it, so `Popen` must not.
+                pid = process.pid
+                process.returncode = 0  # `_reap_child` waits for it, so `Popen` must not.
             finally:
                 os.close(log_fd)
         finally:
@@ -190,7 +196,8 @@ class ProcessDriver:
 
     def _send_signal_once(self, number: int, marker: str, signal_number: int) -> bool:
         """Send a signal to a worker unless it has already received it. Return whether this call sent it."""
-        identity, path = self._read_identity(number), self._get_path(number, marker)
+        identity = self._read_identity(number)
+        path = self._get_path(number, marker)
         if identity is None or not identity.is_alive or path.exists():
             return False  # The process has not started yet, has just exited, or already got the signal.
         path.touch(mode=0o600)
@@ -217,12 +224,15 @@ class ProcessDriver:
         try:
             ended, status = os.waitpid(pid, os.WNOHANG)
         except ChildProcessError:
-            ended, status = pid, 0  # Something else has already reaped the child, so its exit code is unknown.
+            ended = pid
+            status = 0  # Something else has already reaped the child, so its exit code is unknown.
         if not ended:
             return None
-        child, was_signalled = self._children.pop(pid), pid in self._signalled
+        child = self._children.pop(pid)
+        was_signalled = pid in self._signalled
         self._signalled.discard(pid)
-        uptime_s, code = time.monotonic() - child.started_s, os.waitstatus_to_exitcode(status)
+        uptime_s = time.monotonic() - child.started_s
+        code = os.waitstatus_to_exitcode(status)
         if (
             not code
             or was_signalled

@@ -16,7 +16,8 @@ class ScriptDriver:
     """Delegates scaling to a user-supplied command, which also decides which workers to stop."""
 
     def __init__(self, group: str, config: ScriptDriverConfig) -> None:
-        self._group, self._config = group, config
+        self._group = group
+        self._config = config
 
     @property
     def lock_name(self) -> str:

@@ -80,13 +80,13 @@ class BatchAttemptStarter:
         stop_poll_interval_s: float,
         lease_dir: FailoverLeaseDirectory | None = None,
     ) -> None:
-        self._attempts, self._store, self._stop_poll_interval_s, self._lease_dir = (
-            attempts,
-            store,
-            stop_poll_interval_s,
-            lease_dir,
-        )
-        self._system, self._submitter, self._queue = system, submitter, queue
+        self._attempts = attempts
+        self._store = store
+        self._stop_poll_interval_s = stop_poll_interval_s
+        self._lease_dir = lease_dir
+        self._system = system
+        self._submitter = submitter
+        self._queue = queue
         self._excluded_nodes = NodeExclusionList()
         self._is_recovered = False
         self._members: dict[str, tuple[JobArrayMember, ...]] = {}
@@ -105,7 +105,8 @@ class BatchAttemptStarter:
             FencedError: If another worker has become the active one.
         """
         await self.recover()
-        members, directory = self.get_members(ref), self._attempts / ref.file_name
+        members = self.get_members(ref)
+        directory = self._attempts / ref.file_name
         try:
             if not members:
                 result = self._submitter.get_deferral() or await self._submit(ref, job, metadata)
@@ -136,7 +137,8 @@ class BatchAttemptStarter:
 
     async def _submit(self, ref: AttemptRef, job: Job, metadata: str) -> SubmitOutcome:
         """Submit an attempt, excluding the nodes that lost earlier attempts of its task unless no other node fits."""
-        directory, avoided = self._attempts / ref.file_name, self._excluded_nodes.get_nodes(ref.task)
+        directory = self._attempts / ref.file_name
+        avoided = self._excluded_nodes.get_nodes(ref.task)
         await asyncio.to_thread(self.create_attempt_dir, directory, job, metadata)
         resource_options = tuple(self._system.build_resource_options(job))
         attempt = AttemptToSubmit(

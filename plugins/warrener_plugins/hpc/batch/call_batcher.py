@@ -19,7 +19,8 @@ class CallBatcher(Generic[T]):
     """
 
     def __init__(self, handle: Callable[[list[T]], Awaitable[Sequence[str | None]]], concurrency: int = 1) -> None:
-        self._handle, self._semaphore = handle, asyncio.Semaphore(concurrency)
+        self._handle = handle
+        self._semaphore = asyncio.Semaphore(concurrency)
         self._items: list[T] = []
         self._next: asyncio.Task[Sequence[str | None]] | None = None
 

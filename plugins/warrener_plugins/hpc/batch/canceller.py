@@ -33,8 +33,12 @@ class BatchJobCanceller:
     def __init__(
         self, queue: BatchQueueCache, starter: BatchAttemptStarter, poller: BatchJobPoller, timeouts: BatchSystemTimings
     ) -> None:
-        self._queue, self._starter, self._poller, self._timeouts = queue, starter, poller, timeouts
-        self._files, self._lock = CallBatcher(run_in_one_thread), asyncio.Lock()
+        self._queue = queue
+        self._starter = starter
+        self._poller = poller
+        self._timeouts = timeouts
+        self._files = CallBatcher(run_in_one_thread)
+        self._lock = asyncio.Lock()
         self._has_new_requests = False
         self._task: asyncio.Task[None] | None = None
 

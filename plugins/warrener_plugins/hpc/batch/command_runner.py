@@ -65,7 +65,8 @@ class RateLimiter:
     """Allows at most `max_calls` calls in any window of `window_s` seconds."""
 
     def __init__(self, max_calls: int, window_s: float) -> None:
-        self._max_calls, self._window_s = max_calls, window_s
+        self._max_calls = max_calls
+        self._window_s = window_s
         self._call_times_s: deque[float] = deque(maxlen=max_calls)
         self._halved_until_s = float("-inf")
         self._lock = asyncio.Lock()
@@ -104,7 +105,8 @@ class RateLimitedCommandRunner:
         queries_per_minute: int,
         updates_per_second: int,
     ) -> None:
-        self._runner, self._is_rate_limited = runner, is_rate_limited
+        self._runner = runner
+        self._is_rate_limited = is_rate_limited
         self._rates = {"query": RateLimiter(queries_per_minute, 60.0), "update": RateLimiter(updates_per_second, 1.0)}
 
     async def run(self, command: BatchSystemCommand[T]) -> T:

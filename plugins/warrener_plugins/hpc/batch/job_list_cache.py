@@ -42,7 +42,10 @@ class BatchQueueCache:
         is_open: Callable[[str], bool],
     ) -> None:
         self._is_open = is_open
-        self._system, self._runner, self._timeouts, self._on_refresh = system, runner, timeouts, on_refresh
+        self._system = system
+        self._runner = runner
+        self._timeouts = timeouts
+        self._on_refresh = on_refresh
         self._batches: Mapping[str, Mapping[int, list[BatchJobStatus]]] = {}
         """The jobs of each member, by batch name and index. A resubmitted batch has several jobs per member."""
         self._ids: dict[str, set[str]] = {}
@@ -162,8 +165,10 @@ class BatchQueueCache:
 
     async def _refresh(self) -> None:
         """Query the batch system for the status of all jobs. On failure, the previous result stays in effect."""
-        started_s, started_at = asyncio.get_running_loop().time(), time.strftime("%H:%M UTC", time.gmtime())
-        self._refresh_at_s, self._debounce_until_s = started_s + self._timeouts.queue_poll_s, float("inf")
+        started_s = asyncio.get_running_loop().time()
+        started_at = time.strftime("%H:%M UTC", time.gmtime())
+        self._refresh_at_s = started_s + self._timeouts.queue_poll_s
+        self._debounce_until_s = float("inf")
         open_ids = (batch_id for batch, ids in self._ids.items() if self._is_open(batch) for batch_id in ids)
         rows: list[BatchJobStatus] = []
         # Each cluster is queried separately, because a joint answer may silently omit one of them.
@@ -180,7 +185,9 @@ class BatchQueueCache:
         batches: defaultdict[str, defaultdict[int, list[BatchJobStatus]]] = defaultdict(lambda: defaultdict(list))
         for row in rows:
             batches[row.member.batch][row.member.index_in_batch].append(row)
-        self.error, self.polled_s, self._batches = "", started_s, batches
+        self.error = ""
+        self.polled_s = started_s
+        self._batches = batches
         self._history.clear()
         self._prune_ids()
         await self._on_refresh()

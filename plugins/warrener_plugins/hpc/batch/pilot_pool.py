@@ -99,11 +99,16 @@ class PilotPool:
     def __init__(
         self, queue: Path, attempts: Path, target: BatchTarget, config: PilotConfig, timeouts: BatchSystemTimings
     ) -> None:
-        self.queue, self._attempts, self._target = queue, attempts, target
-        self._config, self._timeouts = config, timeouts
+        self.queue = queue
+        self._attempts = attempts
+        self._target = target
+        self._config = config
+        self._timeouts = timeouts
         self.pilots: dict[str, TrackedPilot] = {}
         """The pilots that have not ended, by the name of their attempt."""
-        self._problem, self._failed_starts, self._paused_until_s = "", 0, 0.0
+        self._problem = ""
+        self._failed_starts = 0
+        self._paused_until_s = 0.0
         self._last_queued_s = 0.0
         self._series = secrets.randbelow(_MAX_NUMBER)
         """Pilots are attempts of one task until one of them works, so that they avoid the nodes where others failed."""
@@ -138,7 +143,8 @@ class PilotPool:
             size: The size of a new pilot.
             room: How many more pilots the project may have.
         """
-        now_s, usable = time.monotonic(), sum(not pilot.is_cancelled for pilot in self.pilots.values())
+        now_s = time.monotonic()
+        usable = sum(not pilot.is_cancelled for pilot in self.pilots.values())
         if now_s < self._paused_until_s or (self._failed_starts >= MAX_FAILED_STARTS and self.pilots):
             return
         wanted = count_needed_pilots(needs, size)
@@ -158,7 +164,8 @@ class PilotPool:
     async def adopt(self, handle: JobHandle) -> None:
         """Follow a pilot that this process could not submit in the same way. If that is still needed, cancel it."""
         pilot = self.pilots[handle.ref.file_name] = TrackedPilot(handle)
-        if isinstance(state := (await self._target.poll([handle], 0))[handle.ref], JobActive) and not state.job_id:
+        state = (await self._target.poll([handle], 0))[handle.ref]
+        if isinstance(state, JobActive) and not state.job_id:
             pilot.is_cancelled = True
             await self._target.kill(handle, "cancelled")
 
@@ -184,10 +191,12 @@ class PilotPool:
             if pilot.submission is None or not pilot.submission.done():
                 continue
             try:
-                if isinstance(result := pilot.submission.result(), JobHandle):
+                result = pilot.submission.result()
+                if isinstance(result, JobHandle):
                     pilot.submission = None
                     continue
-                self._problem, self._paused_until_s = result.reason, time.monotonic() + result.retry_after_s
+                self._problem = result.reason
+                self._paused_until_s = time.monotonic() + result.retry_after_s
                 self._failed_starts = 0
             except (TaskFailedError, OSError) as error:
                 is_rejected = getattr(error, "cause", None) is FailureCause.REJECTED
@@ -200,7 +209,9 @@ class PilotPool:
         if not pilot.has_run_jobs:
             usage = await asyncio.to_thread(read_usage, self._target.get_attempt_dir(pilot.handle.ref))
             if usage is not None and usage.jobs:
-                pilot.has_run_jobs, self._problem, self._failed_starts = True, "", 0
+                pilot.has_run_jobs = True
+                self._problem = ""
+                self._failed_starts = 0
                 self._series = secrets.randbelow(_MAX_NUMBER)
         if not isinstance(state, JobFinished | JobLost):
             if isinstance(state, JobActive):

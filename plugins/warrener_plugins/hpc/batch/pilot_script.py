@@ -37,7 +37,8 @@ else:
     import runner
     import system
 
-_MIN_POLL_S, _MAX_POLL_S = 0.05, 2.0
+_MIN_POLL_S = 0.05
+_MAX_POLL_S = 2.0
 _USAGE_INTERVAL_S = 10.0
 _PAUSE_S = compute_node_script.SECRETS_TIMEOUT_S
 """For how long a pilot takes no attempts after it has lost one for a reason that would also apply to the next."""
@@ -93,14 +94,16 @@ def select_next(queue: Iterable[PilotRequest], total: PilotSize, running: Iterab
 
     The first request that must wait for others to finish reserves its resources, so that small jobs cannot starve it.
     """
-    free, is_reserved = total, False
+    free = total
+    is_reserved = False
     for need in running:
         free = free.subtract(need)
     for request in queue if free.cpus else ():
         if free.covers(request.need):
             return request
         if not is_reserved and total.covers(request.need):
-            free, is_reserved = free.subtract(request.need), True
+            free = free.subtract(request.need)
+            is_reserved = True
     return None
 
 
@@ -118,7 +121,9 @@ class Pilot:
     """Runs attempts until it has been idle for `idle_s`, or is terminated. Its working directory has its own files."""
 
     def __init__(self, queue: Path, attempts: Path, size: PilotSize, idle_s: float) -> None:
-        self._queue, self._attempts, self._idle_s = queue, attempts, idle_s
+        self._queue = queue
+        self._attempts = attempts
+        self._idle_s = idle_s
         # Slurm may grant more cores than were requested, or less time.
         time_s = min(size.time_s, float(os.environ.get("SLURM_JOB_END_TIME", "inf")) - time.time())
         self._size = size._replace(cpus=int(os.environ.get("SLURM_CPUS_ON_NODE", size.cpus)), time_s=time_s)
@@ -129,7 +134,8 @@ class Pilot:
         self._requests: dict[str, PilotRequest | None] = {}
         self._running: dict[int, _RunningJob] = {}
         self._started_s = self._changed_s = self._counted_s = self._paused_until_s = time.monotonic()
-        self._job_count, self._busy_cpu_s = 0, 0.0
+        self._job_count = 0
+        self._busy_cpu_s = 0.0
 
     def run(self) -> None:
         self._write_usage()
@@ -190,7 +196,8 @@ class Pilot:
         return is_claimed
 
     def _start(self, request: PilotRequest) -> None:
-        directory, others = self._attempts / request.attempt, self._running.values()
+        directory = self._attempts / request.attempt
+        others = self._running.values()
         cores = sorted(set(range(self._size.cpus)).difference(*(job.cores for job in others)))
         gpus = sorted(set(range(self._size.gpus)).difference(*(job.gpus for job in others)))
         marker = int.from_bytes(os.urandom(7), "big")
@@ -215,7 +222,8 @@ class Pilot:
                 runner.write_atomically("runner.log", traceback.format_exc())
             finally:
                 os._exit(must_pause)
-        self._running[pid], self._changed_s = job, time.monotonic()
+        self._running[pid] = job
+        self._changed_s = time.monotonic()
 
     def _become_runner(self, job: _RunningJob) -> bool:
         """Run an attempt, and return whether the pilot is being preempted."""
@@ -239,7 +247,8 @@ class Pilot:
 
     def _restrict_to_share(self, job: _RunningJob) -> None:
         """Make this process look like a batch job that has only one attempt's resources."""
-        env, cpus = os.environ, str(len(job.cores))
+        env = os.environ
+        cpus = str(len(job.cores))
         if env.get("OMP_NUM_THREADS", "") in (env.get("SLURM_CPUS_PER_TASK"), str(self._size.cpus)):
             env["OMP_NUM_THREADS"] = cpus
         env.update(SLURM_CPUS_PER_TASK=cpus, SRUN_CPUS_PER_TASK=cpus, SLURM_CPUS_ON_NODE=cpus)

@@ -118,7 +118,8 @@ class PilotTarget(BatchTarget):
         config: PilotConfig,
     ) -> None:
         super().__init__(attempts, system, runner, timeouts, stop_poll_interval_s, lease_dir=lease_dir)
-        self._system, self._config = system, config
+        self._system = system
+        self._config = config
         self._directory = self._attempts.with_name("pilots") / (lease_dir.directory.name if lease_dir else "worker")
         self._pilot_jobs = BatchTarget(
             self._directory / "attempts", system, self._runner, timeouts, stop_poll_interval_s, lease_dir=lease_dir
@@ -126,7 +127,8 @@ class PilotTarget(BatchTarget):
         env = sorted(item for item in get_base_env(inherit_all=True).items() if not _SESSION_PATTERN.fullmatch(item[0]))
         self._digest = sha256(json.dumps([env, system.merge_options(()), config, __file__]).encode()).hexdigest()[:12]
         self._size: PilotSize | None = None
-        self._size_error, self._size_retry_s = "", 0.0
+        self._size_error = ""
+        self._size_retry_s = 0.0
         self._pools: dict[str, PilotPool] = {}
         self._tracked: dict[str, _PilotAttempt] = {}
         self._misfits: dict[AttemptRef, str] = {}
@@ -135,9 +137,13 @@ class PilotTarget(BatchTarget):
         """The tasks for which a pilot had too little time or memory. Another one would lose them in the same way."""
         self._events = AttemptStartEndMarkerWatcher(self._attempts)
         self._reported: Mapping[AttemptRef, JobStatus] = {}
-        self._setup_lock, self._read_lock = asyncio.Lock(), asyncio.Lock()
-        self._is_recovered, self._recovery_lock = False, asyncio.Lock()
-        self._changed_s, self._is_in_use, self._id = time.monotonic(), False, os.urandom(8).hex()
+        self._setup_lock = asyncio.Lock()
+        self._read_lock = asyncio.Lock()
+        self._is_recovered = False
+        self._recovery_lock = asyncio.Lock()
+        self._changed_s = time.monotonic()
+        self._is_in_use = False
+        self._id = os.urandom(8).hex()
         self._needed_s: dict[PilotPool, float] = {}
         self._manager: asyncio.Task[None] | None = None
 
@@ -158,8 +164,10 @@ class PilotTarget(BatchTarget):
             request = PilotRequest(str(pool.queue / name), compute_need(job, size), bool(job.secrets))
             await asyncio.to_thread(self._create_attempt, ref, job, metadata, request)
             self._tracked[ref.file_name] = _PilotAttempt(ref, request, pool)
-        attempt, until_s = self._tracked[ref.file_name], time.monotonic() + self._timeouts.pilot_delay_s
-        attempt.secrets, self._changed_s = job.secrets, time.monotonic()
+        attempt = self._tracked[ref.file_name]
+        until_s = time.monotonic() + self._timeouts.pilot_delay_s
+        attempt.secrets = job.secrets
+        self._changed_s = time.monotonic()
         self._keep_managing()
         # A started job should run even if this process exits now.
         while attempt.state is _QUEUED and not attempt.pool.has_answer and time.monotonic() < until_s:
@@ -169,7 +177,8 @@ class PilotTarget(BatchTarget):
 
     def _explain_misfit(self, ref: AttemptRef, job: Job, size: PilotSize) -> str:
         """Return why a job cannot run in a pilot, or an empty string if it can."""
-        need, (*_, disk_bytes, nodes, tasks) = compute_need(job, size), job.resources
+        need = compute_need(job, size)
+        (*_, disk_bytes, nodes, tasks) = job.resources
         reasons = {
             f"needs more than {size.cpus} cores": need.cpus > size.cpus,
             f"needs more than {format_binary_size(size.memory_bytes)}": need.memory_bytes > size.memory_bytes,
@@ -218,7 +227,8 @@ class PilotTarget(BatchTarget):
             for ref, request in () if self._is_recovered else await asyncio.to_thread(load):
                 if request is None or self._starter.get_members(ref):
                     continue
-                if (queue := Path(request.entry).parent).parent == self._directory / "queues":
+                queue = Path(request.entry).parent
+                if queue.parent == self._directory / "queues":
                     self._tracked[ref.file_name] = _PilotAttempt(ref, request, self._get_pool(queue.name))
             self._is_recovered = True
 
@@ -231,7 +241,8 @@ class PilotTarget(BatchTarget):
                 await asyncio.sleep(min(timeout_s, self._timeouts.file_poll_s))
                 return {job.ref: JobStatusUnknown(f"cannot read the attempts directory: {error}") for job in jobs}
             self._keep_managing()
-            states, now_s = await self._get_states(jobs), time.monotonic()
+            states = await self._get_states(jobs)
+            now_s = time.monotonic()
             has_ended = any(isinstance(state, JobFinished | JobLost) for state in states.values())
             if has_ended or states != self._reported or now_s >= until_s:
                 self._reported = states
@@ -240,13 +251,15 @@ class PilotTarget(BatchTarget):
             await asyncio.sleep(min(pause_s, self._timeouts.file_poll_s, until_s - now_s))
 
     async def _get_states(self, jobs: Collection[JobHandle]) -> Mapping[AttemptRef, JobStatus]:
-        states, ordinary = dict[AttemptRef, JobStatus](), []
+        states = dict[AttemptRef, JobStatus]()
+        ordinary = []
         waits = {pool: JobActive("queued", pool.describe_wait()) for pool in self._pools.values()}
         for job in jobs:
             if (attempt := self._tracked.get(job.ref.file_name)) is None:
                 ordinary.append(job)
                 continue
-            own, pilot = attempt.state, attempt.pool.pilots.get(attempt.pilot)
+            own = attempt.state
+            pilot = attempt.pool.pilots.get(attempt.pilot)
             is_suspended = isinstance(own, JobActive) and pilot is not None and pilot.state.phase == "suspended"
             states[job.ref] = pilot.state if pilot and is_suspended else waits[attempt.pool] if own is _QUEUED else own
         for ref, state in (await super().poll(ordinary, 0)).items() if ordinary else ():
@@ -262,7 +275,8 @@ class PilotTarget(BatchTarget):
     async def _read_changes(self) -> None:
         """Update the attempts that have new events. The others are read at intervals, as events can be lost."""
         async with self._read_lock:
-            changed, now_s = await asyncio.to_thread(self._events.poll), time.monotonic()
+            changed = await asyncio.to_thread(self._events.poll)
+            now_s = time.monotonic()
             await self._recover()
             due = [it for name, it in self._tracked.items() if name in changed or it.read_at_s <= now_s]
             await self._read(due)
@@ -278,7 +292,8 @@ class PilotTarget(BatchTarget):
             await asyncio.to_thread(read_all)
 
     def _read_attempt(self, attempt: _PilotAttempt, pilot_end: str) -> None:
-        directory, attempt.read_at_s = self.get_attempt_dir(attempt.ref), 0.0
+        directory = self.get_attempt_dir(attempt.ref)
+        attempt.read_at_s = 0.0
         files = read_status_files(directory)
         if not files.has_started:
             attempt.state = self._evaluate_unclaimed(attempt, files)
@@ -318,7 +333,8 @@ class PilotTarget(BatchTarget):
     def _evaluate_claimed(
         self, attempt: _PilotAttempt, files: AttemptStatusFiles, pilot_end: str
     ) -> JobActive | JobFinished | JobLost:
-        directory, owner = self.get_attempt_dir(attempt.ref), files.owner
+        directory = self.get_attempt_dir(attempt.ref)
+        owner = files.owner
         job_id, node = (owner.id, owner.node) if owner else (attempt.state.job_id, attempt.state.node)
         attempt.pilot = attempt.pilot or (owner.member.batch if owner else "")
         pilot_dir = self._directory / "attempts" / attempt.pilot
@@ -351,10 +367,12 @@ class PilotTarget(BatchTarget):
         if (attempt := self._tracked.get(job.ref.file_name)) is None:
             await super().kill(job, reason)
         elif not await self._starter.is_fenced():
-            if not await asyncio.to_thread(try_stop_unclaimed, directory := self.get_attempt_dir(job.ref)):
+            directory = self.get_attempt_dir(job.ref)
+            if not await asyncio.to_thread(try_stop_unclaimed, directory):
                 await asyncio.to_thread(disk.write_stop_reason, directory, reason)
             async with self._read_lock:
-                attempt.read_at_s, self._changed_s = 0.0, time.monotonic()
+                attempt.read_at_s = 0.0
+                self._changed_s = time.monotonic()
 
     async def clean_up(self, job: JobHandle) -> None:
         self._misfits.pop(job.ref, None)
@@ -403,7 +421,8 @@ class PilotTarget(BatchTarget):
         for handle in await self._pilot_jobs.list_jobs():
             with suppress(ValueError, TypeError):  # The pilot has just been removed.
                 name, size = json.loads(handle.metadata)
-                if handle.ref.file_name not in (pool := self._get_pool(name)).pilots:
+                pool = self._get_pool(name)
+                if handle.ref.file_name not in pool.pilots:
                     if not self._is_outdated(pool):
                         pool.submit(handle.ref, PilotSize(*size))
                     else:
@@ -411,7 +430,8 @@ class PilotTarget(BatchTarget):
         for pool in list(self._pools.values()):
             attempts = [it for it in self._tracked.values() if it.pool is pool]
             await self._poll_pilots(pool, attempts)
-            active, now_s = [it for it in attempts if isinstance(it.state, JobActive)], time.monotonic()
+            active = [it for it in attempts if isinstance(it.state, JobActive)]
+            now_s = time.monotonic()
             waiting = [it for it in active if it.state is _QUEUED]
             self._needed_s[pool] = now_s if active else self._needed_s.get(pool, now_s)
             if self._is_outdated(pool):
@@ -427,7 +447,8 @@ class PilotTarget(BatchTarget):
         await pool.scale_down(drain=True)
         async with self._read_lock:
             for attempt in () if pool.pilots else waiting:
-                if await asyncio.to_thread(try_block_start, directory := self.get_attempt_dir(attempt.ref)):
+                directory = self.get_attempt_dir(attempt.ref)
+                if await asyncio.to_thread(try_block_start, directory):
                     lost = JobLost("it was waiting for a pilot with the variables or settings of an earlier worker")
                     attempt.state = await asyncio.to_thread(save_verdict, directory, lost)
 
@@ -435,7 +456,8 @@ class PilotTarget(BatchTarget):
         pilots = pool.list_submitted()
         states = await self._pilot_jobs.poll([pilot.handle for pilot in pilots], 0) if pilots else {}
         for pilot in pilots:
-            if isinstance(state := states[pilot.handle.ref], JobFinished) and state.out_of_memory:
+            state = states[pilot.handle.ref]
+            if isinstance(state, JobFinished) and state.out_of_memory:
                 self._excluded_tasks += pilot.unfinished_tasks
             if end := await pool.update(pilot, state):
                 async with self._read_lock:

@@ -166,8 +166,13 @@ class BatchJobPoller:
         *,
         timeouts: BatchSystemTimings,
     ) -> None:
-        self._attempts, self._store, self._events = attempts, store, AttemptStartEndMarkerWatcher(attempts)
-        self._system, self._queue, self._starter, self._timeouts = system, queue, starter, timeouts
+        self._attempts = attempts
+        self._store = store
+        self._events = AttemptStartEndMarkerWatcher(attempts)
+        self._system = system
+        self._queue = queue
+        self._starter = starter
+        self._timeouts = timeouts
         self._by_name: dict[str, TrackedBatchAttempt] = {}
         """The tracked attempts, keyed by directory name."""
         self._tracked: dict[AttemptRef, TrackedBatchAttempt] = {}
@@ -239,7 +244,9 @@ class BatchJobPoller:
         """
         if self._last_reported is tracked_attempts and not self._has_new_states:
             return False
-        self._last_reported, self._has_new_states, is_new = tracked_attempts, False, False
+        self._last_reported = tracked_attempts
+        self._has_new_states = False
+        is_new = False
         for attempt in tracked_attempts:
             phase = attempt.state.phase if isinstance(attempt.state, JobActive) else type(attempt.state).__name__
             is_new = is_new or attempt.is_finished or phase != attempt.reported_phase
@@ -263,13 +270,15 @@ class BatchJobPoller:
             for attempt, state in (await self._evaluate(changed[first : first + _EVALUATION_BATCH_SIZE])).items():
                 if isinstance(attempt.state, JobLost):  # It was cancelled in the meantime.
                     continue
-                attempt.state, attempt.poll_number = self._add_job_identity(attempt, state), poll_count
+                attempt.state = self._add_job_identity(attempt, state)
+                attempt.poll_number = poll_count
                 if isinstance(state, JobStatusUnknown):
                     self.mark_dirty(attempt)  # Retry on the next poll.
                 elif attempt.is_finished:
                     self._unread.discard(attempt)
         if changed:
-            self._has_new_states, self.job_counts = True, self._count_jobs()
+            self.job_counts = self._count_jobs()
+            self._has_new_states = True
 
     def mark_never_started(self, attempts: Collection[TrackedBatchAttempt]) -> None:
         """Finish attempts that no job can start any more, and whose jobs have been cancelled."""
@@ -278,7 +287,8 @@ class BatchJobPoller:
                 attempt.state = self._add_job_identity(attempt, NEVER_STARTED)
                 self._unread.discard(attempt)
         if attempts:
-            self._has_new_states, self.job_counts = True, self._count_jobs()
+            self.job_counts = self._count_jobs()
+            self._has_new_states = True
 
     def _add_job_identity(self, attempt: TrackedBatchAttempt, state: JobStatus) -> JobStatus:
         """Return a status with the ID and the node of the attempt's job, as far as they are known."""
@@ -286,7 +296,8 @@ class BatchJobPoller:
             return state
         job_id = node = ""
         if attempt.status_files is not None and (owner := attempt.status_files.owner) is not None:
-            job_id, node = owner.id, owner.node
+            job_id = owner.id
+            node = owner.node
         else:
             for member in self._starter.get_members(attempt.ref):
                 rows = self._queue.get_member_statuses(member)
@@ -319,7 +330,8 @@ class BatchJobPoller:
                 # The array was submitted twice, and the batch system may requeue this copy after `owner` is deleted.
                 await asyncio.to_thread(self._store.add_recent_id, owner.member.batch, owner.batch_id)
                 self._queue.add_id(owner.member.batch, owner.batch_id)
-            attempt.status_files, attempt.events_read = status_files, event_count
+            attempt.status_files = status_files
+            attempt.events_read = event_count
             # An earlier worker process requested the stop.
             if status_files.stop_requested and attempt.stop_requested_s is None:
                 attempt.stop_requested_s = asyncio.get_running_loop().time()
@@ -470,13 +482,15 @@ class BatchJobPoller:
         The attempt keeps its status for `report_wait_s`, in case the result is late. After that, its final state is
         inferred from the batch system's records, unless those show that the job is still active.
         """
-        present, polled_s = self._get_active_status(None, has_started=status_files.has_started), self._queue.polled_s
+        present = self._get_active_status(None, has_started=status_files.has_started)
+        polled_s = self._queue.polled_s
         is_being_cancelled = attempt.stop_requested_s is not None and not status_files.has_started
         if attempt.is_starting or polled_s == float("-inf") or (is_being_cancelled and attempt.is_blocked is not False):
             return present
         # The batch system has forgotten the job, but it is still running.
         if attempt.heartbeat_mtime != status_files.heartbeat_mtime:
-            attempt.heartbeat_mtime, attempt.missing_since_s = status_files.heartbeat_mtime, None
+            attempt.heartbeat_mtime = status_files.heartbeat_mtime
+            attempt.missing_since_s = None
         if attempt.missing_since_s is None:  # The job list may be much older than the job, so its time does not count.
             attempt.missing_since_s = asyncio.get_running_loop().time()
         if rows and attempt in await asyncio.to_thread(self._find_memory_kills, [attempt]):

@@ -183,14 +183,16 @@ class SlurmBatchSystem:
     """
 
     def __init__(self, options: Sequence[str] = (), uid: int | None = None) -> None:
-        self._options, self._uid = tuple(options), os.getuid() if uid is None else uid
+        self._options = tuple(options)
+        self._uid = os.getuid() if uid is None else uid
 
     def build_resource_options(self, job: Job) -> Sequence[str]:
         """Return the options that request a job's resources and time limit.
 
         Jobs with equal options can share a batch.
         """
-        resources, options = job.resources, dict(job.options)
+        resources = job.resources
+        options = dict(job.options)
         gpu = f"gpu:{options.pop('gpu', self._get_default('gpu'))}".rstrip(":")
         lines = [f"--{name}={value}" if value else f"--{name}" for name, value in sorted(options.items())]
         # Without --nodes, Slurm could spread the tasks over any number of nodes and allocate the full memory on each.
@@ -231,7 +233,8 @@ class SlurmBatchSystem:
         """Fill in a pilot's size from the batch options, or else so that it fits any of the partition's nodes."""
         if result.code != NOT_STARTED_EXIT_CODE and not _was_received(result):
             return JobStatusUnknown(_summarize_error(result.stderr) or "timed out")
-        chosen, given_cpus = self._get_default("partition"), self._get_default("cpus-per-task")
+        chosen = self._get_default("partition")
+        given_cpus = self._get_default("cpus-per-task")
         nodes = [
             (int(cores), int(memory_mib), _parse_time_s(limit))
             for name, is_default, cores, memory_mib, limit in _NODE_TYPE_PATTERN.findall(result.stdout)
@@ -373,7 +376,8 @@ class SlurmBatchSystem:
 
     def describe_wait(self, row: BatchJobStatus) -> str:
         """Return a user-facing message that explains why a job is suspended or has not started yet."""
-        cluster, reason = get_cluster(row.batch_id), row.reason or row.native_state
+        cluster = get_cluster(row.batch_id)
+        reason = row.reason or row.native_state
         if row.phase == "suspended":
             return "suspended by Slurm"
         if row.phase == "running":
@@ -389,7 +393,9 @@ class SlurmBatchSystem:
 
 def _split_options(options: Sequence[str], *names: str) -> tuple[list[str], list[str]]:
     """Return the values of the named options, and all other arguments. `--a=1`, `--a 1`, `-a1` and `-a 1` are read."""
-    values, others, remaining = [], [], iter(options)
+    values = []
+    others = []
+    remaining = iter(options)
     for option in remaining:
         name, value = option.partition("=")[::2] if option.startswith("--") else (option[:2], option[2:])
         if name in names:
@@ -522,7 +528,9 @@ def _parse_status_result(result: HostCommandResult, *, separator: str, clusters:
     if not _STATUS_HEADER_PATTERN.search(result.stdout):
         return JobStatusUnknown(f"unexpected output: {_summarize_error(result.stdout + result.stderr) or '(empty)'}")
     intern_text = cache(str)  # Share equal strings, because the members of an array have mostly identical fields.
-    is_ambiguous, heading, end = "," in clusters or clusters == "all", "", re.escape(separator)
+    is_ambiguous = "," in clusters or clusters == "all"
+    heading = ""
+    end = re.escape(separator)
     pattern = rf"^CLUSTER: (\S+)$|^(\d+)_(\S+?){end}" + rf"(.*?){end}" * 5
     rows: dict[tuple[str, JobArrayMember], BatchJobStatus] = {}
     for match in re.finditer(pattern, result.stdout, re.MULTILINE | re.DOTALL):
@@ -537,7 +545,8 @@ def _parse_status_result(result: HostCommandResult, *, separator: str, clusters:
             state = "PREEMPTED"
         detail = f"by user {by}" if by else ("" if reason == "None" else reason)
         cause = "node_failure" if LAUNCH_FAILED_PATTERN.fullmatch(reason) else TERMINATION_CAUSE_BY_STATE.get(state, "")
-        phase, node = _get_phase(state, reason), "" if nodes == "None assigned" else nodes
+        phase = _get_phase(state, reason)
+        node = "" if nodes == "None assigned" else nodes
         name, batch_id, state, detail = map(
             intern_text, (directory.rpartition("/")[2], f"{number};{cluster}" if cluster else number, state, detail)
         )

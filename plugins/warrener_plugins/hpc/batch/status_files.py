@@ -88,7 +88,8 @@ def was_signalled(end: JobFinished) -> bool:
 
 def read_status_files(directory: Path) -> AttemptStatusFiles:
     """Read the status files in an attempt directory."""
-    owner, end = _read_owner(directory), disk.read_exit_status(directory)
+    owner = _read_owner(directory)
+    end = disk.read_exit_status(directory)
     return AttemptStatusFiles(
         end, bool(owner), _parse_owner(owner),
         os.path.lexists(directory / "secrets"), os.path.lexists(directory / "stop"),
@@ -234,7 +235,8 @@ class AttemptStartEndMarkerWatcher:
     """Detects the marker files that compute nodes create when attempts start or end. All methods block on disk I/O."""
 
     def __init__(self, attempts: Path) -> None:
-        self._attempts, self._directory = attempts, attempts.with_name("events")
+        self._attempts = attempts
+        self._directory = attempts.with_name("events")
         self._seen: frozenset[str] = frozenset()
 
     def poll(self) -> Collection[str]:
@@ -247,7 +249,8 @@ class AttemptStartEndMarkerWatcher:
         current: frozenset[str] = frozenset()
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):
             current = frozenset(os.listdir(self._directory))  # noqa: PTH208 - avoids creating a Path for each entry
-        new, self._seen = current - self._seen, current
+        new = current - self._seen
+        self._seen = current
         return {name.rpartition(".")[0] for name in new}
 
     def has_seen(self, name: str, event: str) -> bool:

@@ -112,7 +112,10 @@ class JobArraySubmitter:
         timeouts: BatchSystemTimings,
         get_job_counts: Callable[[], BatchJobCounts],
     ) -> None:
-        self._store, self._system, self._runner, self._timeouts = store, system, runner, timeouts
+        self._store = store
+        self._system = system
+        self._runner = runner
+        self._timeouts = timeouts
         self._get_job_counts = get_job_counts
         self._pending: dict[_RequestKey, _PendingJobArray] = {}
         self._task: asyncio.Task[None] | None = None
@@ -191,7 +194,8 @@ class JobArraySubmitter:
         return max(self._timeouts.batch_window_s, share * self._timeouts.max_batch_window_s)
 
     async def _submit_pending(self, key: _RequestKey, pending: _PendingJobArray) -> None:
-        entries, others = pending.attempts[: self._max_batch_size], []
+        entries = pending.attempts[: self._max_batch_size]
+        others = []
         if 1 < len({attempt.job_name for attempt, _ in entries}) <= _MAX_SEPARATE_NAMES:
             job_name = entries[0][0].job_name
             others = [entry for entry in entries if entry[0].job_name != job_name]
@@ -214,7 +218,8 @@ class JobArraySubmitter:
             self._max_batch_size = max(1, len(entries) // 2)
             if len(entries) > 1:
                 requeued = self._pending.setdefault(key, pending)
-                requeued.attempts[:0], requeued.since_s = entries, float("-inf")
+                requeued.attempts[:0] = entries
+                requeued.since_s = float("-inf")
                 return
             result = BatchSubmitDeferred(result.reason)
         if isinstance(result, BatchSubmitDeferred):
@@ -234,7 +239,8 @@ class JobArraySubmitter:
         if result is self._deferral:
             return
         self._backoff_s = min(_MAX_BACKOFF_S, max(self._timeouts.resubmit_delay_s, 2 * self._backoff_s))
-        self._deferral, self._backoff_until_s = result, asyncio.get_running_loop().time() + self._backoff_s
+        self._deferral = result
+        self._backoff_until_s = asyncio.get_running_loop().time() + self._backoff_s
         self._resume_below = self._get_job_counts().total * 9 // 10
 
     async def _submit_batch(self, attempts: Sequence[AttemptToSubmit]) -> SubmitOutcome | BatchSubmitTooLarge:
@@ -286,7 +292,9 @@ class JobArraySubmitter:
         The array is found through a job that has started, or by its name. It counts as absent once two successful
         queries in a row do not list it.
         """
-        clean_polls, name, clusters = 0, batch.name, self._system.get_clusters(batch.resource_options)
+        clean_polls = 0
+        name = batch.name
+        clusters = self._system.get_clusters(batch.resource_options)
         while clean_polls < _REQUIRED_CLEAN_POLLS:
             await asyncio.sleep(self._timeouts.confirm_poll_s)
             if accepted := await self._find_started(name):

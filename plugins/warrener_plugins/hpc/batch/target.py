@@ -74,7 +74,8 @@ class BatchTarget:
         lease_dir: FailoverLeaseDirectory | None = None,
     ) -> None:
         """Create the target. A shorter `stop_poll_interval_s` stops jobs sooner but adds load on the file server."""
-        self._attempts, self._timeouts = attempts.absolute(), timeouts
+        self._attempts = attempts.absolute()
+        self._timeouts = timeouts
         self._store = JobArrayFileStore(self._attempts.with_name("batches"))
         runner = self._runner = RateLimitedCommandRunner(
             runner,
@@ -121,8 +122,10 @@ class BatchTarget:
             return postpone_for_disk_space(error)
 
     async def _submit(self, ref: AttemptRef, job: Job, metadata: str) -> JobHandle | JobPostponed:
-        attempt, result = self._poller.get_or_track(ref), None
-        attempt.secrets, attempt.is_starting = job.secrets, True
+        attempt = self._poller.get_or_track(ref)
+        result = None
+        attempt.secrets = job.secrets
+        attempt.is_starting = True
         try:
             result = await self._starter.start(ref, job, metadata)
         finally:
@@ -134,7 +137,8 @@ class BatchTarget:
         return result
 
     async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
-        loop, tracked = asyncio.get_running_loop(), [self._poller.get_or_track(job.ref) for job in jobs]
+        loop = asyncio.get_running_loop()
+        tracked = [self._poller.get_or_track(job.ref) for job in jobs]
         until_s = loop.time() + timeout_s
         while True:
             error = await self._poller.poll(tracked)

@@ -116,14 +116,16 @@ class RemoteHelperArchive(NamedTuple):
 @cache
 def build_helper_archive() -> RemoteHelperArchive:
     """Build the tar archive of the Python modules that the helper process on an SSH host needs."""
-    buffer, modules = io.BytesIO(), {}
+    buffer = io.BytesIO()
+    modules = {}
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for package, patterns in _SHIPPED_MODULES.items():
             root = _find_package_dir(package)
             for path in sorted(path for pattern in patterns for path in root.glob(pattern)):
                 data = path.read_bytes()
                 entry = tarfile.TarInfo(str(path.relative_to(root.parent)))
-                entry.size, entry.mode = len(data), 0o600
+                entry.size = len(data)
+                entry.mode = 0o600
                 tar.addfile(entry, io.BytesIO(data))
                 modules[entry.name] = sha256(data).hexdigest()
     return RemoteHelperArchive(gzip.compress(buffer.getvalue(), 4), sha256(buffer.getvalue()).hexdigest()[:32], modules)

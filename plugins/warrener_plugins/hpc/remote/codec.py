@@ -43,7 +43,8 @@ _PARTS = {"before": BeforeCommand, "after": AfterCommand, "checkpoint": Checkpoi
 
 def encode_frame(payload: object) -> bytes:
     """Encode JSON-compatible data, which may also contain `bytes`, as a frame with its length prefix."""
-    key, attachments = os.urandom(8).hex(), list[bytes]()
+    key = os.urandom(8).hex()
+    attachments = list[bytes]()
 
     def attach(value: object) -> dict[str, int]:
         attachments.append(require_bytes(value))
@@ -57,7 +58,8 @@ def encode_frame(payload: object) -> bytes:
 
 def encode_message(message: Mapping[str, Any]) -> Iterator[bytes]:
     """Yield the frames of a message, which has an `id`. Raise `OSError` if it is too long."""
-    if len(frame := encode_frame(message)) <= MAX_FRAME_BYTES:
+    frame = encode_frame(message)
+    if len(frame) <= MAX_FRAME_BYTES:
         yield frame
         return
     if len(frame) > MAX_MESSAGE_BYTES:
@@ -81,12 +83,14 @@ def assemble_message(frame: dict[str, Any], parts: dict[int, bytearray]) -> Any:
 def decode_frame(frame: bytes) -> Any:
     """Decode a frame without its length prefix. Raises `ValueError` or `TypeError` if it is malformed."""
     stream = io.BytesIO(frame)
-    text, key = stream.readline(), stream.readline().decode().strip()
+    text = stream.readline()
+    key = stream.readline().decode().strip()
 
     def restore(value: dict[str, Any]) -> object:
         if key not in value:
             return value
-        if len(data := stream.read(value[key])) != value[key]:
+        data = stream.read(value[key])
+        if len(data) != value[key]:
             raise ValueError("the frame is shorter than its binary values")
         return data
 

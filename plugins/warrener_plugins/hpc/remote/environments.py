@@ -19,9 +19,11 @@ class RemoteEnvironmentAgents:
     """Opens agents on one shared channel, because hosts limit their sessions. The channel is closed while unused."""
 
     def __init__(self, connect: ChannelFactory) -> None:
-        self._connect, self._connecting = connect, asyncio.Lock()
+        self._connect = connect
+        self._connecting = asyncio.Lock()
         self._channel: RemoteHelperRpcChannel | None = None
-        self._sessions, self._users = count(), 0
+        self._sessions = count()
+        self._users = 0
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[AgentCall]:

@@ -61,7 +61,8 @@ async def call_with_retry(
     rng: Random | None = None,
 ) -> Any:
     """Call a method of a helper until that responds. Meanwhile, `report_wait` is told why it does not."""
-    backoff, reasons = Backoff(rng), set[str]()
+    backoff = Backoff(rng)
+    reasons = set[str]()
     while True:
         try:
             result = await call(method, **params)
@@ -89,7 +90,9 @@ class RemoteHelperRpcChannel:
     """
 
     def __init__(self, reader: asyncio.StreamReader, writer: StreamWriterLike, close: Callable[[], object]) -> None:
-        self._reader, self._writer, self._close = reader, writer, close
+        self._reader = reader
+        self._writer = writer
+        self._close = close
         self._request_ids = itertools.count()
         self._pending: dict[int, asyncio.Future[Mapping[str, Any]]] = {}
         self._parts: dict[int, bytearray] = {}
@@ -120,7 +123,8 @@ class RemoteHelperRpcChannel:
         except Exception as error:
             raise RpcChannelClosedError(f"cannot start Python 3.11 or newer; {remedy}") from error
         if status != "ready":
-            old, reason = status.removeprefix("unsupported-python "), status.removeprefix("error ")
+            old = status.removeprefix("unsupported-python ")
+            reason = status.removeprefix("error ")
             raise UnavailableError(
                 f"Python 3.11 or newer is required on the remote host, but it has {old[:20]}; {remedy}"
                 if old != status

@@ -129,16 +129,22 @@ class _HelperLogForwarder:
     """Writes a helper's error output to this process's log. The host is not trusted, so the rate is limited."""
 
     def __init__(self, host: str) -> None:
-        self._host, self._minute, self._count = host, 0.0, 0
+        self._host = host
+        self._minute = 0.0
+        self._count = 0
 
     def forward(self, line: str) -> None:
         try:
             fields = dict(json.loads(line))
-            level, event = logging.getLevelNamesMapping()[str(fields.pop("level")).upper()], str(fields.pop("event"))
+            level = logging.getLevelNamesMapping()[str(fields.pop("level")).upper()]
+            event = str(fields.pop("event"))
         except (ValueError, TypeError, KeyError, RecursionError):
-            level, event, fields = logging.INFO, "error output on an SSH host", {"line": line}
+            level = logging.INFO
+            event = "error output on an SSH host"
+            fields = {"line": line}
         minute = time.monotonic() // 60
-        self._minute, self._count = minute, self._count + 1 if minute == self._minute else 1
+        self._count = self._count + 1 if minute == self._minute else 1
+        self._minute = minute
         if self._count <= _MAX_LOG_LINES_PER_MINUTE:
             event = "".join(filter(str.isprintable, event))
             log.log(max(level, logging.DEBUG), event, remote_host=self._host, details=fields)

@@ -50,10 +50,16 @@ from warrener_plugins.hpc.remote.store_server import CHUNK_BYTES, PartialContent
 T = TypeVar("T")
 _Count = Annotated[int, Field(ge=0, lt=2**63)]
 _Status = tuple[_Count, _Count, Annotated[int, Field(gt=-(2**63), lt=2**63)]]
-_BOOL, _OFFSET, _BYTES = TypeAdapter(bool), TypeAdapter[int | None](_Count | None), TypeAdapter[bytes](StrictBytes)
-_NAMES, _CONTENTS, _ANYTHING = TypeAdapter(list[str]), TypeAdapter(list[StoredContent]), TypeAdapter[Any](Any)
+_BOOL = TypeAdapter(bool)
+_OFFSET = TypeAdapter[int | None](_Count | None)
+_BYTES = TypeAdapter[bytes](StrictBytes)
+_NAMES = TypeAdapter(list[str])
+_CONTENTS = TypeAdapter(list[StoredContent])
+_ANYTHING = TypeAdapter[Any](Any)
 _BATCH = TypeAdapter[list[bytes | tuple[int, int, int] | None]](list[StrictBytes | _Status | None])
-_SURVEY, _CLEANUP, _DIGESTS = TypeAdapter(SiteSurvey), TypeAdapter(SiteCleanupResult), TypeAdapter(dict[str, str])
+_SURVEY = TypeAdapter(SiteSurvey)
+_CLEANUP = TypeAdapter(SiteCleanupResult)
+_DIGESTS = TypeAdapter(dict[str, str])
 
 _MAX_BATCH_KEYS = 2_000
 _MAX_CONCURRENT_CHUNKS = 2
@@ -62,7 +68,8 @@ _MAX_TRANSFER_ROUNDS = 3
 """How often a large transfer begins. A part that an earlier process has left may be damaged, or may be purged."""
 _MAX_EAGER_BYTES = 256 * 1024
 """A job's smallest outputs are downloaded at once, up to this total, so that summaries and logs are at hand."""
-_MAX_PATH_CHARS, _MAX_TAIL_CHARS = 4_096, 64 * 1024
+_MAX_PATH_CHARS = 4_096
+_MAX_TAIL_CHARS = 64 * 1024
 _RECONNECT_DELAY_S = 1.0
 """How long after a failed login all jobs get the same error, instead of thousands each trying to log in again."""
 _CHECK_TIMEOUT_S = 25.0
@@ -90,7 +97,9 @@ class SshContentStore:
     """Implements `ContentStore` for a directory behind SSH."""
 
     def __init__(self, connection: StoreConnection, project: str, name: str) -> None:
-        self._connection, self._project, self.name = connection, project, name
+        self._connection = connection
+        self._project = project
+        self.name = name
 
     async def find_missing(self, keys: Collection[str]) -> set[str]:
         return {*keys} & {*await self._call(_NAMES, "find_missing", keys=[*keys])}
@@ -120,13 +129,15 @@ class SshContentStore:
                         raise DigestMismatchError(f"{files[key].name} changed while it was uploaded")
 
     async def _upload(self, key: str, file: BufferedReader, on_progress: ProgressReporter) -> bool:
-        stats, report_position = os.fstat(file.fileno()), _track_position(on_progress)
+        stats = os.fstat(file.fileno())
+        report_position = _track_position(on_progress)
         for _ in range(_MAX_TRANSFER_ROUNDS):
             if (at := await self._call(_OFFSET, "begin_upload", key=key, size_bytes=stats.st_size)) is None:
                 report_position(stats.st_size)
                 return True
             await run_in_thread(_verify, key, file)
-            is_resumed, previous = at > 0, -1
+            is_resumed = at > 0
+            previous = -1
             while previous < at < stats.st_size:
                 async with self._connection.chunk_semaphore:
                     data = await run_in_thread(os.pread, file.fileno(), CHUNK_BYTES, at)
@@ -139,7 +150,8 @@ class SshContentStore:
         return False
 
     async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
-        pending, missing = [*dict.fromkeys(keys)], set[str]()
+        pending = [*dict.fromkeys(keys)]
+        missing = set[str]()
         while pending:
             items = await self.get_batch(pending[:_MAX_BATCH_KEYS], into)
             del pending[: len(items)]
@@ -172,7 +184,8 @@ class SshContentStore:
             )
 
     async def _download(self, key: str, status: _Status, into: DirectoryStore, on_progress: ProgressReporter) -> bool:
-        (size_bytes, mode, mtime_ns), report_position = status, _track_position(on_progress)
+        (size_bytes, mode, mtime_ns) = status
+        report_position = _track_position(on_progress)
         lock = self._connection.transfer_locks.setdefault((str(into.root), key), asyncio.Lock())
         has_waited = lock.locked()
         async with lock:
@@ -180,7 +193,8 @@ class SshContentStore:
                 return True
             part = await run_in_thread(PartialContent, into, key)
             for _ in range(_MAX_TRANSFER_ROUNDS):
-                previous, at = -1, await run_in_thread(part.get_size, size_bytes)
+                previous = -1
+                at = await run_in_thread(part.get_size, size_bytes)
                 while previous < at < size_bytes:
                     async with self._connection.chunk_semaphore:
                         data = await self._call(_BYTES, "read_chunk", key=key, at=at)
@@ -202,7 +216,8 @@ def _verify(key: str, file: BufferedReader) -> None:
 
 def _read_batches(files: Mapping[str, Path], large: list[str]) -> Iterator[dict[str, bytes]]:
     """Yield the contents of the small files by key, and append the keys of the others to `large`."""
-    batch, size_bytes = dict[str, bytes](), 0
+    batch = dict[str, bytes]()
+    size_bytes = 0
     for key, path in files.items():
         with open_regular_file(path) as file:
             if os.fstat(file.fileno()).st_size > CHUNK_BYTES:
@@ -212,7 +227,8 @@ def _read_batches(files: Mapping[str, Path], large: list[str]) -> Iterator[dict[
             batch[key] = file.read(CHUNK_BYTES + 1)
         if (size_bytes := size_bytes + len(batch[key])) >= CHUNK_BYTES or len(batch) == _MAX_BATCH_KEYS:
             yield batch
-            batch, size_bytes = {}, 0
+            batch = {}
+            size_bytes = 0
     yield batch
 
 
@@ -247,8 +263,13 @@ class SshJobHost:
         self, call: Callable[..., Awaitable[Any]], site: SiteLayout, name: str, *, store_name: str,
         own_site: SiteLayout, roots: Sequence[str] | None, owner: str = "",
     ) -> None:  # fmt: skip
-        self.site, self.name, self._connection = site, name, StoreConnection(call)
-        self._store_name, self._own_site, self._roots, self._owner = store_name, own_site, roots, owner
+        self.site = site
+        self.name = name
+        self._connection = StoreConnection(call)
+        self._store_name = store_name
+        self._own_site = own_site
+        self._roots = roots
+        self._owner = owner
 
     def get_store(self, project: str) -> SshContentStore:
         return SshContentStore(self._connection, project, self._store_name)
@@ -304,7 +325,8 @@ class SshJobHost:
             collected = await run_in_thread(CollectedOutputs.from_json, fields)
         entries = [Entry(*entry[:8]) for entry in collected.entries]
         sizes = {entry.key: entry.size_bytes for entry in entries if entry.kind == "file"}
-        keys, local = sorted(sizes, key=sizes.__getitem__)[:_MAX_BATCH_KEYS], open_store(self._own_site, project)
+        keys = sorted(sizes, key=sizes.__getitem__)[:_MAX_BATCH_KEYS]
+        local = open_store(self._own_site, project)
         if count := len([*takewhile(_MAX_EAGER_BYTES.__ge__, accumulate(map(sizes.__getitem__, keys)))]):
             with suppress(OSError):  # They are on the host in any case.
                 await self.get_store(project).get_batch(keys[:count], local)
@@ -341,7 +363,8 @@ class SshOtherSites(OtherSites):
         return await asyncio.gather(*map(self._check_site, self._sites))
 
     async def _check_site(self, name: str) -> DoctorFinding:
-        subject, remedy = f"site {name}", "see WARRENER_OTHER_SITES in docs/operating/sites.md"
+        subject = f"site {name}"
+        remedy = "see WARRENER_OTHER_SITES in docs/operating/sites.md"
         try:
             found = str(await asyncio.wait_for(self._sites[name].call_once("get_site_dir_id"), _CHECK_TIMEOUT_S))
         except (WarrenerError, OSError) as error:
@@ -361,7 +384,9 @@ class _SiteStore(SshContentStore):
 
     def __init__(self, connection: StoreConnection, project: str, site: RunSite, origin: str) -> None:
         super().__init__(connection, project, f"site:{site.name}")
-        self._site, self._origin, self._is_checked = site, origin, False
+        self._site = site
+        self._origin = origin
+        self._is_checked = False
 
     async def get(self, keys: Collection[str], into: DirectoryStore, on_progress: ProgressReporter) -> set[str]:
         if self._origin:
@@ -398,7 +423,8 @@ class _SiteClient:
         )
         self._channel: RemoteHelperRpcChannel | None = None
         self._connect_lock = asyncio.Lock()
-        self._last_error, self._retry_at_s = "", 0.0
+        self._last_error = ""
+        self._retry_at_s = 0.0
 
     async def _call(self, method: str, *, timeout_s: float | None, **params: Any) -> Any:
         """Wait for the site. Raise `TaskFailedError` once it has been unreachable for `timeout_s`."""
@@ -434,6 +460,7 @@ class _SiteClient:
             try:
                 self._channel = await self._connect()
             except UnavailableError as error:
-                self._last_error, self._retry_at_s = str(error), time.monotonic() + _RECONNECT_DELAY_S
+                self._last_error = str(error)
+                self._retry_at_s = time.monotonic() + _RECONNECT_DELAY_S
                 raise
             return self._channel

@@ -41,7 +41,8 @@ class PartialContent:
     """A large content that a store is receiving. All methods block on disk I/O, and may raise `OSError`."""
 
     def __init__(self, store: DirectoryStore, key: str) -> None:
-        self._store, self._key = store, key
+        self._store = store
+        self._key = key
         self._path = store.get_incoming_path(f"{store.get_path(key).name}.part")
 
     def get_size(self, total_bytes: int) -> int:
@@ -136,7 +137,9 @@ class StoreRpcHandler:
         """Return an item for each of the first few keys: a small content, the status of a large one, or None."""
 
         def get() -> list[Any]:
-            store, items, size_bytes = open_store(self._site, project), list[Any](), 0
+            store = open_store(self._site, project)
+            items = list[Any]()
+            size_bytes = 0
             for key in keys:
                 items.append(None)
                 with suppress(FileNotFoundError), store.open(key) as descriptor:
@@ -144,7 +147,8 @@ class StoreRpcHandler:
                     if stats.st_size > CHUNK_BYTES:
                         items[-1] = stats.st_size, stats.st_mode, stats.st_mtime_ns
                     else:
-                        items[-1], size_bytes = b"".join(read_chunks(descriptor)), size_bytes + stats.st_size
+                        items[-1] = b"".join(read_chunks(descriptor))
+                        size_bytes = size_bytes + stats.st_size
                 if size_bytes >= CHUNK_BYTES:
                     break
             return items

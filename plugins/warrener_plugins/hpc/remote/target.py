@@ -62,7 +62,8 @@ class RemoteTarget:
     """
 
     def __init__(self, connect: ChannelFactory, rng: Random) -> None:
-        self._connect, self._rng = connect, rng
+        self._connect = connect
+        self._rng = rng
         self._channel: RemoteHelperRpcChannel | None = None
         self._connect_lock = asyncio.Lock()
         self._with_secrets: dict[AttemptRef, dict[str, Any]] = {}
@@ -198,7 +199,9 @@ class RemoteOutputReader:
     def __init__(
         self, call: Callable[..., Coroutine[Any, Any, Any]], ref: AttemptRef, loop: asyncio.AbstractEventLoop
     ) -> None:
-        self._call, self._ref, self._loop = call, ref, loop
+        self._call = call
+        self._ref = ref
+        self._loop = loop
         self._position: list[Any] | None = None
 
     def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:

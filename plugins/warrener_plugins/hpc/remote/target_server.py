@@ -56,7 +56,8 @@ _JOB_SCRIPTS = (FORK_SERVER_SCRIPT, *NODE_SCRIPTS)
 
 def main(options: dict[str, Any]) -> None:
     """Serve requests on the standard streams. `options` specifies the directory and, optionally, the batch system."""
-    root, timeouts = Path(options["root"]), BatchSystemTimings(**options["timeouts"])
+    root = Path(options["root"])
+    timeouts = BatchSystemTimings(**options["timeouts"])
     lease_dir = FailoverLeaseDirectory(root / "failover" / options["worker"], options["orphan_after_s"])
     target: LocalTarget | BatchTarget
     if options["batch_system"]:
@@ -85,7 +86,8 @@ class _TargetRpcHandler(StoreRpcHandler):
 
     def __init__(self, root: Path, target: LocalTarget | BatchTarget, lease_dir: FailoverLeaseDirectory) -> None:
         super().__init__(SiteLayout("remote", root))
-        self._target, self._lease_dir = target, lease_dir
+        self._target = target
+        self._lease_dir = lease_dir
         self._digests = DigestCache(self._site.digests_dir)
         self._removal_pool = ThreadPoolExecutor(2)
         self._scripts = {path: path.read_bytes() for path in _JOB_SCRIPTS}
@@ -116,7 +118,8 @@ class _TargetRpcHandler(StoreRpcHandler):
 
     async def offer_job(self, job: dict[str, Any]) -> list[str]:
         """Return the command with which another SSH session runs a job, with the login environment of this one."""
-        pipe, env = Path(job["input_list"]).with_name("job"), get_base_env(inherit_all=True) | job["env"]
+        pipe = Path(job["input_list"]).with_name("job")
+        env = get_base_env(inherit_all=True) | job["env"]
         offer_through_pipe(pipe, json.dumps(job | {"env": env}).encode())
         script = f"import sys; sys.path[:0] = sys.argv[2:]; import {__name__} as it; it.run_offered_job(sys.argv[1])"
         libraries = f"LD_LIBRARY_PATH={os.environ.get('LD_LIBRARY_PATH', '')}"  # Python may come from a module.
@@ -179,7 +182,8 @@ class _TargetRpcHandler(StoreRpcHandler):
         def match() -> list[str]:
             access = self._get_access(roots)
             access.resolve(pattern.partition("*")[0].rpartition("/")[0] or "/")  # Do not reveal what exists there.
-            for path in (paths := match_source_paths(Path("/"), pattern)):
+            paths = match_source_paths(Path("/"), pattern)
+            for path in paths:
                 access.resolve(path)
             return paths
 
@@ -195,7 +199,8 @@ class _TargetRpcHandler(StoreRpcHandler):
 
     async def add_host_files(self, project: str, entries: list[Any]) -> None:
         def add() -> None:
-            store, files = open_store(self._site, project), [*map(Entry._make, entries)]
+            store = open_store(self._site, project)
+            files = [*map(Entry._make, entries)]
             for entry in files:
                 with suppress(FileNotFoundError), store.open(entry.key):
                     continue

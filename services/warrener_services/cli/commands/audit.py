@@ -36,7 +36,8 @@ def audit(
     as_json: JsonOption = False,
 ) -> None:
     """Show who changed what, or tried to, newest first."""
-    begin, end = parse_past_time("--since", since), parse_past_time("--until", until)
+    begin = parse_past_time("--since", since)
+    end = parse_past_time("--until", until)
     with open_client() as client:
         found = client.list_audit_events(
             project=project, user=user, search=search, rejected_only=rejected,

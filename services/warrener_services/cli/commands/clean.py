@@ -59,7 +59,8 @@ def clean(
             print_json(done)
         elif _print_result(done, "Deleted" if yes and not dry_run else "Would delete") and not (dry_run or yes):
             typer.confirm("Delete these permanently?", abort=True)
-            _print_result(done := request(dry_run=False), "Deleted", has_table=False)
+            done = request(dry_run=False)
+            _print_result(done, "Deleted", has_table=False)
     if done.errors:
         raise typer.Exit(1)
 
@@ -132,7 +133,8 @@ def _print_result(done: CleanupView, verb: str, *, has_table: bool = True) -> bo
     rows = [(i.kind, f"{i.count:,}", format_size(i.size_bytes), format_one_line(i.place)) for i in done.items]
     if rows and has_table:
         print_table(("WHAT", "COUNT", "SIZE", "WHERE"), rows, right=("COUNT", "SIZE"))
-    size, has_items = format_size(sum(item.size_bytes for item in done.items)), bool(rows or done.cache_entries)
+    size = format_size(sum(item.size_bytes for item in done.items))
+    has_items = bool(rows or done.cache_entries)
     summary = f"{verb} {size} and {done.cache_entries:,} cached results." if has_items else "Nothing to delete."
     print_line(f"{summary} Runs that keep their files: {done.kept_runs:,}.")
     for problem in (*done.warnings, *done.errors):

@@ -109,7 +109,8 @@ def _explain_setting(settings: Settings, name: str, *, as_json: bool) -> None:
 
     if name not in get_descriptions():
         raise InvalidRequestError(f"there is no setting {name!r}{suggest_name(name, get_descriptions())}")
-    value, default = format_value(name, getattr(settings, name)), format_default(name)
+    value = format_value(name, getattr(settings, name))
+    default = format_default(name)
     source = _get_setting_source(settings, name, load_configuration())
     presets = {preset: changes[name] for preset, changes in PRESETS.items() if name in changes}
     if as_json:

@@ -136,7 +136,8 @@ def announce(
 
 def _format_lineage_tree(view: DatasetDetailView, *, upstream: bool) -> Iterator[str]:
     """Yield one line per version in a lineage tree. A version that appears twice is expanded only once."""
-    stack, seen = [(0, view.lineage[0])], set[int]()
+    stack = [(0, view.lineage[0])]
+    seen = set[int]()
     while stack:
         depth, item = stack.pop()
         arrow = ("← " if upstream else "→ ") * bool(depth)

@@ -67,7 +67,8 @@ def deploy(
 
     workflows = _read_with_code(files, code_dir, env)
     definitions = {file: workflow.definition for file, workflow in workflows.items()}
-    problems, found = list[str](), {}
+    problems = list[str]()
+    found = {}
     with open_client(next(iter(definitions.values())).definition.get("directory")) as client:
         upload = partial(client.upload_workflow, param_sets=ANY_PARAMS, project=project, on_progress=print_stderr)
         for file, loaded in workflows.items():
@@ -145,7 +146,9 @@ def _read_definitions(files: Sequence[str], attachments: SubmissionCodeAndValues
     from warrener.workflows.planning.definition import WorkflowDefinition
     from warrener_services.cli.input_parsing import read_definition
 
-    definitions, problems, first = {}, list[str](), dict[str, str]()
+    definitions = {}
+    problems = list[str]()
+    first = dict[str, str]()
     check = WorkflowDefinition.find_static_problems
     for file in dict.fromkeys(files):
         with _collect_problems(problems):

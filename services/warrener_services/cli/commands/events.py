@@ -28,7 +28,8 @@ _EPILOG = """
 
 The last example wakes the tasks that have awaits: {event: paid, key: order-7}.
 """
-_MAX_BATCH_EVENTS, _MAX_BATCH_CHARS = 500, 100_000
+_MAX_BATCH_EVENTS = 500
+_MAX_BATCH_CHARS = 100_000
 _MAX_LINE_BYTES = 1024 * 1024
 _GROUP_EPILOG = """
 [bold]Examples[/bold]
@@ -79,7 +80,8 @@ def ingest(
     from warrener.messages.base import split_into_batches
 
     lines = filter(None, events or _read_stdin_lines())
-    stored, option = 0, f" --project {project}" if project else ""
+    stored = 0
+    option = f" --project {project}" if project else ""
     try:
         with open_client() as client:
             for batch in split_into_batches(lines, len, max_items=_MAX_BATCH_EVENTS, max_size=_MAX_BATCH_CHARS):

@@ -56,7 +56,8 @@ def login(
     from warrener.config.config_file import get_user_config_path, load_configuration
 
     select_profile(profile)
-    configuration, address = load_configuration(), _find_gateway(gateway)
+    configuration = load_configuration()
+    address = _find_gateway(gateway)
     if not gateway and any(map(configuration.is_untrusted, ("gateway", "listen"))):
         raise InvalidSettingsError(  # A cloned project could otherwise collect what the user pastes.
             "only this project's warrener.toml names the gateway. If you trust that server, run: "
@@ -146,7 +147,8 @@ def _read_token() -> StoredCredential:
     from warrener.client.credentials import StoredCredential
 
     text = typer.prompt("API token", hide_input=True, err=True) if sys.stdin.isatty() else sys.stdin.readline()
-    if not re.fullmatch(r"[!-~]+", token := text.strip()):
+    token = text.strip()
+    if not re.fullmatch(r"[!-~]+", token):
         raise InvalidRequestError("expected an API token on the first line of standard input, and nothing else")
     return StoredCredential(token, is_single_sign_on=False)
 

@@ -230,7 +230,8 @@ def set_object(
     from warrener_services.cli.input_parsing import parse_pairs
 
     _, kind, name = parse_reference("apply", text)
-    values, fields = values or [], dict[str, "Json"]()
+    values = values or []
+    fields = dict[str, "Json"]()
     if kind.name == "secret":
         fields["value"] = _read_secret(name, has_arguments=bool(values))
     elif not values and (kind.shorthand or kind.is_singleton):

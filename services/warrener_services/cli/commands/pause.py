@@ -78,7 +78,8 @@ def pause(
     """Pause a run, a schedule, a worker or another object."""
     from warrener_services.cli.formatting.objects import format_drain_period
 
-    reference, now = parse_reference("pause", text), datetime.now().astimezone()
+    reference = parse_reference("pause", text)
+    now = datetime.now().astimezone()
     if (start or until) and "ends_at" not in reference.request_fields:
         timed = (kind.name for kind in list_kinds("pause") if "ends_at" in reference._replace(kind=kind).request_fields)
         raise InvalidRequestError(f"--from and --until work only for the kinds {', '.join(timed)}")
@@ -90,7 +91,8 @@ def pause(
         done = client.pause(text, reason=reason, project=project, begins_at=begins_at, ends_at=ends_at)
         if wait:
             _wait_until_drained(client, reference.name, host=reference.kind.name == "host")
-    name, option = _format_object(reference, done), f" --project {project}" if project else ""
+    name = _format_object(reference, done)
+    option = f" --project {project}" if project else ""
     period = format_drain_period(done) if start or until else ""
     effect = "Nothing is running there." if wait else reference.kind.pause_effect
     message = f"{name} is paused{period}. {effect}\nTo resume it: warrener resume {name}{option}"

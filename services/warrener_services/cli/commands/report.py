@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from warrener.client.sync_client import Client
     from warrener_services.gateway.web.report import ReportedFailure
 
-_MAX_FAILURES, _MAX_LOGS = 20, 5
+_MAX_FAILURES = 20
+_MAX_LOGS = 5
 """The number of failed tasks in a report, and the number of those whose logs are included."""
 _MAX_SEARCHED_GROUPS = 5
 """The number of groups of a large run in which to look for tasks with earlier failures."""

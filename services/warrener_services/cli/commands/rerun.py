@@ -143,7 +143,8 @@ def _read_for_runs(
         edited = read_workflow(file, code_dir, env, pairs, None, is_sweep=True, checks_inputs=False)
     elif code_dir or env:
         raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
-    (path, name), edits = split_workflow_name(file), {}
+    (path, name) = split_workflow_name(file)
+    edits = {}
     with open_client() as client:
         for run in runs:
             current = _get_latest_run(client, run)
@@ -201,7 +202,8 @@ def _send_concurrently(
     """
     from concurrent.futures import ThreadPoolExecutor
 
-    accepted, problems = [], []
+    accepted = []
+    problems = []
     with open_client() as client:
         pool = ThreadPoolExecutor(_MAX_CONCURRENT_COMMANDS)
         try:

@@ -124,7 +124,8 @@ def run(
         raise typer.Exit(_run_in_process(file, param or [], params))
     # The server starts while this process loads the workflow. Importing a Python file can change the environment, and a
     # dry run would then replace that server.
-    if (path := Path(file)).is_file() and not (dry_run and path.suffix == ".py"):
+    path = Path(file)
+    if path.is_file() and not (dry_run and path.suffix == ".py"):
         directory = path.absolute().parent
         ctx.with_resource(start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run))
     with pause_collection():
@@ -160,7 +161,8 @@ def run(
         from warrener.local.run_progress import ProgressPrinter
         from warrener.local.runner import start_detached
 
-        on_progress, link_stream = None if quiet else ProgressPrinter(), None if quiet or as_json else sys.stderr
+        on_progress = None if quiet else ProgressPrinter()
+        link_stream = None if quiet or as_json else sys.stderr
         started = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
         print_submitted_run(started.id, started.key, is_new=started.is_new, as_json=as_json)
         return
@@ -197,7 +199,8 @@ def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> in
     path, name = split_workflow_name(file)
     if path.suffix != PYTHON_SUFFIX:
         raise InvalidRequestError(f"--in-process needs a Python workflow, but {file} is not one")
-    builder = DefinitionBuilder(workflow := find_python_workflow(path, name))
+    workflow = find_python_workflow(path, name)
+    builder = DefinitionBuilder(workflow)
     arguments = builder.to_arguments(read_params(builder.declare_params(), pairs, params_file))
     try:
         value = run_in_process(workflow, (), arguments)

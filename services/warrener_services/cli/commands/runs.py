@@ -128,7 +128,8 @@ def list_runs(
     from warrener_services.cli.formatting.monitoring import print_failed_runs
 
     states = validate_states([*(state or []), *["failed"] * failed], [*RunState])
-    begin, end = parse_past_time("--since", since), parse_past_time("--until", until)
+    begin = parse_past_time("--since", since)
+    end = parse_past_time("--until", until)
     if begin and end and begin >= end:
         raise InvalidRequestError(f"--since {since} is not earlier than --until {until}")
     only_failed = {*states} == {RunState.FAILED}

@@ -97,7 +97,8 @@ def down() -> None:
     from warrener.config.config_file import load_configuration
 
     own = find_state_dir(load_configuration())
-    state, server = own or states.get_default_state_dir(), None
+    state = own or states.get_default_state_dir()
+    server = None
     if record := states.read_record(state):
         with states.hold_start_lock(state):
             if (server := states.connect_to_server(state)) and not states.stop_server(*server, "detached"):

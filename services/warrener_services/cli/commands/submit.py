@@ -260,7 +260,8 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
         if pairs:
             definition.resolve_params(read_params(definition.params, pairs, None))
         return [definition]
-    definitions, problems = [], list[str]()
+    definitions = []
+    problems = list[str]()
     for workflow in find_python_workflows(*split_workflow_name(file)):
         try:
             with redirect_stdout(sys.stderr):

@@ -121,7 +121,8 @@ def _load_target_settings(name: str | None, profile: str | None) -> Settings:
     settings = read_settings(Settings)
     if "://" in (name or "") or (name in ("slurm", "kubernetes") and not settings.target_name):
         return apply_target_flags(settings, name)
-    if name not in (None, own := settings.target_name or LOCAL_TARGET):
+    own = settings.target_name or LOCAL_TARGET
+    if name not in (None, own):
         raise InvalidRequestError(
             f"the current settings are for the target {own}, not {format_name(name or '')}; run this on the "
             "host of that target's worker, with its WARRENER_TARGET_NAME and WARRENER_TARGET"

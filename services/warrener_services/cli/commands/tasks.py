@@ -278,7 +278,8 @@ def defer() -> None:
 
     The task stays open until an external system completes it with the token.
     """
-    token, output = os.environ.get("WARRENER_DEFER_TOKEN"), os.environ.get("WARRENER_OUTPUT")
+    token = os.environ.get("WARRENER_DEFER_TOKEN")
+    output = os.environ.get("WARRENER_OUTPUT")
     if not token or not output:
         raise InvalidRequestError(
             "this command works only inside the job of a task that has defer: true or defer: {timeout: 1d}"

@@ -64,7 +64,8 @@ def ui(
     with Client(build_gateway_address(settings, session=session)) as client:
         try:
             path = _find_page(client, *names) if names else "/"
-            _print_link(login := client.create_login_url(path))
+            login = client.create_login_url(path)
+            _print_link(login)
         except GatewayNotRunningError:
             if is_missing:
                 raise NotFoundError(_NO_STATE) from None

@@ -85,7 +85,8 @@ def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
     Example: warrener workers show job-node1
     """
     with open_client() as client:
-        worker, members = _find_worker(client.list_workers(), name), client.list_members()
+        worker = _find_worker(client.list_workers(), name)
+        members = client.list_members()
     if as_json:
         print_json(worker)
         return
@@ -273,7 +274,8 @@ def _watch_as_table(client: Client) -> None:
     with Live(console=create_console(), auto_refresh=False, screen=False) as live:
         while True:
             try:
-                found, members = client.list_workers(), client.list_members()
+                found = client.list_workers()
+                members = client.list_members()
             except GatewayUnavailableError:
                 live.update(Text("the gateway is unavailable; retrying", style="yellow"), refresh=True)
             else:

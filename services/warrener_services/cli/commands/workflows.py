@@ -194,7 +194,8 @@ _PREVIEW_EPILOG = """
 
 The exit code is 2 if the schedule is invalid.
 """
-_DEFAULT_PREVIEW_COUNT, _MAX_PREVIEW_COUNT = 10, 1_000_000
+_DEFAULT_PREVIEW_COUNT = 10
+_MAX_PREVIEW_COUNT = 1_000_000
 
 
 @schedules.command(epilog=_PREVIEW_EPILOG)

@@ -37,7 +37,8 @@ async def check_gateway(settings: Settings) -> list[DoctorFinding]:
     if not settings.gateway and (record := read_record(settings.state)) is not None and record.mode == "embedded":
         return [skipped(_GATEWAY_SUBJECT, "commands start this project's server and its workers on demand")]
     try:
-        address, workers = build_gateway_address(settings), None
+        address = build_gateway_address(settings)
+        workers = None
         async with AsyncClient(address) as client:
             health = await client.get_health()
             if health.store and (address.token or address.socket):  # A worker's host has no token.
@@ -153,7 +154,8 @@ async def check_public_url(settings: Settings) -> list[DoctorFinding]:
 
 async def _check_login(base_url: str) -> list[DoctorFinding]:
     """Start to log in as a browser would. No credentials are sent, because the address may be a stranger's."""
-    url, headers = f"{base_url}/login", {"Accept": "text/html", "Sec-Fetch-Mode": "navigate"}
+    url = f"{base_url}/login"
+    headers = {"Accept": "text/html", "Sec-Fetch-Mode": "navigate"}
     async with create_http_client(create_https_context(), _UI_TIMEOUT_S) as client:
         client.headers.update(headers)
         try:
@@ -170,7 +172,8 @@ async def _check_login(base_url: str) -> list[DoctorFinding]:
 
 async def _check_single_sign_on(client: httpx.AsyncClient, url: str) -> DoctorFinding:
     """Check that the gateway redirects to its identity provider, which it does only after contacting it."""
-    subject, remedy = "single sign-on", f"open {url} in a browser, or read the gateway's log, to see the reason"
+    subject = "single sign-on"
+    remedy = f"open {url} in a browser, or read the gateway's log, to see the reason"
     try:
         response = await client.get(url)
     except httpx.HTTPError as error:

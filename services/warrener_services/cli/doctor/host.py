@@ -66,7 +66,8 @@ async def check_secrets(settings: Settings) -> list[DoctorFinding]:
 
 async def check_stage_roots(settings: Settings) -> list[DoctorFinding]:
     """Check the directories in which workflows may have their inputs and results."""
-    subject, access = "workflow files", LocalAccess.from_settings(settings)
+    subject = "workflow files"
+    access = LocalAccess.from_settings(settings)
     try:
         access.validate_roots()
     except InvalidSettingsError as error:
@@ -236,7 +237,8 @@ def _evaluate_keys(directory: Path) -> Iterator[DoctorFinding]:
             f"there is no {directory} yet; `warrener admin keys {directory}` creates the keys for a new installation",
         )
         return
-    roles, problems = [], []
+    roles = []
+    problems = []
     for role, read in readers.items():
         try:
             read(directory)
@@ -341,7 +343,8 @@ class _MeasurementTimeoutError(Exception):
 
 def _format_disk_usage(root: Path, directory: str, noun: str) -> str:
     """Describe the disk usage of a directory, giving a lower bound if measuring takes more than two seconds."""
-    deadline_s, usage = time.monotonic() + _MEASURE_TIMEOUT_S, DiskUsage()
+    deadline_s = time.monotonic() + _MEASURE_TIMEOUT_S
+    usage = DiskUsage()
 
     def step() -> None:
         if time.monotonic() > deadline_s:

@@ -99,7 +99,8 @@ async def run_test_job(target: Target, job: Job, timeout_s: float, on_wait: Call
     starting = asyncio.create_task(_start_test_job(target, started, job))
     try:
         async with asyncio.timeout(timeout_s):
-            if isinstance(result := await asyncio.shield(starting), JobPostponed):
+            result = await asyncio.shield(starting)
+            if isinstance(result, JobPostponed):
                 return warning(_TEST_JOB_SUBJECT, result.reason, "try again later")
             end = await _wait_for_test_job(target, started, on_wait)
             return await _evaluate_test_job(target, started, end, time.monotonic() - began_s)
@@ -132,7 +133,8 @@ async def _wait_for_test_job(
     last_reason = ""
     while not isinstance(state := (await target.poll([started], 2.0))[started.ref], JobFinished | JobLost):
         if state.reason and state.reason != last_reason:
-            on_wait(last_reason := state.reason)
+            last_reason = state.reason
+            on_wait(last_reason)
     return state
 
 
@@ -217,7 +219,8 @@ async def _check_against_targets_file(
     provider: TargetProvider, job_timeout_s: float | None
 ) -> AsyncIterator[DoctorFinding]:
     settings = provider.settings
-    name, targets_config = settings.target_name or LOCAL_TARGET, EMPTY_TARGETS_CONFIG
+    name = settings.target_name or LOCAL_TARGET
+    targets_config = EMPTY_TARGETS_CONFIG
     try:
         targets_config = await _fetch_targets_config(settings)
     except WarrenerError as error:
@@ -250,7 +253,8 @@ async def _check_against_targets_file(
 
 def _evaluate_target_type(provider: TargetProvider, name: str, target: TargetSpec) -> Iterator[DoctorFinding]:
     """Yield a fault for each part of a target's definition that this worker cannot honour, such as batch options."""
-    if target.type not in (None, own_type := provider.settings.target_address.type):
+    own_type = provider.settings.target_address.type
+    if target.type not in (None, own_type):
         message = f"the type of {name} is {target.type}, but this worker's target has the type {own_type}"
         yield fault("targets file", message, "correct WARRENER_TARGET or the file")
     if not provider.supports_batch_options and (

@@ -11,7 +11,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-ROOT_SYMBOL, TASK_SYMBOL = "○", "●"
+ROOT_SYMBOL = "○"
+TASK_SYMBOL = "●"
 _CORNERS = {
     # The keys say whether a line continues up, down, left and right.
     (True, True, True, True): "┼",
@@ -59,7 +60,8 @@ def draw_graph(
         if len(columns) + len({*successors[name]} - {*columns}) > max_columns:
             yield TOO_WIDE
             return
-        before, columns[column] = [*columns], None
+        before = [*columns]
+        columns[column] = None
         leads_to = {_assign_column(item, columns, column) for item in successors[name]}
         if leads_to - {column}:
             yield GraphDrawingLine(_draw_connector(before, columns, column, leads_to))
@@ -115,7 +117,8 @@ def _assign_column(name: str, columns: list[str | None], near: int = 0) -> int:
 
 
 def _draw_connector(before: Sequence[str | None], after: Sequence[str | None], column: int, leads_to: set[int]) -> str:
-    first, last = min(leads_to | {column}), max(leads_to | {column})
+    first = min(leads_to | {column})
+    last = max(leads_to | {column})
     line = ""
     for n, item in enumerate(after):
         if n == column or n in leads_to:

@@ -62,9 +62,12 @@ from warrener_services.cli.formatting.terminal import (
 from warrener_services.cli.latest_link import set_link
 from warrener_services.cli.local_settings import read_settings
 
-EXIT_RUN_FAILED, EXIT_INTERRUPTED = 1, 130
+EXIT_RUN_FAILED = 1
+EXIT_INTERRUPTED = 130
 """The exit codes for a run that did not succeed, and for a command that was interrupted with Ctrl-C."""
-_MAX_ROWS, _BAR_WIDTH, _MAX_NAME_CHARS = 30, 20, 30
+_MAX_ROWS = 30
+_BAR_WIDTH = 20
+_MAX_NAME_CHARS = 30
 _MAX_REASONS = 2
 _MAX_LISTED = 10
 """The number of published files, and of task outputs, that a summary lists."""
@@ -154,8 +157,10 @@ class _LiveRunView:
     """The live table of a run. It is redrawn between updates too, so that elapsed times keep advancing."""
 
     def __init__(self, hint: str) -> None:
-        self._hint, self._console = hint, create_console()
-        self._progress, self._problem = RunProgress(), ""
+        self._hint = hint
+        self._console = create_console()
+        self._progress = RunProgress()
+        self._problem = ""
         self._live: Live | None = None
 
     @_defer_interrupts()
@@ -182,7 +187,8 @@ class _LiveRunView:
             live.stop()
 
     def _render(self) -> RenderableType:
-        progress, run = self._progress, self._progress.run
+        progress = self._progress
+        run = self._progress.run
         reasons = [f"{name or 'The run'}: {reason}" for name, reason in progress.waits.items()][:_MAX_REASONS]
         footer = [Text(shorten_reason(text), style="yellow") for text in (*reasons, self._problem) if text]
         footer.append(Text(self._hint, style="dim", no_wrap=True))
@@ -264,7 +270,9 @@ def print_summary(
         retry_hint: Says how to continue after a failure. The default suggests `warrener rerun`.
         ui_hint: Says how to see the run in a browser, if the link that was printed earlier stops working.
     """
-    run, failure, directory = summary.run, summary.failure, _get_run_directory(client, summary.run, state_dir)
+    run = summary.run
+    failure = summary.failure
+    directory = _get_run_directory(client, summary.run, state_dir)
     shown_path = _link_latest(client, run, directory.path)
     if as_json:
         failed = failure and {"run": failure.run, "task": failure.task.name, "log_tail": failure.log_tail}
@@ -313,12 +321,14 @@ def _format_retry_hint(run: RunDetailView) -> str:
 def _print_run_directory(run: RunDetailView, directory: RunDirectoryView) -> None:
     if directory.path:
         print_line(f"Run directory: {_shorten_path(Path(directory.path))}")
-    if (remote := directory.remote).count:
+    remote = directory.remote
+    if remote.count:
         print_line(
             f"Left on the target ({format_size(remote.size_bytes)}): {_format_paths(remote.paths, remote.count)}"
         )
         print_line(f"To get a file: warrener runs download {run.id} PATH, or add it to `publish`")
-    if (lost := directory.lost).count:
+    lost = directory.lost
+    if lost.count:
         print_line(f"No longer stored: {_format_paths(lost.paths, lost.count)}")
         print_line("To create a file again, add it to `publish`, or run with --force")
 
@@ -371,7 +381,8 @@ def format_return_value(value: object) -> dict[str, str]:
 
 def _format_outputs(client: Client, run: RunDetailView) -> dict[str, str]:
     """Format the outputs of the last tasks that returned something of their own."""
-    outputs, found = _get_outputs(client, run), {}
+    outputs = _get_outputs(client, run)
+    found = {}
     for task in list_top_level_tasks(run):
         output = outputs.get(task.name)
         parts = output if task.items is not None and isinstance(output, list) else [output]

@@ -48,7 +48,8 @@ def print_logs(
     as_json: bool,
 ) -> None:
     """Print an attempt's stdout, stderr or both. With `follow`, continue until it can produce no more output."""
-    run, is_empty = _pin_run(client, run), True
+    run = _pin_run(client, run)
+    is_empty = True
     read = partial(client.get_log_page, run, task, wait_s=LONG_POLL_S if follow else 0)
     page = read(attempt=attempt)
     while True:
@@ -86,4 +87,5 @@ def print_full_log(
         for chunk in page.chunks:
             if chunk.stream in streams:
                 _write_chunk(chunk, as_json=as_json)
-        attempt, start = page.attempt, page.next
+        attempt = page.attempt
+        start = page.next

@@ -43,7 +43,8 @@ def print_failed_runs(runs: Sequence[RunView]) -> None:
     if not any(columns["LOGICAL DATE"]):
         del columns["LOGICAL DATE"]
     errors = [_format_error(run) for run in runs]
-    lines, width = _format_columns(columns | {"ERROR": errors}), create_console().width
+    lines = _format_columns(columns | {"ERROR": errors})
+    width = create_console().width
     if max(map(cell_len, lines)) > width:
         heading, *rows = _format_columns(columns, names=("WORKFLOW", "FAILED TASK"))
         lines = [heading]

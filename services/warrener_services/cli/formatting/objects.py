@@ -272,7 +272,8 @@ def _format_fields(fields: Mapping[str, object]) -> str:
 def _format_class_cells(fields: TaskClassSpec, max_priority: int) -> tuple[str, ...]:
     from warrener.scheduling.retries import format_duration
 
-    reserve, allow = fields.reserve, fields.allow
+    reserve = fields.reserve
+    allow = fields.allow
     slots = [] if reserve is None else [f"{number} {task_queue}" for task_queue, number in reserve.slots.items()]
     return (
         "" if fields.priority is None else str(fields.priority),

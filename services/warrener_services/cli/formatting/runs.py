@@ -58,7 +58,8 @@ def format_attempt_progress(progress: ProgressSnapshot, *, running: bool = True)
 
 def format_usage(used: ResourceUsage) -> str:
     """Format an attempt's resource usage, such as `1.2 GiB of 4 GiB memory, 3.4 s of CPU time, read 1.0 GB`."""
-    requested, parts = used.requested, []
+    requested = used.requested
+    parts = []
     if used.memory_bytes is not None:
         of = "" if requested.memory_bytes is None else f" of {format_binary_size(requested.memory_bytes)}"
         parts.append(f"{format_binary_size(used.memory_bytes)}{of} memory")
@@ -240,7 +241,8 @@ def format_task_note(task: TaskView) -> str:
     is_plain = task.state == TaskState.SUCCEEDED and not (task.cache_hit or task.has_note)
     # In a first run, every task would report a miss, which looks like a problem and explains nothing.
     if task.cache_miss not in (None, NO_RESULT_REASON) and (is_plain or not note):
-        note, is_plain = f"cache miss: {task.cache_miss}", False
+        note = f"cache miss: {task.cache_miss}"
+        is_plain = False
     return "" if is_plain or note == task.state else format_failure_line(note, get_max_width(_MAX_MESSAGE_CHARS))
 
 
@@ -349,7 +351,8 @@ def _format_table(output: Json) -> str:
 
 def _format_time_taken(task: TaskDetailView) -> str:
     """Format the time since a task's start. If its job ran for much less, as a suspended one does, add that."""
-    took, run_s = format_elapsed(task.started_at, task.finished_at), task.usage and task.usage.run_s
+    took = format_elapsed(task.started_at, task.finished_at)
+    run_s = task.usage and task.usage.run_s
     if run_s and task.started_at and task.finished_at:
         idle_s = (task.finished_at - task.started_at).total_seconds() - run_s
         took += f", of which it ran {format_duration(run_s)}" if idle_s > max(5, run_s / 10) else ""

@@ -165,7 +165,8 @@ class HostUpdate:
         wanted = layout.build_pool_units(join)
         for name in sorted(set(list_pool_units()) - {unit.name for unit in wanted}):
             if self.record(f"unit/{name}", "deleted", [f"its jobs are killed; its files stay in {layout.STATE_DIR}"]):
-                if (file := layout.SYSTEMD_DIR / f"{name}.service").exists():
+                file = layout.SYSTEMD_DIR / f"{name}.service"
+                if file.exists():
                     run("systemctl", "disable", "--now", name)
                     run("systemctl", "kill", "--signal=KILL", name, accepted=(0, 1))
                     file.unlink()
@@ -179,7 +180,8 @@ class HostUpdate:
             raise InvalidRequestError(
                 f"this host is the server, which `hosts` calls `server`; this join file is for {join.host}"
             )
-        address = (server := urlsplit(join.gateway).hostname or ""), layout.BROKER_TLS_PORT
+        server = urlsplit(join.gateway).hostname or ""
+        address = server, layout.BROKER_TLS_PORT
         try:
             with socket.create_connection(address, timeout=20) as connection:
                 ssl.create_default_context().wrap_socket(connection, server_hostname=server).close()
@@ -263,7 +265,9 @@ def _get_permissions(file: HostFile) -> tuple[int, int]:
 def _compare_file(path: Path, file: HostFile) -> list[str]:
     """Return lines that describe how a file must change. They contain nothing of a private file."""
     try:
-        text, found, permissions = path.read_text(errors="replace"), path.stat(), _get_permissions(file)
+        text = path.read_text(errors="replace")
+        found = path.stat()
+        permissions = _get_permissions(file)
     except (FileNotFoundError, KeyError):
         return [f"{path} is new"]
     if text == file.text:

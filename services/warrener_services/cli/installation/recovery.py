@@ -103,7 +103,8 @@ def restore_server(backup: VerifiedBackup) -> int:
     because the database has them with all later changes. A pool that cannot start, such as one whose data directories
     have not been mounted yet, causes only a warning.
     """
-    source, update = backup.directory / SERVER_DIR, HostUpdate()
+    source = backup.directory / SERVER_DIR
+    update = HostUpdate()
     with lock_host(SERVER_PACKAGES):
         applied = source / layout.APPLIED_FILE.name
         inputs = json.loads((source / "inputs.json").read_text())
@@ -116,9 +117,8 @@ def restore_server(backup: VerifiedBackup) -> int:
         run("systemctl", "stop", "warrener-pool-*", *(f"warrener-{name}.*" for name in layout.SERVICES))
         for archive in sorted(source.rglob("*.tar")):
             state = layout.STATE_DIR / archive.relative_to(source).with_suffix("")
-            update.create_user(
-                user := layout.SERVICE_USER if archive.parent == source else f"warrener-{state.name}", state
-            )
+            user = layout.SERVICE_USER if archive.parent == source else f"warrener-{state.name}"
+            update.create_user(user, state)
             with archive.open("rb") as file:
                 run("tar", "--extract", "--preserve-permissions", "-C", state, user=user, stdin=file)
         create_database()

@@ -114,7 +114,9 @@ def apply_to_host(
 def apply_pool_change(pool: str, new_user: str | None) -> list[ObjectChange]:
     """Update the broker, the workers and the join files after a pool has been rotated or revoked."""
     with lock_host(SERVER_PACKAGES):
-        update_server(update := HostUpdate(), installation := load_installation(read_applied_file()))
+        update = HostUpdate()
+        installation = load_installation(read_applied_file())
+        update_server(update, installation)
     if new_user and not (pool in installation.pools and installation.pools[pool].hosts):
         url = installation.get_broker_url(new_user, is_local=False)
         update.record(f"pool/{pool}", "changed", [f"start its workers with WARRENER_BROKER={url}"])
@@ -128,7 +130,9 @@ def read_applied_file(path: Path = layout.APPLIED_FILE) -> Mapping[str, Json]:
 
 def load_installation(file: Mapping[str, Json], keys_dir: Path = layout.KEYS_DIR) -> Installation:
     """Validate the host's part of a file, and read the files that it names. Missing keys are generated, not stored."""
-    server, inputs, problems = _parse(ServerDefinition, file["server"], "server"), {}, []
+    server = _parse(ServerDefinition, file["server"], "server")
+    inputs = {}
+    problems = []
     for location, path in layout.list_input_files(server).items():
         try:
             inputs[path] = Path(path).read_text()
@@ -167,7 +171,8 @@ def load_installation(file: Mapping[str, Json], keys_dir: Path = layout.KEYS_DIR
 
 def _check_certificate_name(installation: Installation) -> None:
     """Reject a certificate for other names than the server's, which no user or worker host would accept."""
-    tls, host = installation.server.tls, urlsplit(installation.server.url).hostname or ""
+    tls = installation.server.tls
+    host = urlsplit(installation.server.url).hostname or ""
     with suppress(x509.ExtensionNotFound, ValueError):  # OpenSSL may still accept such a certificate.
         certificate = x509.load_pem_x509_certificate(installation.inputs[tls.certificate].encode() if tls else b"")
         extension = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
@@ -257,14 +262,16 @@ def update_services(
         wait_for(["warrener-gateway"], lambda _: _is_gateway_ready(installation))
         apply_objects()
         if (current := _read_pool_users(installation)) != pool_users:
-            _update_broker_users(update, installation, pool_users := current)
+            pool_users = current
+            _update_broker_users(update, installation, pool_users)
     # A host that has lost its last pool keeps a join file, with which it stops its workers.
     hosts = {host for pool in installation.pools.values() for host in pool.hosts} - {SERVER_HOST}
     for host in sorted(hosts | {path.stem for path in layout.HOSTS_DIR.glob("*.yaml")}):
         text = json.dumps(
             {"join": layout.build_join(installation, host, pool_users).model_dump()}, indent=2, sort_keys=True
         )
-        hint = f"next, run: ssh root@{host} warrener admin apply - < {(path := layout.HOSTS_DIR / f'{host}.yaml')}"
+        path = layout.HOSTS_DIR / f"{host}.yaml"
+        hint = f"next, run: ssh root@{host} warrener admin apply - < {path}"
         update.update_files({path: HostFile(text, "root")}, hint)
     return layout.build_join(installation, SERVER_HOST, pool_users)
 
@@ -308,7 +315,8 @@ def _update_broker_users(update: HostUpdate, installation: Installation, pool_us
         found = set()  # In a dry run, the broker may not have been started yet.
     retired = sorted(name for name in found - wanted.keys() if name == "guest" or parse_pool_user(name))
     lines = [f"+ {name}" for name in sorted(wanted.keys() - found)] + [f"- {name}" for name in retired]
-    stamp, digest = layout.UNITS_DIR / "rabbitmq-server/imported", compute_digest(users)
+    stamp = layout.UNITS_DIR / "rabbitmq-server/imported"
+    digest = compute_digest(users)
     if (lines or not stamp.exists() or stamp.read_text() != digest) and update.record("broker/users", "changed", lines):
         _import_definitions(build_installation_definitions(layout.VHOST, users))
         for name in retired:

@@ -195,9 +195,11 @@ def list_input_files(server: ServerDefinition) -> dict[tuple[str, ...], str]:
 
 def build_server_units(installation: Installation) -> tuple[Unit, list[Unit], dict[Path, HostFile]]:
     """Return the broker's unit, the server's other units except those of pools, and the files that need no restart."""
-    server, url = installation.server, urlsplit(installation.server.url)
+    server = installation.server
+    url = urlsplit(installation.server.url)
     tls = {name: installation.inputs[path] for name, path in server.tls or ()}
-    proxy_dir, broker_dir = UNITS_DIR / "nginx", UNITS_DIR / "rabbitmq-server"
+    proxy_dir = UNITS_DIR / "nginx"
+    broker_dir = UNITS_DIR / "rabbitmq-server"
     proxy = _NGINX.format(url=url, port=url.port or 443, tls=proxy_dir, gateway=GATEWAY_URL)
     broker = _RABBITMQ.format(address=_BROKER_ADDRESS, port=BROKER_TLS_PORT, tls=broker_dir)
     broker_files = {
@@ -293,12 +295,14 @@ def _build_control_settings(server: ServerDefinition, *, has_mail: bool) -> dict
 
 
 def _build_control_unit(installation: Installation, name: str) -> Unit:
-    settings, options = _build_control_settings(installation.server, has_mail=name == "gossip"), ["NoNewPrivileges=yes"]
+    settings = _build_control_settings(installation.server, has_mail=name == "gossip")
+    options = ["NoNewPrivileges=yes"]
     secrets = {key: installation.inputs[path] for key, path in settings.items() if key.endswith(_COPIED_SETTINGS)}
     secrets["broker_file"] = installation.get_broker_url(f"warrener-{name}")
     settings["store"] = _STORE_URL.format(user=SERVICE_USER)
     if name == "gateway":
-        settings["listen"], secrets["token_file"] = GATEWAY_URL, installation.token
+        settings["listen"] = GATEWAY_URL
+        secrets["token_file"] = installation.token
         options.append(_BIND_CAPABILITY)
     keys = {key: text for key, text in installation.keys.items() if key != PASSWORDS_KEY}
     return _build_service_unit(name, name, settings, secrets, keys, state_dir=STATE_DIR / "services", options=options)

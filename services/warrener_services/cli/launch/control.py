@@ -49,7 +49,8 @@ _BUSY_POLL_S = 30.0
 """How often a server checks whether its detached runs have finished, in addition to when a run changes."""
 _LOCK_POLL_S = 0.5
 """A server must notice that its state directory was replaced before a new server has started there."""
-_ENV_POLLS, _ENV_POLL_S = 250, 0.02
+_ENV_POLLS = 250
+_ENV_POLL_S = 0.02
 _INTERRUPTED_RUNS = "unfinished runs were interrupted; see `warrener runs`, and repeat their commands to resume them"
 
 UnfinishedCheck = Callable[[Collection[str] | None], Awaitable[bool]]
@@ -63,7 +64,9 @@ class ControlServer:
     """
 
     def __init__(self, claim: ServerClaim, state: Path) -> None:
-        self._claim, self._state, self._is_up = claim, state, claim.record.mode == "up"
+        self._claim = claim
+        self._state = state
+        self._is_up = claim.record.mode == "up"
         self._clients: dict[ControlConnection, int] = {}
         """The slots that each client needs, which is 0 if it needs no scheduler."""
         self._waiting: list[ControlConnection] = []
@@ -74,7 +77,8 @@ class ControlServer:
         self._detached_runs: set[str] = set()
         self._installation = list_installation_times()
         self._waits_for_all_runs = self._is_outdated = self._is_serving = self._is_stopping = self.has_scheduler = False
-        self._changed, self._last_used_s = asyncio.Event(), time.monotonic()
+        self._changed = asyncio.Event()
+        self._last_used_s = time.monotonic()
         self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self._env_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self._client_envs: dict[ControlConnection, dict[str | None, dict[str, str]]] = {}
@@ -99,7 +103,8 @@ class ControlServer:
             raise ConflictError(
                 "no scheduler is running, so the request was not processed; start `warrener up`, and try again"
             )
-        self._actions.add(can_answer := asyncio.Event())
+        can_answer = asyncio.Event()
+        self._actions.add(can_answer)
         self._changed.set()
         try:
             if not self._is_stopping:
@@ -189,7 +194,8 @@ class ControlServer:
             for action in self._actions:
                 action.set()
             await self._reply_and_wait(greeting, _BUSY_POLL_S)
-        self._detached_runs, self._waits_for_all_runs = set(), False
+        self._detached_runs = set()
+        self._waits_for_all_runs = False
 
     def notify_run_change(self) -> None:
         """Make `wait_until_done` check whether the runs that need the scheduler have finished."""
@@ -218,7 +224,9 @@ class ControlServer:
             client.send(stays=True)
         for client in self._leaving:
             client.socket.close()
-        self._waiting, self._stop_requests, self._leaving = [], {}, []
+        self._waiting = []
+        self._stop_requests = {}
+        self._leaving = []
         await wait_for_event(self._changed, timeout_s)
 
     def _watch_lock(self, has_stopped: threading.Event) -> None:
@@ -264,7 +272,8 @@ class ControlServer:
 
         async def reply(client: ControlConnection, request: dict[str, Any]) -> None:
             try:
-                values, slots = request["target"], request["slots"]
+                values = request["target"]
+                slots = request["slots"]
                 name = await workers.add(values, slots) if slots else workers.get_name(values)
             except Exception as error:  # noqa: BLE001 - a broken plug-in must not stop the server
                 client.send(error=str(error) if isinstance(error, WarrenerError) else describe_error(error))

@@ -36,7 +36,8 @@ def adjust_reserve(state: Path) -> int:
     """
     free_bytes = 0
     with suppress(OSError), os.fdopen(os.open(state / RESERVE_FILE, _OPEN_FLAGS, 0o600), "wb") as file:
-        free_bytes, size_bytes = shutil.disk_usage(state).free, os.fstat(file.fileno()).st_size
+        free_bytes = shutil.disk_usage(state).free
+        size_bytes = os.fstat(file.fileno()).st_size
         if free_bytes < MIN_FREE_BYTES:
             file.truncate(max(0, size_bytes - _STEP_BYTES))
         elif size_bytes < RESERVE_BYTES and free_bytes > 2 * RESERVE_BYTES:

@@ -29,7 +29,8 @@ def main(state: str, project: str, lock_fd: str, listener_fd: str) -> NoReturn:
     if record is None:
         sys.exit(f"{state} was removed while the server was starting")
     claim = ServerClaim(int(lock_fd), socket.socket(fileno=int(listener_fd)), record)
-    control, exit_code = ControlServer(claim, Path(state)), 1
+    control = ControlServer(claim, Path(state))
+    exit_code = 1
     try:
         from warrener_services.cli.launch.up import run_embedded
 

@@ -100,7 +100,8 @@ def apply_worker_name(settings: Settings, *, is_own: bool) -> Settings:
         is_own: Whether the target is meant for such a server even if none has registered it yet.
     """
     name = _get_worker_name(settings) if is_own else None
-    if (directory := settings.state / TARGETS_DIR).is_dir():
+    directory = settings.state / TARGETS_DIR
+    if directory.is_dir():
         with suppress(OSError, ValueError, KeyError):
             name = json.loads((directory / f"{get_target_name(settings)}.json").read_bytes())["worker"]
     return settings if name is None else settings.model_copy(update={"worker": name})
@@ -131,13 +132,16 @@ class TargetWorkers:
 
     def __init__(self, settings: Settings, store: Store, local_settings: Settings) -> None:
         self._local_settings = local_settings
-        self._settings, self._store, self._directory = settings, store, settings.state / TARGETS_DIR
+        self._settings = settings
+        self._store = store
+        self._directory = settings.state / TARGETS_DIR
         self.names = {path.stem for path in self._directory.glob("*.json")}
         self._running: dict[str, _RunningTarget] = {}
         self._wanted: set[str] = set()
         self._unregistered: dict[str, Mapping[str, Any]] = {}
         """The settings of the targets that dry runs have asked for."""
-        self._changed, self._lock = asyncio.Event(), asyncio.Lock()
+        self._changed = asyncio.Event()
+        self._lock = asyncio.Lock()
         self._has_new_idle_target = asyncio.Event()
 
     def notify_change(self) -> None:
@@ -241,7 +245,8 @@ class TargetWorkers:
             check: Whether to check the target and start its workers now. Unfinished runs need the server even if their
                 target is down, so a failure is then only logged.
         """
-        name, values = self._settings.default_target, self._settings.dump_target_settings()
+        name = self._settings.default_target
+        values = self._settings.dump_target_settings()
         if name is None:
             return
         may_have_jobs = (self._directory / f"{name}.busy").exists()
@@ -264,7 +269,8 @@ class TargetWorkers:
         try:
             await self._start_needed_workers()
         finally:
-            self._running, self._wanted = {}, set()
+            self._running = {}
+            self._wanted = set()
             self._has_new_idle_target.set()
 
     async def _start_needed_workers(self) -> None:
@@ -285,7 +291,8 @@ class TargetWorkers:
 
     def _find_unserved_calls(self, tx: Transaction) -> dict[str, list[TaskRow]]:
         """Return some ready tasks of Python workflows for each target whose workers are not running."""
-        found, shards = defaultdict[str, list[TaskRow]](list), range(self._settings.shards)
+        found = defaultdict[str, list[TaskRow]](list)
+        shards = range(self._settings.shards)
         for key in tx.tasks.list_ready_queues(shards):
             kind, _, name = key.task_queue.partition(".")
             name = name.partition(ACCOUNT_SEPARATOR)[0]
@@ -324,7 +331,8 @@ class TargetWorkers:
 
         This needs no scheduler, so that an idle server can provide downloads too.
         """
-        site, servers = SiteLayout(self._settings.site, self._settings.site_dir), dict[str, asyncio.Task[None]]()
+        site = SiteLayout(self._settings.site, self._settings.site_dir)
+        servers = dict[str, asyncio.Task[None]]()
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self._has_new_idle_target.clear()
@@ -379,7 +387,8 @@ class TargetWorkers:
             raise InvalidSettingsError(f"{self._directory}/{name}.json is damaged; repeat `warrener run` with --target")
         settings = self._build_settings(values)
         if "worker" not in values:  # The server's own target has not been checked yet.
-            self._write(name, values := {**values, **await _check_target(settings)})
+            values = {**values, **await _check_target(settings)}
+            self._write(name, values)
             settings = self._build_settings(values)
 
         def set_executor(executor: JobExecutor) -> None:

@@ -126,7 +126,8 @@ _JOB_VARIABLES = (
     JOB_VARIABLE,
 )
 """The variables that mark a CI job or a batch job, which should leave no process behind."""
-_ALERTS_DELAY_S, _MAX_UNPROCESSED_ALERTS = 5.0, 100
+_ALERTS_DELAY_S = 5.0
+_MAX_UNPROCESSED_ALERTS = 100
 _RUN_CHANGE_PAUSE_S = 0.25
 """Changes to runs that follow each other more closely are handled together."""
 _STOPPING_JOBS_POLL_S = 0.5
@@ -356,7 +357,8 @@ class _ServiceGroup(asyncio.TaskGroup):
 
     def start(self, service: Coroutine[None, None, None]) -> asyncio.Event:
         """Start a service, and return an event that is set when it calls `notify_ready`."""
-        context, is_ready = copy_context(), asyncio.Event()
+        context = copy_context()
+        is_ready = asyncio.Event()
         context.run(READY_CALLBACK.set, is_ready.set)
         self.services.append(self.create_task(service, context=context))
         return is_ready
@@ -374,7 +376,11 @@ class _OnDemandServices:
     def __init__(
         self, settings: Settings, store: Store, control: ControlServer, apps: Sequence[Worker], *, is_up: bool
     ) -> None:
-        self.settings, self._store, self._control, self._apps, self._is_up = settings, store, control, apps, is_up
+        self.settings = settings
+        self._store = store
+        self._control = control
+        self._apps = apps
+        self._is_up = is_up
         self.targets = TargetWorkers(settings, store, get_local_settings(settings))
         self._plugin_workers: Sequence[_PluginWorker] = ()
         self._started_at = datetime.now(UTC)
@@ -393,16 +399,19 @@ class _OnDemandServices:
 
     async def run_when_needed(self) -> None:
         """Start and stop the services as the clients require, until it is time to exit."""
-        control, idle_timeout_s = self._control, self.settings.idle_timeout.total_seconds()
+        control = self._control
+        idle_timeout_s = self.settings.idle_timeout.total_seconds()
         greeting = self._build_greeting(0, has_interrupted_runs=await _has_unfinished(self._store, None))
         await self._check_latest_link()
         while min_slots := await control.wait_for_work(idle_timeout_s, greeting):
-            local, self._started_at = get_local_settings(self.settings, min_slots), datetime.now(UTC)
+            local = get_local_settings(self.settings, min_slots)
+            self._started_at = datetime.now(UTC)
             try:
                 async with keep_reserve(self.settings.state):
                     forced_exit = await self._run_once(local)
             finally:
-                control.has_scheduler, control.envs = False, None
+                control.has_scheduler = False
+                control.envs = None
                 if not self._is_up:
                     await _stop_local_jobs(local)
             forced_exit.cancel()
@@ -414,11 +423,14 @@ class _OnDemandServices:
 
     async def _run_once(self, local: Settings) -> asyncio.TimerHandle:
         """Run the services while they are needed. Return the timer that ends the process if their shutdown hangs."""
-        settings, control, modules = self.settings, self._control, import_services()
+        settings = self.settings
+        control = self._control
+        modules = import_services()
         with states.explain_os_errors(settings.state):
             create_keys(settings.keys_dir)
         self._plugin_workers = _load_plugin_workers(settings, self._apps)
-        control.has_scheduler, control.envs = True, await start_command_envs(self._store)
+        control.envs = await start_command_envs(self._store)
+        control.has_scheduler = True
         await self.targets.add_default(check=self._is_up)
         control.targets |= self.targets.names
         # The workers stop first, so that the scheduler receives their last reports.
@@ -574,7 +586,8 @@ async def _open_database(settings: Settings, control: ControlServer, *, is_up: b
         # The user's own batch system decides what the user may request there.
         defaults: dict[str, object] = {"allow_any_options": True}
         if settings.has_memory_broker:
-            cpus, memory = settings.cpus or system.count_cpus(), settings.memory or system.get_memory_limit_bytes()
+            cpus = settings.cpus or system.count_cpus()
+            memory = settings.memory or system.get_memory_limit_bytes()
             defaults["local_capacity"] = {"cpus": cpus, "memory": max(1, memory // MIB) * MIB}
         if await store.read(lambda tx: tx.targets.get_default()) != defaults:
             await store.transact(lambda tx: tx.targets.set_default(defaults, datetime.now(UTC)))
@@ -657,7 +670,8 @@ def format_banner(
     settings: Settings, apps: Sequence[Worker], plugin_workers: Sequence[_PluginWorker] = (), link: Sequence[str] = ()
 ) -> list[str]:
     """Return the lines of the startup banner. `link` has the lines that say how to open the web UI."""
-    slots = "1 slot" if (count := get_local_settings(settings).slots) == 1 else f"{count} slots"
+    count = get_local_settings(settings).slots
+    slots = "1 slot" if count == 1 else f"{count} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
     is_custom_dir = settings.state not in (
         default,

@@ -269,7 +269,8 @@ class FileUrlTransfer(LocalTransfer):
 
 def _split_file_url(url: str) -> tuple[str, str]:
     """Return the host of a `file:` URL, which is empty for this host, and its decoded path."""
-    host, path = "", url.partition(":")[2]
+    host = ""
+    path = url.partition(":")[2]
     if path.startswith("//"):
         host, slash, rest = path[2:].partition("/")
         path = slash + rest
@@ -361,7 +362,8 @@ def _commit_directory(staging: ConfinedPath, directory: ConfinedPath, paths: Seq
                 return
     directories = {""}
     for path in paths:
-        source, to = _join_confined(staging, path), _join_confined(directory, path)
+        source = _join_confined(staging, path)
+        to = _join_confined(directory, path)
         with open_parent_dir(source) as source_fd, open_parent_dir(to, create=True) as dir_fd:
             os.rename(source.name, to.name, src_dir_fd=source_fd, dst_dir_fd=dir_fd)
         directories |= {"/".join(path.split("/")[:depth]) + "/" for depth in range(1, path.count("/") + 1)}

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from warrener_services.env_setup.builders.conda_config import CondaConfig
 
 _REQUIREMENT_PATTERN = re.compile(r"(?:\w[^\s]*::)?\w[\w.-]*(?:[ =<>!~\[][ -~]*[\w*\]])?", re.ASCII)
-_PIP_PREFIX, _VARIABLE_PREFIX = "pip: ", "variable: "
+_PIP_PREFIX = "pip: "
+_VARIABLE_PREFIX = "variable: "
 _ADVICE = "Check the names and versions in `conda`, and list the channels that have the packages under `channels`."
 
 
@@ -77,7 +78,8 @@ class CondaBuilder(EnvironmentBuilder):
     async def _install(
         self, request: EnvironmentRequest, config: CondaConfig, build: EnvironmentBuildContext
     ) -> list[str]:
-        host, python = build.host, sys.executable
+        host = build.host
+        python = sys.executable
         if host.is_remote:
             from importlib.metadata import version
 

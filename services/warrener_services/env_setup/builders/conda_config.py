@@ -60,7 +60,9 @@ def _iter_paths(environ: Mapping[str, str]) -> Iterator[str]:
     def expand(*directories: str | None) -> list[str]:
         return [f"{one}/{name}" for one in directories if one for name in (".condarc", "condarc", "condarc.d")]
 
-    home, config, program = environ.get("HOME", ""), environ.get("XDG_CONFIG_HOME"), environ.get("CONDA_EXE")
+    home = environ.get("HOME", "")
+    config = environ.get("XDG_CONFIG_HOME")
+    program = environ.get("CONDA_EXE")
     root = environ.get("CONDA_ROOT") or (program and str(Path(program).parent.parent))
     yield from expand("/etc/conda", "/var/lib/conda", root, environ.get("MAMBA_ROOT_PREFIX"))
     yield from expand(config and f"{config}/conda", f"{home}/.config/conda", f"{home}/.conda")

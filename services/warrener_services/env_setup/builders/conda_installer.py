@@ -38,7 +38,8 @@ def _locate_channel(channel: str, condarc: dict[str, Any]) -> str:
         urls = [url for url in condarc["default_channels"] if url.rstrip("/").endswith(name.removeprefix("pkgs"))]
         base = "https://repo.anaconda.com"
     else:
-        urls, base = condarc["mirrored_channels"].get(name), condarc["channel_alias"]
+        urls = condarc["mirrored_channels"].get(name)
+        base = condarc["channel_alias"]
     custom = condarc["custom_channels"]
     base = custom.get(name) or custom.get(name.partition("/")[0]) or base
     return os.path.expandvars(urls[0].rstrip("/") if urls else f"{base.rstrip('/')}/{name}")
@@ -80,7 +81,8 @@ def _redact(text: str) -> str:
 async def _solve(
     request: dict[str, Any], config: rattler.Config, condarc: dict[str, Any]
 ) -> list[rattler.RepoDataRecord]:
-    channels, specs = [url for name in condarc["channels"] for url in _expand_channel(name, condarc)], []
+    channels = [url for name in condarc["channels"] for url in _expand_channel(name, condarc)]
+    specs = []
     for requirement in request["requirements"]:
         channel, _, spec = requirement.rpartition("::")
         urls = _expand_channel(channel, condarc) if channel else []
@@ -100,20 +102,23 @@ async def _fetch_locked(
     text: str, config: rattler.Config, condarc: dict[str, Any], downloads: Path
 ) -> list[rattler.RepoDataRecord]:
     """Download the packages of an explicit lock file, and verify their checksums and their platform."""
-    client, limit = rattler.Client.from_config(config), asyncio.Semaphore(_MAX_DOWNLOADS)
+    client = rattler.Client.from_config(config)
+    limit = asyncio.Semaphore(_MAX_DOWNLOADS)
 
     async def fetch(line: str) -> rattler.RepoDataRecord:
         url, _, checksum = _locate_package(os.path.expandvars(line), condarc).partition("#")
         path = Path(unquote(urlsplit(url).path))
         if not url.startswith("file:"):
             async with limit:
-                await download_to_path(client, url, path := downloads / path.name)
+                path = downloads / path.name
+                await download_to_path(client, url, path)
         with path.open("rb") as file:
             actual = hashlib.file_digest(file, "md5" if len(checksum) == _MD5_LENGTH else "sha256").hexdigest()
         if checksum and checksum.removeprefix("sha256:").lower() != actual:
             raise ValueError(f"{path.name} does not have the checksum {checksum} from the lock file")
         record = await rattler.RepoDataRecord.from_package_archive(path)
-        if record.subdir not in ("noarch", platform := str(rattler.Subdir.current())):
+        platform = str(rattler.Subdir.current())
+        if record.subdir not in ("noarch", platform):
             raise ValueError(f"{path.name} is for {record.subdir}, but this host needs a lock file for {platform}")
         return record
 
@@ -136,7 +141,8 @@ async def _install(request: dict[str, Any], prefix: Path) -> list[rattler.RepoDa
 
 def main(request_file: Path, script_name: str) -> None:
     """Install the environment into the directory of the request file."""
-    request, prefix = json.loads(request_file.read_text(encoding="utf-8")), request_file.parent
+    request = json.loads(request_file.read_text(encoding="utf-8"))
+    prefix = request_file.parent
     for record in asyncio.run(_install(request, prefix)):
         checksum = (record.sha256 or record.md5 or b"").hex()[:12]
         sys.stdout.write(f" + {record.name.normalized}={record.version}={record.build} ({record.subdir}, {checksum})\n")

@@ -104,8 +104,10 @@ async def _choose_engine(host: EnvironmentHost, programs: Sequence[str]) -> str:
 
 async def _plan_oci_image(host: EnvironmentHost, engine: str, name: str) -> EnvironmentBuildPlan:
     """Pull an image with Docker or Podman, unless it was built on the host or the host already has its digest."""
-    program, reference = engine.removesuffix("-rootless"), ImageReference.parse(name)
-    found, is_pulled = await _inspect(host, program, name), bool(reference.digest)
+    program = engine.removesuffix("-rootless")
+    reference = ImageReference.parse(name)
+    found = await _inspect(host, program, name)
+    is_pulled = bool(reference.digest)
     is_managed = found is None or _is_managed(found, reference)
     if found is None or (not reference.digest and reference.registry != "localhost" and _find_digest(found, reference)):
         pull = [

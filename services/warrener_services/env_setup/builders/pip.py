@@ -186,7 +186,8 @@ class PipBuilder(EnvironmentBuilder):
         return replace(request, constraints="".join(f"{one.split()[0]}\n" for one in packages if "==" in one))
 
     async def _install(self, request: EnvironmentRequest, python: _Python, build: EnvironmentBuildContext) -> list[str]:
-        host, directory = build.host, str(build.directory)
+        host = build.host
+        directory = str(build.directory)
         tool = "uv" if await self._find_uv(host) else "pip"
         host.log("stdout", f"building {build.directory.name} for Python {python.version} with {tool}\n")
         await build.run([python.executable, "-I", "-m", "venv", "--without-pip", directory])
@@ -203,7 +204,8 @@ class PipBuilder(EnvironmentBuilder):
         """
         if not (text := "\n".join((*request.requirements, request.text)).strip()):
             return
-        python, name = str(build.directory / "bin/python"), "pylock.toml" if is_pylock(text) else "requirements.txt"
+        python = str(build.directory / "bin/python")
+        name = "pylock.toml" if is_pylock(text) else "requirements.txt"
         options = ["--requirement", await build.write_file(name, text + "\n")]
         options += ["--require-hashes"] if "--hash=" in text else []
         if request.constraints:
@@ -265,7 +267,8 @@ async def _find_python(version: str | None, host: EnvironmentHost) -> _Python:
     for name in (*names, host.python):
         with suppress(TimeoutError):  # The shims of Python version managers sometimes fail or hang.
             probe = host.run([name, "-I", "-S", "-c", _PROBE_SCRIPT], check=version is None)
-            if (result := await asyncio.wait_for(probe, _PROBE_TIMEOUT_S)).code == 0:
+            result = await asyncio.wait_for(probe, _PROBE_TIMEOUT_S)
+            if result.code == 0:
                 found = _Python(*json.loads(result.stdout.splitlines()[-1]))
                 if found.version.split(".")[: len(numbers)] == numbers:
                     return found
@@ -286,7 +289,8 @@ def _build_pip_archive() -> bytes:
     """Return the worker's copy of pip as a zip file."""
     import zipfile
 
-    spec, buffer = find_spec("pip"), io.BytesIO()
+    spec = find_spec("pip")
+    buffer = io.BytesIO()
     assert spec is not None
     assert spec.origin is not None
     root = Path(spec.origin).parent

@@ -31,7 +31,8 @@ def translate_pip_config_to_uv(environ: Mapping[str, str]) -> dict[str, str]:
 
     The uv variables that are already set in `environ` should take precedence over the result.
     """
-    variables, options = {}, _read_pip_options(environ)
+    variables = {}
+    options = _read_pip_options(environ)
     if options.get("no-index", "").lower() in ("1", "on", "t", "true", "y", "yes"):
         options |= {"index-url": _EMPTY_INDEX, "extra-index-url": ""}
     for option, value in options.items():

@@ -101,7 +101,8 @@ def resolve_dead_letters(
     Raises:
         NotFoundError: If the consumer or one of the requested dead letters does not exist.
     """
-    rows, row = journal.rows, get_consumer(journal.rows, name)
+    rows = journal.rows
+    row = get_consumer(journal.rows, name)
     rows.consumers.put(row._replace(due_at=None if row.paused_at else journal.now))
     filters = {"consumer": name, "outcome": EventDeliveryOutcome.DEAD}
     dead = (

@@ -72,7 +72,8 @@ def _find_task_by_token(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
 
 def _store_callback(token: str, body: str, journal: EventJournal) -> TaskCallbackResponse:
     row, is_current = _find_task_by_token(journal.tx, token)
-    name, key = format_deferred_topic(row.ref), compute_short_digest(token)
+    name = format_deferred_topic(row.ref)
+    key = compute_short_digest(token)
     if journal.rows.entries.count(1, topic=name, key=key):
         return TaskCallbackResponse(result="duplicate")
     journal.append(name, key, body)

@@ -37,11 +37,14 @@ from warrener_services.gateway.events.webhook_signatures import SIGNATURE_HEADER
 
 log = structlog.get_logger(__name__)
 
-_BATCH_SIZE, _MAX_BATCH_BYTES = 500, 1024 * 1024
+_BATCH_SIZE = 500
+_MAX_BATCH_BYTES = 1024 * 1024
 _MAX_WAITING_REQUESTS = 16
-_MAX_HEADERS, _MAX_HEADER_CHARS = 30, 200
+_MAX_HEADERS = 30
+_MAX_HEADER_CHARS = 200
 _SENSITIVE_HEADER_PARTS = ("auth", "cookie", "token", "secret", "signature", "key")
-_BURST_S, _RETRY_AFTER_S = 1.0, 0.2
+_BURST_S = 1.0
+_RETRY_AFTER_S = 0.2
 _BAD_SIGNATURE_MESSAGE = (
     "the signature is invalid, or there is no such source with a secret. Send "
     "X-Warrener-Signature: sha256=HMAC, or for a whsec_… secret send Webhook-Id, "
@@ -69,7 +72,8 @@ async def store_events(
         OverloadedError: If the source exceeds its rate limit or its backlog limit.
         InvalidRequestError: If `enforce_size` is set and an event is too large.
     """
-    name, clock = format_topic("source", project, source), asyncio.get_running_loop().time
+    name = format_topic("source", project, source)
+    clock = asyncio.get_running_loop().time
     rule = json.loads((await gateway.read(lambda tx: get_consumer(tx.events, name))).rule)
     if enforce_size and (size := max(len(item.body) for item in events)) > rule["max_bytes"]:
         raise InvalidRequestError(
@@ -95,7 +99,8 @@ async def store_events(
 def _append_events(
     name: str, events: Sequence[IncomingEvent], backlog: int, journal: EventJournal
 ) -> StoredEventsResponse:
-    after, first = get_consumer(journal.rows, name).offset, journal.offset
+    after = get_consumer(journal.rows, name).offset
+    first = journal.offset
     if first - after >= backlog and journal.rows.entries.count(backlog, after=after, topic=name) >= backlog:
         message = (
             f"source {get_display_name(name)} has reached its backlog limit of {backlog:,} unprocessed "
@@ -103,10 +108,8 @@ def _append_events(
         )
         raise OverloadedError(message, retry_after_s=_RETRY_AFTER_S)
     keys = [_build_event_key(name, item.id) if item.id else "" for item in events]
-    existing, offsets = (
-        {item.key: item.offset for item in journal.rows.entries.list_where_in("key", filter(None, keys))},
-        [],
-    )
+    existing = {item.key: item.offset for item in journal.rows.entries.list_where_in("key", filter(None, keys))}
+    offsets = []
     for key, item in zip(keys, events, strict=True):
         if not key or key not in existing:
             existing[key] = journal.append(name, key, _serialize_event(item))
@@ -116,7 +119,8 @@ def _append_events(
 
 def _serialize_event(event: IncomingEvent) -> str:
     """Serialize an event for the journal, preserving its bytes. An event too large for any source is truncated."""
-    raw, headers = event.body, _filter_headers(event.headers)
+    raw = event.body
+    headers = _filter_headers(event.headers)
     body: dict[str, Json] = {"raw": raw[:MAX_EVENT_BYTES].decode(errors="surrogateescape"), "headers": headers}
     if event.root:
         body["root"] = event.root

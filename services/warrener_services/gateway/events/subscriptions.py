@@ -51,7 +51,8 @@ def subscribe(journal: EventJournal, project: str, name: str, request: Subscript
     Raises:
         ConflictError: If the project already has the maximum number of subscriptions.
     """
-    rows, rule = journal.rows.subscriptions, request.model_dump_json(exclude_defaults=True)
+    rows = journal.rows.subscriptions
+    rule = request.model_dump_json(exclude_defaults=True)
     old = rows.get_one(name)
     if old is None and rows.count(MAX_SUBSCRIPTIONS, project=project) == MAX_SUBSCRIPTIONS:
         raise ConflictError(
@@ -80,7 +81,9 @@ def read_event_page(rows: EventQueries, name: str, after: int | None) -> Subscri
             f"cannot resume subscription {get_display_name(name)} after offset {after}: {reason}; "
             "omit the offset to start from the oldest event"
         )
-    after, events, size = row.dropped if after is None else after, list[Json](), 0
+    after = row.dropped if after is None else after
+    events = list[Json]()
+    size = 0
     for entry in rows.list_entries(name, after, _PAGE_ENTRIES)[0]:
         lines = entry.body.split("\n")
         for offset, line in enumerate(lines, entry.offset - len(lines) + 1):
@@ -99,13 +102,15 @@ async def poll_event_page(
     Raises:
         OverloadedError: If too many requests are already waiting for events.
     """
-    streams, clock = gateway.streams, asyncio.get_running_loop().time
+    streams = gateway.streams
+    clock = asyncio.get_running_loop().time
     if streams.listeners >= _MAX_LISTENERS:
         raise OverloadedError(
             f"{_MAX_LISTENERS} clients are already waiting for events on this gateway; use AMQP or another gateway",
             retry_after_s=5,
         )
-    deadline_s, streams.listeners = clock() + wait_s, streams.listeners + 1
+    deadline_s = clock() + wait_s
+    streams.listeners = streams.listeners + 1
     try:
         while True:
             page = await gateway.read(lambda tx: read_event_page(tx.events, name, after))

@@ -71,6 +71,7 @@ async def load_webhook_verifier(
     if not value.startswith(_PREFIX):
         return WebhookBodyVerifier(os.fsencode(value))
     with suppress(ValueError):
-        if len(key := b64decode(f"{value.removeprefix(_PREFIX)}==")) >= _MIN_KEY_BYTES:
+        key = b64decode(f"{value.removeprefix(_PREFIX)}==")
+        if len(key) >= _MIN_KEY_BYTES:
             return StandardWebhookVerifier(key)
     raise InvalidRequestError(f"{secret}: expected at least {_MIN_KEY_BYTES} base64-encoded bytes after {_PREFIX}")

@@ -138,7 +138,8 @@ def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
     if name in numbers or map_name not in numbers:
         return None
     ref = TaskRef(run.id, numbers[map_name])
-    task, items = tx.tasks.load([ref]).get(ref), tx.maps.load([ref]).get(ref)
+    task = tx.tasks.load([ref]).get(ref)
+    items = tx.maps.load([ref]).get(ref)
     if task is None or task.state in FINAL_TASK_STATES or not task.for_each:
         return None
     return None if items is not None and items.is_open and items.created >= items.size > 0 else map_name
@@ -150,7 +151,8 @@ def find_pending_map(tx: Transaction, run: RunRow, name: str) -> str | None:
 def explain_function_wait(task: TaskRow, now: datetime) -> Explanation | None:
     """Explain a workflow function that waits for its calls, or a call that waits for a time, an answer or the state."""
     if task.wait_type is DeferredWaitType.CALLS:
-        count = state.calls - state.ends if (state := task.wait_state.driver) else 0
+        state = task.wait_state.driver
+        count = state.calls - state.ends if state else 0
         calls = "1 call" if count == 1 else f"{count:,} calls"
         return Explanation("Waiting for its calls", f"The workflow function is waiting for {calls} to end.")
     if not (task.policy.is_call and task.kind == TaskKind.WAIT):
@@ -216,7 +218,8 @@ def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> Explana
         )
     # Only some dependencies are given if there are many, and then the unfinished ones.
     total = task.unmet_needs if len(missing) == len(upstream) else 0
-    policy, listed = task.policy, _format_task_states(missing, total)
+    policy = task.policy
+    listed = _format_task_states(missing, total)
     summary = f"Waiting for {missing[0].name}" if len(missing) == 1 else "Waiting for upstream tasks"
     if policy.join is JoinMode.ANY and len(missing) > 1:
         return Explanation(
@@ -248,7 +251,8 @@ def _explain_pause(run: RunRow, now: datetime) -> Explanation | None:
 def _explain_delay(task: TaskRow, attempts: Sequence[EndedAttemptRow], now: datetime) -> Explanation | None:
     if task.due_at is None:
         return None
-    policy, until = task.policy, f"It is waiting until {format_time(task.due_at, now)}"
+    policy = task.policy
+    until = f"It is waiting until {format_time(task.due_at, now)}"
     resumes_at = task.due_at if task.due_at > now else None
     if attempts and attempts[-1].transition in (TaskTransition.REPEAT, TaskTransition.REQUEUE):
         return Explanation("Will run again", f"{until} {_explain_repeat(task, attempts[-1])}.", resumes_at)
@@ -374,7 +378,8 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext,
 
 
 def _explain_map(task: TaskRow, run: RunRow, context: RunExplanationContext, now: datetime) -> str:
-    items, pause = context.maps.get(task.ref), _explain_pause(run, now)
+    items = context.maps.get(task.ref)
+    pause = _explain_pause(run, now)
     if items is None:
         return "It is waiting for its items, and finishes when the last one does."
     if not items.size and (items.ended or "source" not in task.for_each):

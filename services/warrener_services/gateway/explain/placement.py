@@ -144,8 +144,12 @@ class PlacementExplainer:
 
         With `pools`, it sees only the workers of these worker pools.
         """
-        self.tx, self.policy, self.now, self._demands = tx, policy, now, demands
-        self._starting_targets, self._pools = starting_targets, pools
+        self.tx = tx
+        self.policy = policy
+        self.now = now
+        self._demands = demands
+        self._starting_targets = starting_targets
+        self._pools = pools
         self._by_pools: dict[tuple[str, ...], PlacementExplainer] = {}
         self.list_nodes = cache(self._list_nodes)
         self.describe_candidates = cache(self._describe_candidates)
@@ -209,7 +213,8 @@ class PlacementExplainer:
 
     def describe_pools(self, task: TaskRow) -> str:
         """Return a sentence that names a task's worker pools, or an empty string if there is only `default`."""
-        project, pools = task.project, self.pool_directory.list_serving(task.project)
+        project = task.project
+        pools = self.pool_directory.list_serving(task.project)
         accepting = self.pool_directory.filter_accepting(pools, is_confinable=task.policy.is_confinable)
         if accepting != pools:
             return (
@@ -295,7 +300,8 @@ class PlacementExplainer:
 
         Return `None` if any worker could run the task and no capacity is reserved.
         """
-        policy, nodes = task.policy, self.list_nodes(task.task_queue)
+        policy = task.policy
+        nodes = self.list_nodes(task.task_queue)
         candidate = _build_task_candidate(task, run)
         is_plain = _get_need(task) == ONE_SLOT and not (
             candidate.requires or candidate.prefer or any(node.dedicated for node in nodes)
@@ -355,7 +361,8 @@ class PlacementExplainer:
                 else f"{len(ahead)} ready tasks are ahead of it, starting with"
             )
             message = f" {count} {self._describe_task(*ahead[0])}."
-        return message + (f" {share}." if (share := self.describe_fair_share(task.task_queue, run)) else "")
+        share = self.describe_fair_share(task.task_queue, run)
+        return message + (f" {share}." if share else "")
 
     def _describe_task(self, run: RunId, name: str) -> str:
         """Name a competing task, unless the caller may not see it."""
@@ -416,7 +423,8 @@ class PlacementExplainer:
         nodes = self.list_nodes(task_queue)
         parts, matching = count_mismatches(candidate, nodes)
         up = [node for node in matching if self.is_up(node)]
-        free, suffix = [node for node in up if node.free.count_fitting(candidate.need)], ""
+        free = [node for node in up if node.free.count_fitting(candidate.need)]
+        suffix = ""
         if matching and not up:
             unavailable = [f"{node.worker}, which is {self.by_name[node.worker].state}" for node in matching]
             parts.append(f"only {format_list(unavailable)}, can run it")
@@ -487,12 +495,13 @@ class PlacementExplainer:
         for name, reserve in self.policy.reserves.get(task.task_queue, {}).items():
             if name != policy.task_class and not reserve.lend:
                 yield f"class {name} has reserved {reserve.slots[task.task_queue]} of the slots at each site"
-        if closing := [
+        closing = [
             f"{worker.name} has {describe_planned_drain(drain, self.now)}"
             for worker in self._worker_rows
             if task.task_queue in worker.task_queues
             and (drain := self._suspensions.find_planned(list_worker_suspension_keys(worker))) is not None
-        ]:
+        ]
+        if closing:
             yield f"{format_list(closing)}, so tasks that would still be running by then do not start there"
         if policy.spread is not None and policy.spread.max:
             yield f"`spread` limits its run's active tasks to {policy.spread.max} per {policy.spread.by}"

@@ -30,7 +30,8 @@ def list_queue_views(explainer: PlacementExplainer) -> list[QueueView]:
             workers[name].append(worker)
     views = []
     for position, name in enumerate([*ready, *sorted({*in_flight, *workers} - {*ready})]):
-        oldest, up = next(iter(ready[name]), None), [worker for worker in workers[name] if worker.state == "up"]
+        oldest = next(iter(ready[name]), None)
+        up = [worker for worker in workers[name] if worker.state == "up"]
         views.append(
             QueueView(
                 name=name,

@@ -158,7 +158,8 @@ def _load_sample(explainer: PlacementExplainer, run: RunRow) -> _TaskSample:
 
 def _is_idle(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) -> bool:
     """Return whether nothing executes in a run. If the sample does not decide this, it takes three queries."""
-    tx, now = explainer.tx, explainer.now
+    tx = explainer.tx
+    now = explainer.now
     if sample.has_executing_task(now):
         return False
     if sample.is_complete:

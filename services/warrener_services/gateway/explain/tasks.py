@@ -93,9 +93,11 @@ def explain_tasks(
     last one. The number of queries then does not depend on the number of tasks.
     """
     no_scheduler = explainer.describe_missing_scheduler(run)
-    tx, explainer = explainer.tx, explainer.for_project(run.project)
+    tx = explainer.tx
+    explainer = explainer.for_project(run.project)
     has_limits = any(task.limits and task.state is TaskState.READY for task in tasks)
-    limits, progress = explainer.limits if has_limits else {}, get_latest_progress(tx, tasks)
+    limits = explainer.limits if has_limits else {}
+    progress = get_latest_progress(tx, tasks)
     context = load_run_explanation_context(tx, run, tasks, explainer.pool_directory.list_serving(run.project))
     if is_brief:
         upstream = tx.tasks.list_upstream(run.id, [task.n for task in tasks if task.unmet_needs == 1], 1)
@@ -103,7 +105,8 @@ def explain_tasks(
         blocked = [task.n for task in tasks if task.unmet_needs or task.state is TaskState.READY]
         upstream = tx.tasks.list_upstream(run.id, blocked, _MAX_UPSTREAM_TASKS)
     attempts = tx.tasks.list_attempts_by_task(run.id, [task.n for task in tasks if task.attempt])
-    views, project_explainer = [], explainer
+    views = []
+    project_explainer = explainer
     helpers = _explain_awaited_helpers(explainer, run, tasks, is_brief=is_brief)
     for task in tasks:
         if no_scheduler is not None and task.finished_at is None:
@@ -162,9 +165,11 @@ def _add_helper_state(
     view: TaskExplanationView, task: TaskRow, helper: TaskRow, state: TaskExplanationView
 ) -> TaskExplanationView:
     """Return the explanation of a task that waits for a helper, with the reason why that has not finished."""
-    summary, text = view.summary, view.explanation
+    summary = view.summary
+    text = view.explanation
     if task.wait_type is DeferredWaitType.CACHE:
-        summary, text = "Checking the cache", "It is waiting for a job worker to read its inputs for the result cache."
+        summary = "Checking the cache"
+        text = "It is waiting for a job worker to read its inputs for the result cache."
     subject = "That request" if helper.is_file_request else helper.name
     is_blocked = helper.state is TaskState.READY or state.is_stuck
     return view.model_copy(
@@ -227,14 +232,16 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
                 and (explainer.describe_pause(list_pause_selectors(task)) or explainer.describe_missing_pool(task))
             ) or context.describe_open_circuit(task):
                 return paused.extend(f"It has been ready{_format_ready_since(task, now)}, but ", ".")
-            taken, rates = describe_full_limit(limits or {}, task), describe_rate_limits(limits or {}, task)
+            taken = describe_full_limit(limits or {}, task)
+            rates = describe_rate_limits(limits or {}, task)
             placement = None if explainer is None or taken else explainer.explain_placement(task, run)
             if (
                 rates
                 and not (taken or placement)
                 and any(_can_serve_queue(item, task.task_queue) and item.free for item in workers)
             ):
-                taken, rates = Explanation("Held back by a rate limit", rates), ""
+                taken = Explanation("Held back by a rate limit", rates)
+                rates = ""
             ready = (
                 taken.extend(
                     f"It has been ready{_format_ready_since(task, now)}, but ", f"{_format_start_deadline(task, now)}."
@@ -441,7 +448,8 @@ def _explain_no_worker_at_site(
     task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime, *, start: str
 ) -> str:
     """Explain that a task cannot start because the workers that could run it are all at other sites."""
-    site, alive = task.site or run.site, [item for item in workers if item.state == "up"]
+    site = task.site or run.site
+    alive = [item for item in workers if item.state == "up"]
     prefix = f"It is ready, but no worker for {_describe_queue(task)} is running at site {site}"
     if not task.site:
         return (
@@ -472,7 +480,8 @@ def _suggest_rerun(run: RunRow, upstream: Sequence[TaskRow]) -> str:
 
 def _is_waiting_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> bool:
     """Return whether the run's site has no live workers, and the task will fail if that does not change."""
-    policy, site = task.policy, run.site
+    policy = task.policy
+    site = run.site
     has_live_worker = any(
         item.site == site and item.kind in SITE_BOUND_KINDS and item.state == "up" for item in workers
     )

@@ -89,7 +89,8 @@ async def apply_file(gateway: GatewayContext, request: ApplyRequest) -> ApplyRes
 def _write_sections(
     sections: list[PreparedSection], earlier_problems: list[str], journal: EventJournal, *, is_dry_run: bool
 ) -> list[list[ObjectChange]]:
-    written, problems = [], [*earlier_problems]
+    written = []
+    problems = [*earlier_problems]
     for section in sections:
         try:
             written.append(section.write(journal))
@@ -115,7 +116,8 @@ def _normalize_file(given: dict[str, Json]) -> tuple[dict[str, Json], list[str]]
     """Return a file in which every section is a mapping and no definition is abbreviated, and its problems."""
     if problems := [*find_non_json(given)]:
         raise InvalidWorkflowError(format_problems(problems))
-    file, kinds = dict(given), list_kinds("apply")
+    file = dict(given)
+    kinds = list_kinds("apply")
     known = [section for kind in kinds for section in (kind.plural, *kind.other_sections)]
     message = f"unknown section; the sections are {', '.join(known)}"
     problems += (ValidationProblem((name,), message, name, known) for name in file if name not in known)

@@ -95,7 +95,8 @@ def parse_definitions(
     Raises:
         InvalidWorkflowError: With the problems of all definitions.
     """
-    found, problems = {}, list[ValidationProblem]()
+    found = {}
+    problems = list[ValidationProblem]()
     for name, fields in file[section].items():
         try:
             found[name] = model.model_validate(fields)

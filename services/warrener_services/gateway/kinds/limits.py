@@ -141,7 +141,8 @@ def _list_visible_limits(tx: Transaction, now: datetime) -> list[LimitView]:
 
 
 def _get_limit_view(tx: Transaction, request: KindRequest) -> LimitView:
-    name, views = request.name, {view.name: view for view in _list_visible_limits(tx, request.gateway.clock.now())}
+    name = request.name
+    views = {view.name: view for view in _list_visible_limits(tx, request.gateway.clock.now())}
     if name not in views:
         raise NotFoundError(
             f"there is no limit {format_name(name)!r}; `warrener admin get limits` lists them"
@@ -153,7 +154,8 @@ def _get_limit_view(tx: Transaction, request: KindRequest) -> LimitView:
 @handles("get", "policy")
 async def get_policy(request: KindRequest) -> SchedulingPolicyView:
     """Return the current scheduling policy, the largest fair-share usages, and everything that is paused or drained."""
-    now, policy = request.gateway.clock.now(), (await request.gateway.get_admin_files()).scheduling
+    now = request.gateway.clock.now()
+    policy = (await request.gateway.get_admin_files()).scheduling
 
     def read(tx: Transaction) -> SchedulingPolicyView:
         # The queues page shows the shares and the pauses to all members.

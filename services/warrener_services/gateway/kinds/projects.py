@@ -45,7 +45,8 @@ async def prepare_projects(request: KindRequest, file: Mapping[str, Json]) -> Pr
 
     A project's members are created if necessary, and members that its definition does not name lose their roles.
     """
-    caller, problems = current_access.get().caller, list[ValidationProblem]()
+    caller = current_access.get().caller
+    problems = list[ValidationProblem]()
     given = {name: file[name] for name in ProjectSections.model_fields if name in file}
     if "server" in file:  # The gateway does not act on it, but the file is valid or invalid as a whole.
         validate_model(ServerDefinition, file["server"], ("server",), problems)
@@ -54,7 +55,8 @@ async def prepare_projects(request: KindRequest, file: Mapping[str, Json]) -> Pr
     members = sorted({name for project in sections.projects.values() for name in project.members})
 
     def write(journal: EventJournal) -> list[ObjectChange]:
-        tx, now = journal.tx, journal.now
+        tx = journal.tx
+        now = journal.now
         confirm_caller(tx, caller, now)
         _check_pool_projects(tx, sections)
         changes = [
@@ -74,7 +76,8 @@ async def prepare_projects(request: KindRequest, file: Mapping[str, Json]) -> Pr
         for change in changes:  # The audit log must show who was given which role.
             kind, _, name = change.object.partition("/")
             if change.differences:
-                add_audit_project(project := name if kind == "project" else "")
+                project = name if kind == "project" else ""
+                add_audit_project(project)
                 add_audit_objects(project, (f"{change.object} {line}" for line in change.differences))
         if any(change.outcome != "unchanged" and change.object.startswith("pool/") for change in changes):
             await wait_for_schedulers()
@@ -107,7 +110,8 @@ def _write_user(tx: Transaction, name: str, user: UserDefinition, now: datetime)
 
 
 def _write_project(tx: Transaction, name: str, project: ProjectDefinition) -> ObjectChange:
-    before, quotas = _describe_project(tx, name), project.quotas
+    before = _describe_project(tx, name)
+    quotas = project.quotas
     stored_bytes = (tx.projects.get(name) or ProjectRow(name)).stored_bytes
     tx.projects.set(
         ProjectRow(name, project.description, project.max_priority, quotas.active_runs, quotas.storage, stored_bytes)
@@ -168,7 +172,8 @@ def _write_pool(tx: Transaction, name: str, pool: PoolDefinition) -> ObjectChang
         projects = "all" if row.projects is None else [*row.projects]
         return {"projects": projects, "require_containers": row.requires_containers}
 
-    old, served = tx.pools.get_for_update(name), None if pool.projects is None else tuple(sorted({*pool.projects}))
+    old = tx.pools.get_for_update(name)
+    served = None if pool.projects is None else tuple(sorted({*pool.projects}))
     new = (old or PoolRow(name))._replace(projects=served, requires_containers=pool.require_containers)
     tx.pools.save(new)
     warning = f"The pool stays revoked until you run `warrener admin pools rotate {name}`."

@@ -61,14 +61,16 @@ def _build_run_command(fields: PauseRequest) -> RunCommandRequest:
 @handles("pause", "schedule")
 async def pause_schedule(request: KindRequest, fields: PauseRequest) -> ScheduleView:
     """Pause a deployed workflow's schedule, so that it starts no new runs. Its existing runs continue."""
-    name, now = build_schedule_name(request.project, request.name), request.gateway.clock.now()
+    name = build_schedule_name(request.project, request.name)
+    now = request.gateway.clock.now()
     return build_schedule_view(await request.gateway.write(lambda tx: _pause(tx, name, fields, now)), now)
 
 
 @handles("resume", "schedule")
 async def resume_schedule(request: KindRequest, _fields: PauseRequest) -> ScheduleView:
     """Resume a paused schedule. Its `misfire` policy determines what happens to the occurrences that it missed."""
-    name, now = build_schedule_name(request.project, request.name), request.gateway.clock.now()
+    name = build_schedule_name(request.project, request.name)
+    now = request.gateway.clock.now()
     return build_schedule_view(await request.gateway.write(lambda tx: _resume(tx, name)), now)
 
 
@@ -91,7 +93,8 @@ async def _update_labelled(
     gateway: GatewayContext, project: str, label: str, update: Callable[[Transaction, str], ScheduleRow]
 ) -> list[ScheduleView]:
     names = await gateway.read(lambda tx: _list_labelled_schedules(tx, project, label))
-    rows, now = await gateway.write(lambda tx: [update(tx, name) for name in names]), gateway.clock.now()
+    rows = await gateway.write(lambda tx: [update(tx, name) for name in names])
+    now = gateway.clock.now()
     return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
 
 
@@ -113,7 +116,8 @@ def _refresh_schedule(tx: Transaction, name: str) -> ScheduleRow:
 
 
 def _list_labelled_schedules(tx: Transaction, project: str, label: str) -> list[str]:
-    names, after = [], ""
+    names = []
+    after = ""
     while rows := tx.schedules.list_by_project(project, after, MAX_PAGE_SIZE):
         names += [row.name for row in rows if get_schedule_label(row.deployed.rule) == label]
         after = rows[-1].deployed.workflow

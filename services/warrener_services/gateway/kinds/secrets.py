@@ -26,7 +26,8 @@ async def list_secrets(request: KindRequest) -> list[SecretView]:
 @handles("apply", "secret")
 async def prepare_secrets(request: KindRequest, file: Mapping[str, Json]) -> PreparedSection:
     """Set the value that `secret://NAME` has for the project's jobs that are dispatched from now on."""
-    given, project = parse_definitions(file, "secrets", SecretDefinition, _validate_secret), request.project
+    given = parse_definitions(file, "secrets", SecretDefinition, _validate_secret)
+    project = request.project
 
     def write(journal: EventJournal) -> list[ObjectChange]:
         secrets = journal.tx.secrets

@@ -42,7 +42,9 @@ async def suspend(request: KindRequest, fields: SuspensionRequest) -> Suspension
     Running attempts continue until they finish. The response is sent once the suspension is committed, and it
     persists across restarts. The schedulers notify the workers within about a second.
     """
-    gateway, scope, name = request.gateway, cast("SuspensionScope", request.kind), request.name
+    gateway = request.gateway
+    scope = cast("SuspensionScope", request.kind)
+    name = request.name
     known = await list_valid_names(gateway, scope, name)
     if name not in known:
         list_command = _LIST_COMMANDS.get(scope, "workers")

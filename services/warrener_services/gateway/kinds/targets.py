@@ -39,7 +39,8 @@ async def list_targets(request: KindRequest) -> TargetsFileView:
     )
     paused = {item.name: item.format_origin() for item in suspensions if item.scope == "target"}
     fields = get_file_view_fields(row)
-    views = _build_target_views(file := fields.get("file", {}))
+    file = fields.get("file", {})
+    views = _build_target_views(file)
     for target in (file.get("targets") or {}).values():
         if target and target.get("accounts"):
             accounts = target["accounts"].items()
@@ -54,7 +55,8 @@ def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
     config = targets_config.parse_targets_config(file, is_applied=True)
     views = []
     for name in dict.fromkeys([*config.targets, *(name for places in config.applications.values() for name in places)]):
-        target, given = config.targets.get(name), file.get("targets", {}).get(name) or {}
+        target = config.targets.get(name)
+        given = file.get("targets", {}).get(name) or {}
         views.append(
             TargetView(
                 name=name,
@@ -72,7 +74,8 @@ def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
 @handles("get", "target")
 async def get_target(request: KindRequest) -> TargetDetailView:
     """Return the definition of a target and its applications."""
-    found, name = await list_targets(request), request.name
+    found = await list_targets(request)
+    name = request.name
     _check_exists(request, [target.name for target in found.targets])
     installed = {key: places[name] for key, places in found.file.get("applications", {}).items() if name in places}
     return TargetDetailView(name=name, definition=found.file.get("targets", {}).get(name, {}), applications=installed)

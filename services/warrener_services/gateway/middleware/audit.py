@@ -55,7 +55,8 @@ class AuditMiddleware:
     """ASGI middleware that records a request when its response begins, or when it ends without a response."""
 
     def __init__(self, app: AsgiApp, writer: AuditWriter) -> None:
-        self._app, self._writer = app, writer
+        self._app = app
+        self._writer = writer
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         is_safe = scope["method"] in _SAFE_METHODS and not scope["path"].endswith(_OIDC_CALLBACK_PATH)
@@ -65,7 +66,8 @@ class AuditMiddleware:
         if request is None:
             await self._app(scope, receive, send)
             return
-        body, is_recorded = bytearray(), False
+        body = bytearray()
+        is_recorded = False
 
         def record(status: int) -> None:
             nonlocal is_recorded

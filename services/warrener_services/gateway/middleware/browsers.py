@@ -68,9 +68,11 @@ class UiAddress:
         if not base_path:
             return
         if scope["path"] == base_path:
-            scope["path"], scope["raw_path"] = f"{base_path}/", f"{base_path}/".encode()
+            scope["path"] = f"{base_path}/"
+            scope["raw_path"] = f"{base_path}/".encode()
         elif not scope["path"].startswith(f"{base_path}/"):
-            scope["path"], scope["raw_path"] = base_path + scope["path"], base_path.encode() + scope["raw_path"]
+            scope["path"] = base_path + scope["path"]
+            scope["raw_path"] = base_path.encode() + scope["raw_path"]
 
     def get_base_url(self, scope: Mapping[str, Any]) -> str | None:
         """Return the UI's base URL for the client of a request, or `None` if browsers could not use its address."""
@@ -103,7 +105,8 @@ class UiAddress:
         """
         if site := get_header(scope, b"sec-fetch-site"):
             return site == "same-origin"
-        origin, public = get_header(scope, b"origin"), urlsplit(self.public_url)
+        origin = get_header(scope, b"origin")
+        public = urlsplit(self.public_url)
         if self.public_url and origin == f"{public.scheme}://{public.netloc}".removesuffix(
             _DEFAULT_PORTS[public.scheme]
         ):

@@ -111,7 +111,9 @@ class _RequestRejectedError(Exception):
 
     def __init__(self, status: int, reason: str, message: str, *headers: Header) -> None:
         super().__init__(message)
-        self.status, self.reason, self.headers = status, reason, headers
+        self.status = status
+        self.reason = reason
+        self.headers = headers
 
 
 class RequestGuardMiddleware:
@@ -139,10 +141,14 @@ class RequestGuardMiddleware:
             browsers: The addresses and sessions of browsers. By default, browsers cannot log in.
             is_login_request: Returns whether a request for the UI is one that a browser needs in order to log in.
         """
-        self._app, self._tokens, self._rejections = app, tokens, rejections
-        self._is_public_request, self._is_login_request = is_public_request, is_login_request
+        self._app = app
+        self._tokens = tokens
+        self._rejections = rejections
+        self._is_public_request = is_public_request
+        self._is_login_request = is_login_request
         self._browsers = browsers or BrowserAccess(UiAddress(), sessions=None)
-        self._admission, self._streams = ConcurrentRequestLimiter(), EventStreamLimiter()
+        self._admission = ConcurrentRequestLimiter()
+        self._streams = EventStreamLimiter()
         self._api_tokens = api_tokens
         self._user_admission: dict[str, ConcurrentRequestLimiter] = defaultdict(create_user_limiter)
         self._anonymous_admission = ConcurrentRequestLimiter(
@@ -195,11 +201,13 @@ class RequestGuardMiddleware:
         scheme, _, token = get_header(scope, b"authorization").partition(" ")
         if scheme.lower() != "bearer" or not is_api_token(token):
             if (accepted := self._tokens.authenticate(scope)) is not None:
-                scope[TOKEN_SCOPE_KEY], scope[CALLER_SCOPE_KEY] = accepted, BUILT_IN_ADMIN
+                scope[TOKEN_SCOPE_KEY] = accepted
+                scope[CALLER_SCOPE_KEY] = BUILT_IN_ADMIN
         elif self._api_tokens is not None:
             try:
                 if (caller := await self._api_tokens.authenticate(token)) is not None:
-                    scope[TOKEN_SCOPE_KEY], scope[CALLER_SCOPE_KEY] = token, caller
+                    scope[TOKEN_SCOPE_KEY] = token
+                    scope[CALLER_SCOPE_KEY] = caller
             except UnavailableError:  # Its message may name the database, and this client is still anonymous.
                 if not self._is_open_route(scope):
                     raise _RequestRejectedError(503, "", _NO_DATABASE, *_RETRY_HEADERS) from None
@@ -212,7 +220,9 @@ class RequestGuardMiddleware:
 
     async def _authenticate_browser(self, scope: Scope, sessions: SessionManager) -> bool:
         """Authenticate a request without a token like `_authenticate`, and put its session into the scope."""
-        address, is_ui, is_unsafe = self._browsers.address, is_ui_request(scope), scope["method"] != "GET"
+        address = self._browsers.address
+        is_ui = is_ui_request(scope)
+        is_unsafe = scope["method"] != "GET"
         credentials = address.read_credentials(scope)
         if credentials is None and not is_ui and not _is_from_browser(scope):
             raise _build_token_error()
@@ -236,7 +246,8 @@ class RequestGuardMiddleware:
                 raise _RequestRejectedError(403, "missing or invalid CSRF token", _NO_CSRF_TOKEN, _CLOSE_HEADER)
             if is_unsafe or is_navigation(scope):
                 await sessions.record_activity(session)
-        scope[SESSION_SCOPE_KEY], scope[CSRF_TOKEN_SCOPE_KEY] = session, session.credentials.create_csrf_token()
+        scope[SESSION_SCOPE_KEY] = session
+        scope[CSRF_TOKEN_SCOPE_KEY] = session.credentials.create_csrf_token()
         scope[CALLER_SCOPE_KEY] = session.caller
         return True
 
@@ -252,11 +263,13 @@ class RequestGuardMiddleware:
 
     async def _call_app(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Call the application, for as long as the caller keeps the permissions with which the request has arrived."""
-        caller, user = scope[CALLER_SCOPE_KEY], _get_user(scope)
+        caller = scope[CALLER_SCOPE_KEY]
+        user = _get_user(scope)
         if user is None and scope[SESSION_SCOPE_KEY] is None:
             await self._app(scope, receive, send)
             return
-        look_up, response = partial(self._look_up_caller, scope), _TrackedResponse(scope, send)
+        look_up = partial(self._look_up_caller, scope)
+        response = _TrackedResponse(scope, send)
         try:
             if _get_declared_size(scope):  # A client can take minutes to send a body.
                 await confirm_permissions(caller, look_up)
@@ -276,7 +289,9 @@ class RequestGuardMiddleware:
 
     async def _read_admitted_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
         """Read a request's whole body, after checking that it is not too large and the gateway is not overloaded."""
-        size_bytes, submission, max_bytes = _get_declared_size(scope), is_submission(scope), _get_max_body_bytes(scope)
+        size_bytes = _get_declared_size(scope)
+        submission = is_submission(scope)
+        max_bytes = _get_max_body_bytes(scope)
         if size_bytes > max_bytes:
             raise _build_too_large_error(scope, max_bytes)
         user = _get_user(scope)
@@ -292,8 +307,11 @@ class RequestGuardMiddleware:
     async def _read_body(self, scope: Scope, receive: Receive, stack: ExitStack, max_bytes: int) -> bytes:
         if not _is_json(scope):
             raise _RequestRejectedError(415, "content type is not JSON", _NO_JSON)
-        body, large, clock = bytearray(), False, asyncio.get_running_loop().time
-        started_s, more = clock(), True
+        body = bytearray()
+        large = False
+        clock = asyncio.get_running_loop().time
+        started_s = clock()
+        more = True
         while more:
             if len(body) > MAX_BODY_BYTES and not large:
                 large = True
@@ -310,7 +328,8 @@ class _TrackedResponse:
     """An ASGI `send` function whose response can be ended while its route is still running."""
 
     def __init__(self, scope: Scope, send: Send) -> None:
-        self._scope, self._send = scope, send
+        self._scope = scope
+        self._send = send
         self._has_started = self._is_open_stream = self._is_aborted = False
 
     async def __call__(self, event: AsgiMessage) -> None:
@@ -406,9 +425,11 @@ def _get_max_body_bytes(scope: Scope) -> int:
 
 
 def _build_too_large_error(scope: Scope, max_bytes: int) -> _RequestRejectedError:
-    label, advice = "body", "submit in smaller batches, and use data staging instead of including data in the request"
+    label = "body"
+    advice = "submit in smaller batches, and use data staging instead of including data in the request"
     if scope["path"].endswith("/rerun"):
-        label, advice = "definition of the linked run", "start a new run instead, with `warrener submit FILE`"
+        label = "definition of the linked run"
+        advice = "start a new run instead, with `warrener submit FILE`"
     return _RequestRejectedError(413, "body too large", f"the {label} is larger than {max_bytes // 1024} KiB; {advice}")
 
 

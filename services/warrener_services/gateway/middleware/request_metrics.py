@@ -23,10 +23,12 @@ class RequestMetricsMiddleware:
     """ASGI middleware that records the route, the status and the response time of each request."""
 
     def __init__(self, app: AsgiApp, metrics: GatewayMetrics) -> None:
-        self._app, self._metrics = app, metrics
+        self._app = app
+        self._metrics = metrics
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        metrics, started_s = self._metrics, time.monotonic()
+        metrics = self._metrics
+        started_s = time.monotonic()
 
         def send_and_record(message: AsgiMessage) -> Awaitable[None]:
             if message["type"] == "http.response.start":

@@ -97,7 +97,8 @@ class SessionCredentials:
             given = bytes.fromhex(token)
         except ValueError:
             return False
-        mask, masked = given[:_CSRF_BYTES], given[_CSRF_BYTES:]
+        mask = given[:_CSRF_BYTES]
+        masked = given[_CSRF_BYTES:]
         return len(masked) == _CSRF_BYTES and hmac.compare_digest(masked, self._mask_csrf_secret(mask))
 
     def _mask_csrf_secret(self, mask: bytes) -> bytes:
@@ -126,7 +127,9 @@ class SessionManager:
             tokens: The tokens that it accepts. A gateway on a Unix socket may have none.
             link_address: The address in its login links, if that is its own port for browsers, which may change.
         """
-        self._gateway, self._tokens, self._link_address = gateway, [*(tokens or [""]), _USER_KEY], link_address
+        self._gateway = gateway
+        self._tokens = [*(tokens or [""]), _USER_KEY]
+        self._link_address = link_address
         self._cache: LRUCache[SessionCredentials, Session] = LRUCache(_MAX_CACHED_SESSIONS)
         self._unknown_lookups = ConcurrentRequestLimiter(requests=MAX_UNKNOWN_LOOKUPS)
 
@@ -139,7 +142,8 @@ class SessionManager:
 
         This also deletes the rows that have expired.
         """
-        code, now = secrets.token_hex(16), self.now()
+        code = secrets.token_hex(16)
+        now = self.now()
         digest = self._compute_code_digest(token if caller.is_built_in else _USER_KEY, code)
         row = LoginCodeRow(digest, now + LOGIN_CODE_LIFETIME, caller.user, caller.token_id)
 
@@ -186,7 +190,8 @@ class SessionManager:
         *,
         lifetime: timedelta = SESSION_LIFETIME,
     ) -> Session | None:
-        now, token_id = self.now(), None if code is None else code.token_id
+        now = self.now()
+        token_id = None if code is None else code.token_id
         # The open tabs of another user must not act for this one.
         previous = current.credentials if current is not None and current.row.user == user else None
         credentials = SessionCredentials.generate(binding, previous)
@@ -216,7 +221,8 @@ class SessionManager:
         Raises:
             OverloadedError: If too many requests with unknown credentials are waiting for the database.
         """
-        now, cached = self.now(), self._cache.get(credentials)
+        now = self.now()
+        cached = self._cache.get(credentials)
         if cached is not None and is_fresh(cached.read_at, now) and cached.row.is_active(now):
             return cached
         digests = [credentials.compute_digest(token) for token in self._tokens]

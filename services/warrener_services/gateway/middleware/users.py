@@ -50,11 +50,13 @@ def load_caller(tx: Transaction, user_name: str, token_id: str | None, now: date
         return BUILT_IN_ADMIN
     if (user := tx.users.get(user_name)) is None or user.is_disabled:
         return None
-    project, warning = None, ""
+    project = None
+    warning = ""
     if token_id is not None:
         if (token := tx.tokens.get(token_id)) is None or token.expires_at <= now:
             return None
-        project, warning = token.limited_to, token.get_expiry_warning(now)
+        project = token.limited_to
+        warning = token.get_expiry_warning(now)
     roles = tx.projects.get_roles(user, now)
     if project is not None:
         role = Role.MAINTAINER if user.is_admin else roles.get(project)
@@ -94,7 +96,8 @@ class ApiTokenAuthenticator:
         """
         digest = hash_token(token)
         async with self._locks.setdefault(digest, asyncio.Lock()):  # Concurrent requests share one lookup.
-            now, cached = self._gateway.clock.now(), self._cache.get(digest)
+            now = self._gateway.clock.now()
+            cached = self._cache.get(digest)
             if cached is not None and is_fresh(cached[0], now):
                 return cached[1]
 

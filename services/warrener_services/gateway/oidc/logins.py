@@ -47,12 +47,14 @@ class SingleSignOn:
         from warrener_services.gateway.oidc.provider import OidcProvider
 
         self.provider = OidcProvider(settings)
-        self._gateway, self.lifetime = gateway, settings.oidc_login_lifetime
+        self._gateway = gateway
+        self.lifetime = settings.oidc_login_lifetime
         self._logged_failures: TTLCache[str, None] = TTLCache(_MAX_LOGGED_FAILURES_PER_MINUTE, ttl=60)
 
     def log_failure(self, error: Exception) -> None:
         """Log why a login has failed. The rate is limited, because anybody can cause failures."""
-        logged, reason = self._logged_failures, str(error)
+        logged = self._logged_failures
+        reason = str(error)
         if reason not in logged and len(logged) < logged.maxsize:
             logged[reason] = None
             log.warning("a single sign-on has failed", reason=reason)
@@ -67,7 +69,8 @@ class SingleSignOn:
 
     async def create_cli_code(self, user: str, challenge: str) -> str:
         """Return a one-time code that only the client with this challenge can redeem."""
-        code, now = secrets.token_hex(16), self._gateway.clock.now()
+        code = secrets.token_hex(16)
+        now = self._gateway.clock.now()
 
         def write(tx: Transaction) -> None:
             tx.sessions.delete_expired(now)
@@ -78,7 +81,8 @@ class SingleSignOn:
 
     async def redeem_cli_code(self, code: str, verifier: str) -> LoginTokenView:
         """Exchange a code for an API token. Raise `ForbiddenError` if the code is not valid with this verifier."""
-        digest, now = _compute_digest(code, compute_login_challenge(verifier)), self._gateway.clock.now()
+        digest = _compute_digest(code, compute_login_challenge(verifier))
+        now = self._gateway.clock.now()
         # Anybody can send a code, so a wrong one must not occupy the database's writer.
         found = await self._gateway.read(lambda tx: tx.sessions.find_code([digest]))
         if found is None or found.expires_at <= now:

@@ -89,7 +89,8 @@ class OidcProvider:
 
     async def authenticate(self, login: PendingLogin, code: str, now: datetime) -> Identity:
         """Redeem an authorization code, and return who has logged in."""
-        settings, metadata = self._settings, await self._get_metadata()
+        settings = self._settings
+        metadata = await self._get_metadata()
         tokens = await self._fetch_tokens(metadata, login, code)
         # Logins are rare, so the keys are not cached. A new key works at once, and a withdrawn key stops working.
         keys = await self._request("GET", metadata.jwks_uri)
@@ -115,7 +116,8 @@ class OidcProvider:
         )
 
     async def _fetch_tokens(self, metadata: _ProviderMetadata, login: PendingLogin, code: str) -> dict[str, Any]:
-        client_id, secret = self._settings.oidc_client_id, self._settings.oidc_client_secret
+        client_id = self._settings.oidc_client_id
+        secret = self._settings.oidc_client_secret
         form = {
             "grant_type": "authorization_code",
             "code": code,

@@ -86,7 +86,8 @@ def build_dataset_detail(
     Raise `NotFoundError` if the data set does not exist and no workflow or event source refers to it.
     """
     name, partition = split_data_path(project, path)
-    row, links = rows.datasets.get_one(name), rows.links.find(MAX_PAGE_SIZE, topic=name)
+    row = rows.datasets.get_one(name)
+    links = rows.links.find(MAX_PAGE_SIZE, topic=name)
     if row is None and not links:
         hint = suggest_name(
             get_display_name(name), [get_display_name(item.topic) for item in rows.datasets.find(300, project=project)]
@@ -126,12 +127,16 @@ def get_lineage(
     The nearest versions come first, and each distance takes one query. The second result says whether the list was
     truncated.
     """
-    found, sources = {start.offset: start}, defaultdict[int, list[int]](list)
-    level, remaining_links, is_truncated = [start.offset], MAX_LINEAGE_LINKS, False
+    found = {start.offset: start}
+    sources = defaultdict[int, list[int]](list)
+    level = [start.offset]
+    remaining_links = MAX_LINEAGE_LINKS
+    is_truncated = False
     while level and not is_truncated:
         links = rows.list_lineage_links(level, remaining_links + 1, is_upstream=direction == "upstream")
         remaining_links -= len(links)
-        level, is_truncated = [], remaining_links < 0
+        level = []
+        is_truncated = remaining_links < 0
         for offset, other in links:
             if other is None:
                 continue

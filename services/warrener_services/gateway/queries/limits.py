@@ -24,7 +24,8 @@ def list_limit_views(tx: Transaction) -> list[LimitView]:
     bounds = {name: limit.maximum for name, limit in rows.items()}
     demand = tx.limits.count_limited_tasks()
     used = compute_limit_usage((item for item in demand if item.in_flight), tx.limits.list_retained())
-    waiting, oversized = Counter[str](), Counter[str]()
+    waiting = Counter[str]()
+    oversized = Counter[str]()
     for item in demand:
         for name, units, _ in () if item.in_flight else item.key.limits:
             waiting[name] += item.tasks
@@ -83,7 +84,9 @@ def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> Explan
     """Describe the first named limit that has too few free units for a task, or return `None` if there is none."""
     if (use := find_full_limit(views, task)) is None:
         return None
-    name, units, view = use.name, use.units, views.get(use.name)
+    name = use.name
+    units = use.units
+    view = views.get(use.name)
     if view is None or view.maximum is None:
         return Explanation(
             f"Limit {name} no longer exists",

@@ -33,7 +33,8 @@ def build_log_page(
     """
     attempt = None if source.is_driver else source.ref.attempt
     rows = [tx.diagnostics.list_log_chunks(source.ref.task, attempt, name, starts[name], limit) for name in STREAMS]
-    offsets, chunks = dict(starts), []
+    offsets = dict(starts)
+    chunks = []
     for row in islice(heapq.merge(*rows, key=lambda row: row.at or 0), limit):
         # Chunks can overlap, because a restarted worker may split the same log differently.
         gap = row.start - offsets[row.stream]

@@ -87,7 +87,8 @@ def _group_failures(runs: Sequence[RunView]) -> list[FailureGroupView]:
 
 def _iter_hourly_runs(tx: Transaction, now: datetime) -> Iterator[HourlyRunsView]:
     """Yield the counts of the last 24 hours, latest first, until `MAX_COUNTED_RUNS` runs have been counted."""
-    current, remaining = now.replace(minute=0, second=0, microsecond=0), MAX_COUNTED_RUNS
+    current = now.replace(minute=0, second=0, microsecond=0)
+    remaining = MAX_COUNTED_RUNS
     for hour in (current - n * _HOUR for n in range(24)):
         if (counts := tx.monitoring.count_finished_runs(hour, hour + _HOUR, remaining)) is None:
             return

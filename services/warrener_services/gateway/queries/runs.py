@@ -96,7 +96,8 @@ def find_run(tx: Transaction, name: str) -> RunRow:
     """
     if name == LAST_RUN_NAME:
         access = current_access.get()
-        caller, project = access.caller, access.selected_project
+        caller = access.caller
+        project = access.selected_project
         owner = None if caller.is_built_in or caller.is_service_account else caller.user
         if (latest := tx.runs.get_latest(owner, project)) is None:
             holder = "the database" if caller.is_built_in else caller.user
@@ -440,9 +441,11 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
 
     Without `with_item_outputs`, the view of a map has no output.
     """
-    attempts, stale_reports = tx.tasks.list_attempts(row.ref), tx.diagnostics.list_stale_reports(row.ref)
+    attempts = tx.tasks.list_attempts(row.ref)
+    stale_reports = tx.diagnostics.list_stale_reports(row.ref)
     if row.policy.is_driver:
-        attempts, stale_reports = (), ()
+        attempts = ()
+        stale_reports = ()
     items = build_map_views(tx, row.run, [row.n]).get(row.n)
     usage = {item.attempt: item for item in tx.tasks.list_usage([row.ref])}
     latest = usage.get(row.attempt)
@@ -508,7 +511,8 @@ def _build_requested_resources(row: TaskRow) -> RequestedResources:
 
 
 def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None) -> AttemptView:
-    used, progress = None if usage is None else parse_usage(usage.usage), _get_visible_progress(usage, has_ended=True)
+    used = None if usage is None else parse_usage(usage.usage)
+    progress = _get_visible_progress(usage, has_ended=True)
     return AttemptView.from_row(row, usage=used, progress=progress)
 
 

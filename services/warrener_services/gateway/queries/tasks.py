@@ -84,7 +84,10 @@ def _build_listed_views(tx: Transaction, run: RunId, rows: Sequence[TaskRow]) ->
 
 def build_task_dependencies(tx: Transaction, task: TaskRow, limit: int) -> TaskDependenciesView:
     """List up to `limit` tasks that a task or its map depends on, and as many that depend on it."""
-    parent = None if task.parent is None else tx.tasks.load([ref := TaskRef(task.run, task.parent)]).get(ref)
+    parent = None
+    if task.parent is not None:
+        ref = TaskRef(task.run, task.parent)
+        parent = tx.tasks.load([ref]).get(ref)
     upstream, upstream_count = tx.tasks.list_adjacent((parent or task).ref, limit, is_upstream=True)
     downstream, downstream_count = tx.tasks.list_adjacent((parent or task).ref, limit, is_upstream=False)
     return TaskDependenciesView(
@@ -123,7 +126,8 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         )
     failed = list_failed_tries(task, attempts)
     failed = failed[: max(0, len(failed) - later)]
-    spec, retry = parse_unresolved_spec(task) or json.loads(task.spec), task.policy.retries
+    spec = parse_unresolved_spec(task) or json.loads(task.spec)
+    retry = task.policy.retries
 
     def render(granted: dict[str, Json] | None = None) -> dict[str, Json]:
         try:

@@ -110,7 +110,8 @@ def describe_planned_drain(drain: SuspensionRow, now: datetime) -> str:
 def _build_restricted_view(
     row: WorkerRow, suspensions: ActiveSuspensions, quarantine: HostQuarantine | None, now: datetime
 ) -> WorkerView:
-    worker, keys = _get_view(row, now), list_worker_suspension_keys(row)
+    worker = _get_view(row, now)
+    keys = list_worker_suspension_keys(row)
     if worker.dedicated:
         worker = worker.model_copy(update={"dedicated": [*map(_hide_foreign_selector, worker.dedicated)]})
     if worker.state == "disconnected":

@@ -65,7 +65,8 @@ async def send_test_alert(gateway: GatewayDep) -> AlertDetailView:
     The response is sent once the alert is committed. Poll the alert until all of its notifications have finished. The
     `outcome` of each notification shows whether it was delivered.
     """
-    name, now = new_token(gateway.rng), gateway.clock.now()
+    name = new_token(gateway.rng)
+    now = gateway.clock.now()
     alert = Alert(
         AlertKind.TEST, name, "This is a test alert, requested with `warrener admin alerts test`.",
         cause="Someone is checking that alerts are delivered.", suggested_command="warrener admin alerts list",

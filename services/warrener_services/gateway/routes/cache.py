@@ -58,7 +58,8 @@ async def invalidate_cache(
     A result that is still being computed is discarded when its task finishes, and a task that was waiting for it
     computes it again.
     """
-    now, count = gateway.clock.now(), 0
+    now = gateway.clock.now()
+    count = 0
 
     def matches(row: ResultCacheEntryRow) -> bool:
         is_old = not request.older_than_s or now - row.at >= request.older_than_s * SECOND

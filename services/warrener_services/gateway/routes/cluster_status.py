@@ -68,7 +68,8 @@ async def list_members(gateway: GatewayDep) -> Sequence[GossipMemberView]:
 
     A caller who is not an administrator gets only the hosts of the workers that serve their projects.
     """
-    members = gateway.members.list(now := gateway.clock.now())
+    now = gateway.clock.now()
+    members = gateway.members.list(now)
     if not members or current_access.get().caller.is_admin:
         return members
     visible = {worker.name for worker in await gateway.read(lambda tx: tx.workers.list_recent(now))}

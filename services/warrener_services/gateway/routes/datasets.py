@@ -77,7 +77,8 @@ async def get_dataset(
     """
 
     def read(tx: Transaction) -> DatasetDetailView:
-        rows, (name, partition) = tx.events, split_data_path(project, path)
+        rows = tx.events
+        (name, partition) = split_data_path(project, path)
         found = rows.versions.find(
             limit, after=before, backwards=True, topic=name, **({"partition": partition} if partition else {})
         )

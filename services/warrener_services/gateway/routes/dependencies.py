@@ -92,7 +92,8 @@ async def authorize(request: Request) -> None:
         ForbiddenError: If the caller's role is too low.
     """
     route: APIRoute = request.scope["route"]
-    name, gateway = f"{request.method} {route.path_format}", await _get_gateway(request)
+    name = f"{request.method} {route.path_format}"
+    gateway = await _get_gateway(request)
     permission: Permission = getattr(route.endpoint, _PERMISSION_ATTRIBUTE, None) or ROUTE_PERMISSIONS[name]
     if permission == PUBLIC or (name == "GET /metrics" and gateway.metrics.access == "public"):
         return
@@ -135,7 +136,8 @@ def _find_object(tx: Transaction, path_params: dict[str, Any]) -> tuple[str, str
         return run.project, run.owner
     from warrener_services.gateway.queries.alerts import get_alert_row
 
-    if not re.fullmatch(r"[0-9]{1,18}", alert_id := path_params["alert_id"]):
+    alert_id = path_params["alert_id"]
+    if not re.fullmatch(r"[0-9]{1,18}", alert_id):
         raise InvalidRequestError("alert_id: expected the number of an alert")
     return get_alert_row(tx, int(alert_id)).alert.project, None
 
@@ -156,7 +158,8 @@ TaskNameParam = Annotated[str, Path(description="The task's name.")]
 
 async def _get_project(project: ProjectText | None = None) -> str:
     access = current_access.get()
-    access.check(project := project or access.project)
+    project = project or access.project
+    access.check(project)
     return project
 
 

@@ -62,7 +62,8 @@ async def list_schedules(
     limit: _PageSizeParam = MAX_PAGE_SIZE,
 ) -> list[ScheduleView]:
     """List a project's deployed workflows, ordered by name and starting after the name `after`."""
-    rows, now = await gateway.read(lambda tx: tx.schedules.list_by_project(project, after, limit)), gateway.clock.now()
+    rows = await gateway.read(lambda tx: tx.schedules.list_by_project(project, after, limit))
+    now = gateway.clock.now()
     return await asyncio.to_thread(build_views, rows, lambda row: build_schedule_view(row, now))
 
 

@@ -50,7 +50,9 @@ async def _plan_submission(
     body = request.model_dump_json(exclude_unset=True, exclude={"calls"}).encode()
     submission = await validate_submission(gateway, project, body)
     await enforce_policies(gateway, submission)
-    text, run, files = submission.definition.definition, submission.rows[0], await gateway.get_admin_files()
+    text = submission.definition.definition
+    run = submission.rows[0]
+    files = await gateway.get_admin_files()
     if len(text) > _MAX_PLAN_CHARS:
         raise ConflictError(_TOO_LARGE_MESSAGE)
 

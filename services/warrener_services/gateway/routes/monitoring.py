@@ -64,7 +64,8 @@ async def get_stats(request: Annotated[StatsRequest, Query()], gateway: GatewayD
 @router.get("/overview", tags=["installation"], summary="Get an overview of the installation")
 async def get_overview(gateway: GatewayDep, since: _SinceParam = None) -> OverviewView:
     """Return the numbers of unfinished and finished runs, the recent failures, and the health of the services."""
-    now, broker_error = gateway.clock.now(), await get_broker_error(gateway)
+    now = gateway.clock.now()
+    broker_error = await get_broker_error(gateway)
     return await gateway.read(lambda tx: build_overview(tx, since or now - _DEFAULT_PERIOD, now, broker_error))
 
 

@@ -119,7 +119,8 @@ class RunReader:
 
     def __init__(self, gateway: GatewayContext, run: RunRow, layers: Sequence[Layer]) -> None:
         self._client = SiteFileClient(gateway, run.project)
-        self.run, self.layers = run, self._client.pack(layers)
+        self.layers = self._client.pack(layers)
+        self.run = run
 
     async def request(self, action: str, *, wait: bool, **fields: Any) -> RunFileResponse:
         # A client that repeats a pending request must get the same ID.

@@ -206,7 +206,8 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     )
     detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
     if wait_s and detail.etag == etag:
-        clock, run = asyncio.get_running_loop().time, detail.id
+        clock = asyncio.get_running_loop().time
+        run = detail.id
         deadline_s = clock() + wait_s
         gateway.flush_wakeups()
         with gateway.run_watchers.watch(run) as watcher:
@@ -310,7 +311,8 @@ async def cancel(
     The run becomes `cancelling`, and then `cancelled` once its workers have stopped its tasks. To wait for that, use
     `POST /runs/results`.
     """
-    now, caller = gateway.clock.now(), current_access.get().caller
+    now = gateway.clock.now()
+    caller = current_access.get().caller
 
     def write(tx: Transaction) -> RunRow:
         row = find_latest_run(tx, run)

@@ -110,7 +110,8 @@ async def _wait_for_output(
 
     This also returns after a number of polls, so that the caller can check whether the attempt has ended.
     """
-    clock, watchers = asyncio.get_running_loop().time, gateway.run_watchers
+    clock = asyncio.get_running_loop().time
+    watchers = gateway.run_watchers
     gateway.log_followers += 1
     try:
         for _ in range(round(FALLBACK_POLL_S / _POLL_INTERVAL_S)):

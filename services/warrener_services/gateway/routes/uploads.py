@@ -83,12 +83,14 @@ async def upload_chunks(
     The request with the last chunk of a file returns once the file has been verified. A file is discarded if it does
     not match its digest, or contains an API token.
     """
-    chunks, quota_bytes = {chunk.digest: chunk for chunk in request.chunks}, gateway.get_upload_quota()
+    chunks = {chunk.digest: chunk for chunk in request.chunks}
+    quota_bytes = gateway.get_upload_quota()
     whole = {digest: chunk for digest, chunk in chunks.items() if len(chunk.content) == chunk.size_bytes}
     rejected = {digest: found for digest, chunk in whole.items() if (found := _Verifier(chunk.content).check(digest))}
 
     def store(tx: Transaction) -> dict[str, UploadRow]:
-        rows, now = tx.uploads.list_contents(project, chunks), gateway.clock.now()
+        rows = tx.uploads.list_contents(project, chunks)
+        now = gateway.clock.now()
         accepted = [chunk for chunk in chunks.values() if chunk.digest not in rejected]
         for chunk in accepted:  # An earlier request may have claimed a wrong size.
             if (row := rows.get(chunk.digest)) and not row.is_verified and row.size_bytes != chunk.size_bytes:
@@ -145,7 +147,8 @@ async def attach_param_files(
 ) -> tuple[str, dict[str, Json]]:
     """Return a definition whose upload also has some files, as JSON, and a run's parameters with their paths."""
     definition = await asyncio.to_thread(json.loads, text)
-    code, mtime_ns = definition.get("code") or {}, int(gateway.clock.now().timestamp()) * 10**9
+    code = definition.get("code") or {}
+    mtime_ns = int(gateway.clock.now().timestamp()) * 10**9
     params = params | {name: f"{PARAM_FILES_DIR}/{file.digest[:16]}/{file.name}" for name, file in files.items()}
     entries = [Entry(params[name], "file", 0o644, mtime_ns, one.size_bytes, one.digest) for name, one in files.items()]
     async with gateway.manifest_check_lock:
@@ -199,13 +202,17 @@ async def download_chunks(
     """
     if (manifest := await _find_signed_manifest(gateway, digest, request.until_s, request.signature)) is None:
         raise NotFoundError("this URL is invalid or has expired; each dispatch message contains a new one")
-    chunks, missing, damaged = list[ContentChunk](), list[str](), list[UploadRow]()
+    chunks = list[ContentChunk]()
+    missing = list[str]()
+    damaged = list[UploadRow]()
 
     def read(tx: Transaction) -> None:
-        rows, size_bytes = tx.uploads.list_contents(manifest.project, request.content), 0
+        rows = tx.uploads.list_contents(manifest.project, request.content)
+        size_bytes = 0
         del chunks[:], missing[:]  # The transaction may be repeated.
         for index, key in enumerate(request.content):
-            row, start = rows.get(key), 0 if index else request.start
+            row = rows.get(key)
+            start = 0 if index else request.start
             while size_bytes < _MAX_RESPONSE_BYTES:
                 if row is None or not row.is_verified or (content := tx.uploads.get_chunk(row, start)) is None:
                     missing.append(key)
@@ -214,7 +221,8 @@ async def download_chunks(
                 chunks.append(
                     ContentChunk.model_construct(digest=key, size_bytes=row.size_bytes, start=start, content=content)
                 )
-                start, size_bytes = start + len(content), size_bytes + len(content)
+                start = start + len(content)
+                size_bytes = size_bytes + len(content)
                 if start == row.size_bytes:
                     break
 
@@ -303,7 +311,8 @@ class _Verifier:
     """Checks a content that arrives in chunks."""
 
     def __init__(self, first: bytes = b"") -> None:
-        self._digest, self._tokens = hashlib.sha256(), TokenScanner()
+        self._digest = hashlib.sha256()
+        self._tokens = TokenScanner()
         self.update(first)
 
     def update(self, chunk: bytes) -> None:
@@ -319,7 +328,8 @@ class _Verifier:
 
 async def _verify(gateway: GatewayContext, row: UploadRow) -> str:
     """Accept a completely received content, or discard it and return why."""
-    verifier, start = _Verifier(), 0
+    verifier = _Verifier()
+    start = 0
     while chunk := await gateway.read(partial(_get_chunk, row, start)):
         await asyncio.to_thread(verifier.update, chunk)
         start += len(chunk)

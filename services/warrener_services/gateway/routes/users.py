@@ -154,7 +154,9 @@ async def create_token(request: CreateTokenRequest, caller: CallerDep, gateway: 
     _check_token_user(caller, request.user)
     if caller.is_built_in and request.user is None:
         raise InvalidRequestError("the built-in administrator cannot have API tokens; name a user with --user")
-    now, project, lifetime = gateway.clock.now(), request.project, parse_duration(request.lifetime)
+    now = gateway.clock.now()
+    project = request.project
+    lifetime = parse_duration(request.lifetime)
 
     def write(tx: Transaction) -> NewTokenView:
         confirm_caller(tx, caller, gateway.clock.now())

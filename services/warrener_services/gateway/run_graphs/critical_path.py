@@ -46,7 +46,9 @@ class CriticalPathFinder:
             needs: The sorted result of `list_packed_needs` for all tasks other than map items.
             idle_ends_s: The sorted end times of the long periods in which no task was queued or running.
         """
-        self._snapshot, self._needs, self._idle_ends_s = snapshot, needs, idle_ends_s
+        self._snapshot = snapshot
+        self._needs = needs
+        self._idle_ends_s = idle_ends_s
         self._maps = sorted(snapshot.maps, key=lambda extent: extent.first)
         self._maps_by_number = {extent.n: extent for extent in snapshot.maps}
         self._final_groups = {edge.downstream for edge in snapshot.grouping.edges if edge.condition == ON_FINALLY}
@@ -61,7 +63,9 @@ class CriticalPathFinder:
         They end before `duration_s` if the run has since been waiting for no particular task, as it does when paused.
         """
         segments: list[PathSegment] = []
-        n, cursor_s, visited = self._find_last_task(), duration_s, set[int]()
+        n = self._find_last_task()
+        cursor_s = duration_s
+        visited = set[int]()
         if n is not None and list_attempts(self._snapshot, n)[-1].state != TaskState.FAILED:  # It may await a retry.
             cursor_s = min(cursor_s, self._ends_s[n])
         while n is not None and n not in visited:  # Corrupt rows could form a cycle.
@@ -84,7 +88,8 @@ class CriticalPathFinder:
             yield attempt.ready_s, "queued"
         # A map creates an item only when its queue runs low, so the item has really been queued since the map started.
         first = attempts[0]
-        if (extent := self._find_map(first.n)) and (opening := list_attempts(self._snapshot, extent.first)):
+        extent = self._find_map(first.n)
+        if extent and (opening := list_attempts(self._snapshot, extent.first)):
             resumed = bisect_right(self._idle_ends_s, first.ready_s)
             yield max([opening[0].ready_s, *self._idle_ends_s[resumed - 1 : resumed]]), "queued"
         yield 0.0, "waiting"
@@ -111,7 +116,8 @@ class CriticalPathFinder:
 
     def _find_predecessor(self, n: int, ready_s: float) -> int | None:
         candidates = self._list_upstream(n)
-        members, ends_s = self._snapshot.members, self._ends_s
+        members = self._snapshot.members
+        ends_s = self._ends_s
         if not candidates and members[n] in self._final_groups:
             candidates = [other for other, group in enumerate(members) if group < members[n]]
         latest_s = min(ready_s, NOT_YET_S)
@@ -122,7 +128,8 @@ class CriticalPathFinder:
         """Return the tasks on which a task or an item depends. Maps are replaced by their items."""
         own_map = self._find_map(n)
         lowest = (n if own_map is None else own_map.n) << EDGE_BITS
-        first, stop = bisect_left(self._needs, lowest), bisect_left(self._needs, lowest + (1 << EDGE_BITS))
+        first = bisect_left(self._needs, lowest)
+        stop = bisect_left(self._needs, lowest + (1 << EDGE_BITS))
         found: list[int] = []
         for packed in self._needs[first:stop]:
             upstream, is_each = divmod(packed - lowest, 2)

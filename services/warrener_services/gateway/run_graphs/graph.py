@@ -33,7 +33,8 @@ STATE_PRECEDENCE = (
 
 def build_graph_view(run: str, snapshot: RunSnapshot) -> RunGraphView:
     """Build the view of a run's groups and the edges between them."""
-    counts, maps = defaultdict[int, list[GroupStateCount]](list), defaultdict[int, list[MapExtent]](list)
+    counts = defaultdict[int, list[GroupStateCount]](list)
+    maps = defaultdict[int, list[MapExtent]](list)
     for block in snapshot.blocks.values():
         for count in block.counts:
             counts[count.group].append(count)
@@ -70,7 +71,8 @@ def _build_group_view(
     state = next((state for state in STATE_PRECEDENCE if by_state[state]), TaskState.WAITING)
     if group.task is not None and maps and (maps[0].state in FINAL_TASK_STATES or state in FINAL_TASK_STATES):
         state = TaskState(maps[0].state)  # A map may tolerate failed items.
-    ran, started = sum(count.ran for count in counts), sum(count.started for count in counts)
+    ran = sum(count.ran for count in counts)
+    started = sum(count.started for count in counts)
     return TaskGroupView(
         **group._asdict(),
         has_items=bool(maps),

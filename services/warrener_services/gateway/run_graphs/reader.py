@@ -149,9 +149,12 @@ class RunGraphReader:
         self._runs[run.id] = cached
         async with cached.lock:
             version = await self._store.read(lambda tx: tx.graphs.get_cache_version(run.id))
-            if cached.key != (key := (get_revision(run), version, run.tasks > 0)):
+            key = (get_revision(run), version, run.tasks > 0)
+            if cached.key != key:
                 cached.snapshot = RunSnapshot(await self._load_grouping(run))
-                cached.key, cached.needs, cached.resources = key, None, None
+                cached.key = key
+                cached.needs = None
+                cached.resources = None
                 cached.timelines.clear()
             yield cached
 

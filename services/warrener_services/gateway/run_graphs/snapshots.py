@@ -122,17 +122,22 @@ def refresh_snapshot(
         with_items: Whether all blocks must have their `items`.
     """
     finished_at = run.finished_at if run.is_finished else None
-    maps, changed = old.maps, dict[int, int]()
+    maps = old.maps
+    changed = dict[int, int]()
     if finished_at is None or finished_at != old.finished_at:
         maps = tx.graphs.list_maps(run.id)
         if old.blocks:
             changed = tx.graphs.find_changed_blocks(run.id, old.cursor, BLOCK_SIZE)
-    members, blocks, cursor = build_members(old.grouping, maps), {}, max([old.cursor, *changed.values()])
+    members = build_members(old.grouping, maps)
+    blocks = {}
+    cursor = max([old.cursor, *changed.values()])
     for index, numbers in iter_blocks(members):
-        own_members, block = members[numbers.start : numbers.stop], old.blocks.get(index)
+        own_members = members[numbers.start : numbers.stop]
+        block = old.blocks.get(index)
         if block is None or index in changed or block.members != own_members:
             counts, last_change = tx.graphs.count_by_group(run.id, numbers.start, own_members)
-            block, cursor = TaskBlock(own_members, counts), max(cursor, last_change)
+            block = TaskBlock(own_members, counts)
+            cursor = max(cursor, last_change)
         if with_times and block.times is None:
             attempts = tx.graphs.list_attempt_times(run.id, numbers, run.accepted_at) if block.counts else _NO_ATTEMPTS
             block = replace(block, times=_build_block_times(attempts, members, numbers))
@@ -154,8 +159,10 @@ def _build_block_items(items: ItemColumns) -> BlockItems:
 
 def _build_block_times(attempts: AttemptColumns, members: bytes, numbers: range) -> BlockTimes:
     """Split attempts by group. It works on whole columns, because a loop over the attempts is several times slower."""
-    attempts, groups = _order_times(attempts), [members[n] for n in attempts.numbers]
-    by_group, ends_s = {}, dict[int, float]()
+    groups = [members[n] for n in attempts.numbers]
+    attempts = _order_times(attempts)
+    by_group = {}
+    ends_s = dict[int, float]()
     for group, same in groupby(sorted(range(len(groups)), key=groups.__getitem__), key=groups.__getitem__):
         if group == NO_GROUP:
             continue
@@ -175,8 +182,10 @@ def _order_times(attempts: AttemptColumns) -> AttemptColumns:
 
     A requeued task keeps the time at which it first became ready, and a worker's own clock determines the start.
     """
-    numbers, end_s = attempts.numbers, attempts.end_s
-    start_s, ready_s = _cap_times(attempts.start_s, end_s), [*attempts.ready_s]
+    numbers = attempts.numbers
+    end_s = attempts.end_s
+    start_s = _cap_times(attempts.start_s, end_s)
+    ready_s = [*attempts.ready_s]
     for row in compress(range(1, len(numbers)), map(eq, numbers[1:], numbers)):
         start_s[row] = min(max(start_s[row], end_s[row - 1]), end_s[row])
         ready_s[row] = max(ready_s[row], end_s[row - 1])

@@ -36,12 +36,14 @@ from warrener_services.gateway.run_graphs.snapshots import RunSnapshot
 
 MAX_TASK_ROWS = 60
 """The maximum number of tasks that get their own rows."""
-_MAX_BUCKETS, _MAX_BAND_VALUES = 280, 3_600
+_MAX_BUCKETS = 280
+_MAX_BAND_VALUES = 3_600
 """The maximum number of buckets in one band, and in all bands together."""
 _MAX_DRAWN_ATTEMPTS = 240
 """The number of attempts that all rows can show as bars. A row with more than its share shows a band."""
 _MAX_PATH_BARS = 160
-_MIN_GAP_S, _MAX_GAPS = 5.0, 8
+_MIN_GAP_S = 5.0
+_MAX_GAPS = 8
 _MIN_WINDOW_S = 0.001
 
 Span = tuple[float, float]
@@ -162,7 +164,9 @@ class TimelineBuilder:
             scope: The part of the timeline to show.
             elapsed_s: The time from the acceptance of the run to its end, or to about now.
         """
-        self._run, self._snapshot, self._scope = run, snapshot, scope
+        self._run = run
+        self._snapshot = snapshot
+        self._scope = scope
         self._activities = [_Activity(snapshot.iter_columns(index)) for index in range(len(snapshot.grouping.groups))]
         last_events_s = (
             times[stop - 1]
@@ -210,16 +214,20 @@ class TimelineBuilder:
 
     def _choose_window(self) -> Span:
         """Return the requested window. By default, it covers the run or the chosen group."""
-        start_s, end_s, scope = 0.0, self._duration_s, self._scope
+        start_s = 0.0
+        end_s = self._duration_s
+        scope = self._scope
         if scope.group is not None and (activity := self._activities[scope.group]).has_begun:
-            start_s, end_s = max(0, activity.ready_s[0]), activity.end_s[-1]
+            start_s = max(0, activity.ready_s[0])
+            end_s = activity.end_s[-1]
         start_s = min(start_s if scope.from_s is None else scope.from_s, self._duration_s - _MIN_WINDOW_S)
         end_s = min(end_s if scope.to_s is None else scope.to_s, self._duration_s)
         return max(0, start_s), max(end_s, max(0, start_s) + _MIN_WINDOW_S)
 
     def _choose_rows(self) -> tuple[Sequence[int], Sequence[int], int]:
         """Return the groups and the tasks that get rows, and the number of the chosen group's tasks that get none."""
-        members, groups = self._snapshot.members, range(len(self._activities))
+        members = self._snapshot.members
+        groups = range(len(self._activities))
         if (group := self._scope.group) is not None:
             tasks, omitted = self._choose_tasks(group)
             return [group] if members.count(group) > 1 or not tasks else [], tasks, omitted
@@ -230,7 +238,8 @@ class TimelineBuilder:
     def _choose_tasks(self, group: int) -> tuple[list[int], int]:
         """Choose among a group's tasks in the window: first critical ones, then failed ones, then the slowest."""
         critical = {segment.n for segment in self._path_by_group.get(group, ())}
-        (from_s, to_s), failed = self._window, TaskState.FAILED.value
+        (from_s, to_s) = self._window
+        failed = TaskState.FAILED.value
         ranks: dict[int, tuple[bool, bool, float, float]] = {}
         for columns in self._snapshot.iter_columns(group):
             for n, ready_s, start_s, end_s, state in zip(*columns, strict=True):
@@ -242,7 +251,8 @@ class TimelineBuilder:
         return sorted(chosen, key=lambda n: (ranks[n][3], n)), len(ranks) - len(chosen)
 
     def _build_group_row(self, graph: RunGraphView, index: int) -> TimelineRowView:
-        group, activity = graph.groups[index], self._activities[index]
+        group = graph.groups[index]
+        activity = self._activities[index]
         is_single = group.task is not None and not group.has_items
         attempts = list_attempts(self._snapshot, self._snapshot.members.find(index)) if is_single else None
         row = TimelineRowView(
@@ -288,7 +298,8 @@ class TimelineBuilder:
         for index, segments in self._path_by_group.items():
             is_one_task = segments[0].n == segments[-1].n and segments[0].n in labels
             task = labels[segments[0].n][0] if is_one_task else None
-            name, used = graph.groups[index].name, limits.get(segments[0].n, [])
+            name = graph.groups[index].name
+            used = limits.get(segments[0].n, [])
             groups.append(CriticalGroupView(group=name, task=task, limits=used, **_sum_phases(segments)))
         from_s, to_s = self._window
         rest = PathSegment(self._path[-1].end_s if self._path else 0, self._duration_s, "waiting", -1)

@@ -122,7 +122,8 @@ def parse_submission(
                 owner, request, now=now, shards=shards, rng=_rng, project=run_request.project or project
             )
             row.target = _choose_target(run_request.target, files)
-            row.submitted_by, row.env_id = submitted_by, submission.env_id
+            row.submitted_by = submitted_by
+            row.env_id = submission.env_id
             rows.append(row)
             annotations += build_annotations(row.id, run_request.tags, run_request.note)
             plan = planner.plan(row, run_request.params)

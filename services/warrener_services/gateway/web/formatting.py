@@ -70,7 +70,9 @@ def split_bar(counts: Mapping[str, int], total: int = 0) -> list[BarPart]:
     numbers[TaskState.WAITING] += max(0, total - sum(numbers.values()))
     size = sum(numbers.values())
     widths = {state: max(100 * number / size, _MIN_BAR_PERCENT) for state, number in numbers.items() if number}
-    parts, start, full_width = [], 0.0, sum(widths.values())
+    parts = []
+    start = 0.0
+    full_width = sum(widths.values())
     for state, width in widths.items():
         percent = 100 * width / full_width
         if state != TaskState.WAITING:

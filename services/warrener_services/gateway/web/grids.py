@@ -62,7 +62,9 @@ class Grid:
         failed = {name for row in rows for name, cell in row.cells.items() if cell.state in FAILED_STATES}
         names = dict.fromkeys(columns)
         kept = {*sorted(names, key=lambda name: name not in failed)[:_MAX_COLUMNS]}
-        self.rows, self.columns, self.omitted = rows, [name for name in names if name in kept], len(names) - len(kept)
+        self.rows = rows
+        self.columns = [name for name in names if name in kept]
+        self.omitted = len(names) - len(kept)
 
 
 async def load_sample_grid(gateway: GatewayContext, run: RunView, search: str, offset: int) -> tuple[Grid, int]:
@@ -111,7 +113,8 @@ def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict
 
 async def load_run_grid(gateway: GatewayContext, page: RunPage) -> tuple[Grid, str | None]:
     """Return the groups of tasks in some runs, and the cursor for the older runs."""
-    rows, task_count = list[Row](), 0
+    rows = list[Row]()
+    task_count = 0
     for run in page.runs:
         graph = await get_graph(run.id, gateway)
         cells = {

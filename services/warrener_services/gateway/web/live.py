@@ -87,7 +87,8 @@ def _find_element_end(document: str, start_tag: re.Match[str]) -> int:
 
 def parse_snapshot(document: str) -> Snapshot:
     """Return the snapshot of a page that was rendered successfully."""
-    title, static_hash = _TITLE.search(document), _STATIC_HASH.search(document)
+    title = _TITLE.search(document)
+    static_hash = _STATIC_HASH.search(document)
     return Snapshot(
         HTTPStatus.OK,
         html.unescape(title[1]) if title else "",
@@ -101,7 +102,11 @@ class _LiveResponse(Response):
 
     def __init__(self, registry: LivePageRegistry, key: Hashable, run: str, render: Renderer, *, stream: bool) -> None:
         super().__init__()
-        self._registry, self._key, self._run, self._render, self._is_stream = registry, key, run, render, stream
+        self._registry = registry
+        self._key = key
+        self._run = run
+        self._render = render
+        self._is_stream = stream
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         with self._registry.view(self._key, self._run) as page:
@@ -176,7 +181,8 @@ def _build_page_scope(scope: Scope, page: str) -> Scope:
 
 async def _render_page(app: ASGIApp, scope: Scope) -> Snapshot:
     """Call a page's route, and return its snapshot."""
-    status, body = HTTPStatus.INTERNAL_SERVER_ERROR, bytearray()
+    status = HTTPStatus.INTERNAL_SERVER_ERROR
+    body = bytearray()
     requests: asyncio.Queue[Message] = asyncio.Queue()
     requests.put_nowait({"type": "http.request"})
 

@@ -68,7 +68,8 @@ async def get_login_page(request: Request, next_path: Annotated[str, Query(alias
 async def log_in(body: LoginRequest, request: Request) -> Response:
     """Exchange a login code for a session cookie. The request guard has checked that our own page has sent it."""
     browsers: BrowserAccess = request.scope[BROWSER_ACCESS_SCOPE_KEY]
-    binding, session = browsers.address.find_binding(request.scope), None
+    binding = browsers.address.find_binding(request.scope)
+    session = None
     try:
         if browsers.sessions is not None:
             session = await browsers.sessions.log_in(body.code, binding, request.scope[SESSION_SCOPE_KEY])

@@ -23,7 +23,10 @@ from warrener.sdk.encoding import PREVIEW, VALUE, get_tag, to_plain, to_readable
 from warrener_services.gateway.web.formatting import format_json, format_value
 
 _HEAD_BYTES = 16 * 1024
-_MAX_ROWS, _MAX_COLUMNS, _MAX_CELL_CHARS, _MAX_LINES = 50, 30, 200, 200
+_MAX_ROWS = 50
+_MAX_COLUMNS = 30
+_MAX_CELL_CHARS = 200
+_MAX_LINES = 200
 _MAX_PARTS = 20
 _MAX_PIXELS = 100_000_000
 _DELIMITERS = {"csv": ",", "tsv": "\t", "vcf": "\t"}
@@ -78,13 +81,15 @@ def preview_file(path: str, page: RunFileResponse) -> Preview:
     is_partial = False
     if head.startswith(b"\x1f\x8b"):
         try:
-            head = (stream := zlib.decompressobj(zlib.MAX_WBITS | 16)).decompress(head, _HEAD_BYTES)
+            stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
+            head = stream.decompress(head, _HEAD_BYTES)
         except zlib.error:
             head = b""
         if not head:
             return Preview(problem="The compressed file is damaged or empty.")
         is_partial = not stream.eof or bool(stream.unused_data)
-    is_partial, text = is_partial or len(head) > _HEAD_BYTES, head[:_HEAD_BYTES].decode("utf-8-sig", "replace")
+    is_partial = is_partial or len(head) > _HEAD_BYTES
+    text = head[:_HEAD_BYTES].decode("utf-8-sig", "replace")
     text = (is_partial and text.rpartition("\n")[0]) or text
     if "\0" in text or text.count("\ufffd") > len(text) / 10:
         return Preview(problem="The file is neither text nor an image.")

@@ -122,7 +122,8 @@ def render(
     variables = {"request": request, "csrf_token": csrf_token, "viewer": viewer, "is_shared": is_shared, **context}
     requested = project or request.query_params.get("project", "")
     selection_token = _selection.set(requested if is_shared and viewer.get_role(requested) else "")
-    project_token, viewer_token = _project.set(project), _viewer.set(viewer)
+    project_token = _project.set(project)
+    viewer_token = _viewer.set(viewer)
     try:
         return HTMLResponse(render_template(template, variables, base_path=get_base_path(request)), status_code)
     finally:
@@ -152,7 +153,8 @@ def render_template(
         base_path: The prefix of all links, without a trailing slash.
         inline_icons: Whether the document itself contains `icons.svg`, as a self-contained file must.
     """
-    base_path_token, icons_token = _base_path.set(base_path), _has_inline_icons.set(inline_icons)
+    base_path_token = _base_path.set(base_path)
+    icons_token = _has_inline_icons.set(inline_icons)
     try:
         return get_environment().get_template(template).render(context)
     finally:

@@ -58,13 +58,15 @@ async def load_result_table(gateway: GatewayContext, run: RunId, name: str, sort
             batch = await read(numbers[start : start + _BATCH_SIZE], with_spec=column.startswith("argument"))
             keys |= {n: key for n, (_, cells) in sorted(batch.items()) if (key := _get_sort_key(cells.get(column)))}
         numbers = [*sorted(keys, key=keys.__getitem__, reverse=sort != column), *(n for n in numbers if n not in keys)]
-    page = await read(shown := numbers[offset : offset + ROWS_PER_PAGE], with_spec=selected in maps)
+    shown = numbers[offset : offset + ROWS_PER_PAGE]
+    page = await read(shown, with_spec=selected in maps)
     rows = [page[n] for n in shown if n in page]
     return ResultTable([*maps], selected, [*_choose_columns([cells for _, cells in rows])], rows, len(numbers))
 
 
 def _get_cells(task: TaskValues, *, is_item: bool) -> dict[str, Json]:
-    spec, result = parse_json_object(task.spec or "{}"), None
+    spec = parse_json_object(task.spec or "{}")
+    result = None
     with suppress(ValueError):
         result = simplify_value(json.loads(task.output or "null"))
     arguments = simplify_value(spec.get("item") or spec.get("template", spec).get("kwargs") or {})

@@ -15,7 +15,8 @@ from warrener_services.gateway.context import GatewayContext
 
 Level = Literal["", "warning", "error"]
 
-_CHUNKS_PER_PAGE, _LINES_PER_PAGE = 200, 200
+_CHUNKS_PER_PAGE = 200
+_LINES_PER_PAGE = 200
 _PATTERNS: dict[Level, re.Pattern[str]] = {
     "error": re.compile(r"\b(ERROR|CRITICAL|FATAL)\b|(?i:error|exception|fatal):|^Traceback "),
     "warning": re.compile(r"\bWARN(ING)?\b|(?i:warning):"),

@@ -70,7 +70,9 @@ async def complete_single_sign_on(request: Request, state: str = "") -> Response
 
 async def _complete(request: Request, login: PendingLogin) -> Response:
     browsers: BrowserAccess = request.scope[BROWSER_ACCESS_SCOPE_KEY]
-    single_sign_on, address, query = _get_single_sign_on(request), browsers.address, request.query_params
+    single_sign_on = _get_single_sign_on(request)
+    address = browsers.address
+    query = request.query_params
     if not query.get("code"):
         raise LoginRejectedError(f"The identity provider has refused the login ({format_provider_error(query)[:300]}).")
     user = await single_sign_on.log_in(login, query["code"])
@@ -78,7 +80,8 @@ async def _complete(request: Request, login: PendingLogin) -> Response:
         code = await single_sign_on.create_cli_code(user, login.cli_challenge)
         return render(request, "login_result.html", user_name=user, code=code, public_url=address.public_url)
     assert browsers.sessions is not None
-    binding, current = address.find_binding(request.scope), request.scope[SESSION_SCOPE_KEY]
+    binding = address.find_binding(request.scope)
+    current = request.scope[SESSION_SCOPE_KEY]
     session = await browsers.sessions.start(user, binding, current, single_sign_on.lifetime)
     if session is None:
         raise LoginRejectedError(f"The user {user} has just been disabled.")

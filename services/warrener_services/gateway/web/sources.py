@@ -39,7 +39,8 @@ async def load_source(gateway: GatewayContext, project: str, spec: Mapping[str, 
     if not files:
         return Source(problem="The functions were not defined in a file, but for example in a notebook.")
     own = spec.get("function", "").partition(":")[0].replace(".", "/") + ".py"
-    file = files[path := next(name for name in (path, own, *files) if name in files)]
+    path = next(name for name in (path, own, *files) if name in files)
+    file = files[path]
     row = (await gateway.read(lambda tx: tx.uploads.list_contents(project, [file.digest]))).get(file.digest)
     chunk = await gateway.read(lambda tx: tx.uploads.get_chunk(row, 0)) if row else None
     head = (chunk or b"")[:_MAX_BYTES]

@@ -59,7 +59,8 @@ def send_dispatches(
     seconds, or None if that is unknown.
     """
     batchable: dict[bool, list[TaskRow]] = {False: [], True: []}
-    has_history, long_s = True, LONG_TASK_DURATION.total_seconds()
+    has_history = True
+    long_s = LONG_TASK_DURATION.total_seconds()
     for row, seconds in dispatched:
         if (
             _is_batchable_call(row)
@@ -147,9 +148,11 @@ def serialize_dispatches(
 
 
 def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
-    policy, spec = row.policy, row.spec
+    policy = row.policy
+    spec = row.spec
     if has_attempt_spec(tick, row):
-        policy, spec = build_attempt_policy(tick, row), build_attempt_spec(tick, row, row.attempt)
+        policy = build_attempt_policy(tick, row)
+        spec = build_attempt_spec(tick, row, row.attempt)
     # A worker rejects an invalid message as a whole, together with the tasks of other runs.
     if not isinstance(from_json(spec), dict) or max(len(row.name), len(row.workflow)) > MAX_SHORT_STRING_LENGTH:
         raise ValueError(f"the task {row.n} has an invalid spec or name")
@@ -205,7 +208,9 @@ def _serialize_chain(tick: Tick, row: TaskRow) -> str:
 
 def _serialize_secrets(tick: Tick, row: TaskRow, spec: str) -> str:
     """Serialize the `secrets` field, which holds the secrets that a job names, encrypted for its pool."""
-    references, keys, found = json.loads(spec).get("secrets", {}).values(), tick.config.keys.claims, {}
+    references = json.loads(spec).get("secrets", {}).values()
+    keys = tick.config.keys.claims
+    found = {}
     for secret in tick.tx.secrets.list_all(row.project):
         if SECRET_PREFIX + secret.name in references:
             try:

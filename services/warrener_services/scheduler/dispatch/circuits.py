@@ -52,7 +52,8 @@ def record_reachability(tick: Tick, row: TaskRow, progress: ProgressReport) -> N
 
     An attempt that cannot reach its target keeps its slot, because its job may already have been submitted.
     """
-    events, name = tick.state.events, get_circuit_name(row.pool_queue)
+    events = tick.state.events
+    name = get_circuit_name(row.pool_queue)
     if progress.is_target_down and name is not None:
         events.probing_attempts[row.attempt_ref] = name
         circuit = events.circuits.get(name)

@@ -131,7 +131,8 @@ def _compute_demands(tick: Tick) -> dict[PoolQueue, QueueDemand]:
 
 def _add_reserve_details(tick: Tick, queue: PoolQueue, demand: QueueDemand) -> QueueDemand:
     """Add to a task queue's demand the fields that schedulers need to keep its reserved slots free together."""
-    state, load = tick.state, tick.state.attempts.queue_loads[queue]
+    state = tick.state
+    load = tick.state.attempts.queue_loads[queue]
     reserved = count_reserved_in_flight(
         state, queue, len({entry.location for entry in state.fleet.list_available(queue, tick.now)})
     )
@@ -152,9 +153,11 @@ def _add_reserve_details(tick: Tick, queue: PoolQueue, demand: QueueDemand) -> Q
 
 def _iter_startable_tasks(tick: Tick, queue: PoolQueue) -> Iterator[TaskRow]:
     """Yield the ready tasks that could start if there were more workers like the existing ones."""
-    pauses, pool = tick.state.fleet.restrictions.pauses, queue.pool
+    pauses = tick.state.fleet.restrictions.pauses
+    pool = queue.pool
     for ready_queue in tick.state.ready_queues.groups[queue.task_queue].queues.values():
-        condition, first = get_block_condition(ready_queue), ready_queue.window.first
+        condition = get_block_condition(ready_queue)
+        first = ready_queue.window.first
         is_unmatched = condition == BLOCKED_BY_MATCH or (ready_queue, pool) in tick.state.ready_queues.unmatched_pools
         is_paused = bool(pauses) and first is not None and not pauses.isdisjoint(list_pause_selectors(first))
         if (
@@ -175,7 +178,8 @@ def _add_scaling_details(tick: Tick, queue: PoolQueue, demand: QueueDemand) -> Q
     if queue.task_queue in SITE_BOUND_QUEUES:
         for row in ready:
             location = state.runs.sites.get(row.run)
-            if is_valid_name(site := row.site or (location.site if location else "")):
+            site = row.site or (location.site if location else "")
+            if is_valid_name(site):
                 sites[site] += row.slots
     oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(

@@ -77,7 +77,8 @@ _LONG_S = LONG_TASK_DURATION.total_seconds()
 
 def dispatch_ready_tasks(tick: Tick) -> None:
     """Dispatch as many ready tasks to each task queue as its workers can start."""
-    state, ready_queues = tick.state, tick.state.ready_queues
+    state = tick.state
+    ready_queues = tick.state.ready_queues
     state.limits.release(tick.tasks.finished, tick.changes.limits)
     for condition in {
         state.limits.relaxed_conditions.popleft(): None for _ in range(len(state.limits.relaxed_conditions))
@@ -101,12 +102,14 @@ def _iter_dispatch_passes(tick: Tick) -> Iterator[tuple[tuple[object, ...], Pool
 
     The order matters because several task queues may compete for the same limit, and several pools for the same task.
     """
-    state, ready_queues = tick.state, tick.state.ready_queues
+    state = tick.state
+    ready_queues = tick.state.ready_queues
     for task_queue, group in ready_queues.groups.items():
         pools = [pool for pool, count in group.pools.items() if count] if group.queues else ()
         for pool in pools:
             queue = get_pool_queue(pool, task_queue)
-            load, is_contended = state.attempts.queue_loads[queue], _wake_contended(tick, queue)
+            load = state.attempts.queue_loads[queue]
+            is_contended = _wake_contended(tick, queue)
             heads = ready_queues.list_heads(group, pool)
             if heads and (workers := state.fleet.list_available(queue, tick.now)):
                 first = min([rank[2] for rank, _ in heads])
@@ -114,7 +117,8 @@ def _iter_dispatch_passes(tick: Tick) -> Iterator[tuple[tuple[object, ...], Pool
                 # Queue times and critical paths are comparable only within one task queue, so they are left out.
                 yield (first.level, first.deadline_at, first.ready_at, utilization), queue, workers, is_contended
             else:
-                load.reservations, load.is_cut_short = {}, False
+                load.reservations = {}
+                load.is_cut_short = False
 
 
 def _wake_contended(tick: Tick, queue: PoolQueue) -> bool:
@@ -146,8 +150,12 @@ class _QueueDispatcher:
     ) -> None:
         """Create a dispatcher. `max_dispatches` limits the number of tasks while the queue's target is down."""
         self._max_dispatches = max_dispatches
-        self._tick, self._state, self._queue, self._workers = tick, tick.state, queue, workers
-        self._task_queue, self._pool = queue.task_queue, queue.pool
+        self._tick = tick
+        self._state = tick.state
+        self._queue = queue
+        self._workers = workers
+        self._task_queue = queue.task_queue
+        self._pool = queue.pool
         self._ready_queues = tick.state.ready_queues.groups[self._task_queue]
         self._load = tick.state.attempts.queue_loads[queue]
         self._is_stalled = self._load.is_stalled(tick.now)
@@ -183,7 +191,8 @@ class _QueueDispatcher:
 
     def _serve_next_queue(self) -> bool:
         """Try to dispatch from the ready queue that is next in order, and return whether to go on dispatching."""
-        budget, heads = self._budget, self._state.ready_queues.list_heads(self._ready_queues, self._pool)
+        budget = self._budget
+        heads = self._state.ready_queues.list_heads(self._ready_queues, self._pool)
         owed = (
             [entry for entry in heads if budget.get_reserved_free(entry[1].key.task_class)] if budget.reserves else ()
         )
@@ -191,7 +200,8 @@ class _QueueDispatcher:
         if not owed and not (heads and has_credit):
             return False
         ready_queue = min(owed or heads, key=itemgetter(0))[1]
-        leading, period = ready_queue.key.tier, self._state.scheduling.policy.low_priority_share
+        leading = ready_queue.key.tier
+        period = self._state.scheduling.policy.low_priority_share
         waiting = {entry.key.tier for _, entry in heads}
         if len(waiting) == 1 or not period or (owed and budget.reserves[ready_queue.key.task_class].strict):
             return self._serve_queue(ready_queue)
@@ -250,7 +260,9 @@ class _QueueDispatcher:
             reserved_worker: The worker that was reserved for the task, if any.
             boosted_priority: If the starvation guard chose the task, the priority of the tasks that it overtakes.
         """
-        tick, state, budget = self._tick, self._state, self._budget
+        tick = self._tick
+        state = self._state
+        budget = self._budget
         if row is None or len(self._dispatched) == self._max_dispatches:
             return row is None and self._handle_empty_window(ready_queue)
         scheduling_key = self._refresh_scheduling_key(row)
@@ -300,7 +312,8 @@ class _QueueDispatcher:
 
     def _refresh_scheduling_key(self, row: TaskRow) -> SchedulingKey | None:
         """Return a task's current scheduling key, or dequeue the task and return None if it cannot start."""
-        tick, state = self._tick, self._state
+        tick = self._tick
+        state = self._state
         if row.templated and not tick.cpu.allows(row):
             self._skip_task(row)
             return None
@@ -319,7 +332,8 @@ class _QueueDispatcher:
         A task that is in the wrong ready queue, such as that of another owner, is moved instead. A stalled pool leaves
         a task to the other pools if one of them can run it.
         """
-        state, pauses = self._state, self._state.fleet.restrictions.pauses
+        state = self._state
+        pauses = self._state.fleet.restrictions.pauses
         if scheduling_key.is_confinable != ready_queue.key.is_confinable or (
             scheduling_key.project != ready_queue.key.project and state.fleet.pools.depends_on_project
         ):
@@ -438,7 +452,8 @@ class _QueueDispatcher:
         is_boosted: bool,
     ) -> None:
         """Skip or block a task for which no worker was found, and reserve a worker for it if it qualifies."""
-        tick, candidate = self._tick, failure.candidate
+        tick = self._tick
+        candidate = failure.candidate
         self._steps += 1 + (
             0 if ready_queue.skipped else candidate.evaluation_cost * len(self._workers) // _COST_PER_STEP
         )
@@ -486,7 +501,9 @@ class _QueueDispatcher:
         worker: WorkerName | None,
         seconds: float | None,
     ) -> None:
-        tick, state, load = self._tick, self._state, self._load
+        tick = self._tick
+        state = self._state
+        load = self._load
         self._budget.spend(row.slots, scheduling_key.task_class)
         if len(ready_queue.pools) > 1:
             cancel_reservations(tick, row, ready_queue.pools)

@@ -49,7 +49,8 @@ _BROKEN_RESERVE_DELAY = timedelta(seconds=5)
 
 def run_periodic_checks(tick: Tick) -> None:
     """Pick up changes made by administrators and other schedulers, at most once a second."""
-    state, limits = tick.state, tick.state.limits
+    state = tick.state
+    limits = tick.state.limits
     if limits.polled_at is not None and tick.now - limits.polled_at < _CHECK_INTERVAL:
         return
     limits.polled_at = tick.now
@@ -76,8 +77,10 @@ def run_periodic_checks(tick: Tick) -> None:
 
 def _alert_broken_reserves(tick: Tick) -> None:
     """Raise an alert while other classes use strictly reserved slots, which a race or a lost worker can cause."""
-    state, broken = tick.state, tick.state.queue_alerts.broken_reserves
-    reserves, pools = state.scheduling.policy.reserves, state.fleet.pools.active
+    state = tick.state
+    broken = tick.state.queue_alerts.broken_reserves
+    reserves = state.scheduling.policy.reserves
+    pools = state.fleet.pools.active
     for queue in sorted({get_pool_queue(pool, name) for pool in pools for name in reserves}.union(broken)):
         taken = _count_misused_reserve(tick, queue)
         if taken is None:
@@ -116,7 +119,8 @@ def _alert_broken_reserves(tick: Tick) -> None:
 
 def _count_misused_reserve(tick: Tick, queue: PoolQueue) -> int | None:
     """Return how many strictly reserved slots other classes are using, or None if no worker is available."""
-    state, now = tick.state, tick.now
+    state = tick.state
+    now = tick.now
     if not has_strict_reserve(state, queue) or queue.pool not in state.fleet.pools.active:
         return 0
     if not (workers := state.fleet.list_available(queue, now)):
@@ -179,7 +183,8 @@ def _get_requirements(key: SchedulingKey) -> SchedulingKey:
 
 def _alert_unmatched(tick: Tick) -> None:
     """Raise an alert for ready tasks that no known worker can run, and resolve it when that is no longer the case."""
-    state, first_tasks = tick.state, dict[str, TaskRow]()
+    state = tick.state
+    first_tasks = dict[str, TaskRow]()
     for ready_queue in state.ready_queues:
         if (ready_queue.key.requirements_digest or ready_queue.key.need != ONE_SLOT) and (
             row := ready_queue.window.first

@@ -77,7 +77,8 @@ def iter_affinity_costs(tick: Tick, row: TaskRow, pool: str) -> Iterator[Affinit
         yield AffinityCost(
             spread.by, tuple((value, None if n >= maximum else n * spread.weight * 1000) for value, n in counts.items())
         )
-    if (together := policy.together) is not None and (anchor := _find_affinity_anchor(tick, row, together)) is not None:
+    together = policy.together
+    if together is not None and (anchor := _find_affinity_anchor(tick, row, together)) is not None:
         yield AffinityCost(together.by, ((anchor, 0),), None if together.required else together.weight * 1000)
     if policy.job_requires and get_required_location(tick, row, pool) is None:
         yield AffinityCost("site", tuple((site, 0) for site in _list_build_sites(tick, row)), None)
@@ -85,7 +86,8 @@ def iter_affinity_costs(tick: Tick, row: TaskRow, pool: str) -> Iterator[Affinit
 
 def _list_build_sites(tick: Tick, row: TaskRow) -> list[str]:
     """Return those of an env task's possible sites whose job workers meet the most of its run's `requires`."""
-    fleet, job_queue = tick.state.fleet, get_job_queue(row.task_queue.partition(".")[2] or None)
+    fleet = tick.state.fleet
+    job_queue = get_job_queue(row.task_queue.partition(".")[2] or None)
     builders, workers = (
         [
             worker
@@ -116,7 +118,8 @@ def _list_suspect_hosts(state: SchedulerState, pool: str) -> set[str]:
 
 def _find_affinity_anchor(tick: Tick, row: TaskRow, together: PlacementAffinity) -> AttributeValue | None:
     """Return the host, or other worker attribute value, at which `together` places a task, or None if still open."""
-    anchors, key = tick.state.runs.affinity_anchors.setdefault(row.run, {}), (together.tasks, together.by)
+    anchors = tick.state.runs.affinity_anchors.setdefault(row.run, {})
+    key = (together.tasks, together.by)
     if key in anchors:
         return anchors[key]
     if together.tasks:
@@ -154,7 +157,9 @@ def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[P
 
     Workers whose attributes are not known yet are left out.
     """
-    state, fleet, now = tick.state, tick.state.fleet, tick.now
+    state = tick.state
+    fleet = tick.state.fleet
+    now = tick.now
     peer_usage = state.peers.get_used_slots(now)
     resources: list[Mapping[Any, Sequence[int]]] = [
         state.attempts.resources,
@@ -163,7 +168,8 @@ def build_placement_nodes(tick: Tick, workers: Sequence[WorkerRecord]) -> list[P
     found = []
     for worker in sorted(workers, key=attrgetter("name"), reverse=True):
         if worker.has_attributes and fleet.is_alive(worker.name, now):
-            name, node = worker.name, build_empty_node(worker, worker.slots)
+            name = worker.name
+            node = build_empty_node(worker, worker.slots)
             node.free = ResourceVector(
                 worker.slots - state.attempts.used_slots.get(name, 0) - peer_usage.get(name, 0), *node.capacity[1:]
             )

@@ -55,8 +55,10 @@ _MIN_PLACED_DURATION_S = 1.0
 
 Hosts are uneven if their load per core differs by `_MIN_LOAD_SPREAD`, or their speed by `_MIN_SPEED_RATIO`.
 """
-_MIN_LOAD_SPREAD, _MIN_SPEED_RATIO = 0.5, 1.25
-_UNPLACED_COST_MS, _BLOCKED_COST_MS = 10**12, 10**6
+_MIN_LOAD_SPREAD = 0.5
+_MIN_SPEED_RATIO = 1.25
+_UNPLACED_COST_MS = 10**12
+_BLOCKED_COST_MS = 10**6
 """The penalties for leaving a dispatched task unplaced, and for leaving no capacity for a blocked task."""
 _STARVATION_TIME = timedelta(seconds=2)
 """How long a single-slot task waits for workers that other schedulers keep full before it gets a reservation."""
@@ -93,7 +95,8 @@ class TaskPlacer:
     ) -> None:
         self._tick = tick
         self._state = tick.state
-        self._queue, self._pool = queue, queue.pool
+        self._queue = queue
+        self._pool = queue.pool
         self._workers = workers
         self._budget = budget
         self._is_call_queue = get_queue_app(queue.task_queue) is not None
@@ -209,7 +212,8 @@ class TaskPlacer:
         if reservations.reserve_worker(
             tick, self._queue, row, candidate, self._capacity, reserved_worker=reserved_worker
         ):
-            self._capacity, self._places_all = None, True  # Tasks that are already placed keep their workers.
+            self._capacity = None
+            self._places_all = True  # Tasks that are already placed keep their workers.
 
     def improve(self) -> None:
         """Reassign this tick's tasks to other workers if that is cheaper or makes room for blocked tasks."""
@@ -265,7 +269,8 @@ class TaskPlacer:
             for node in found:
                 node.backfill = None if node.worker == reserved_worker else windows.get(node.worker)
             capacity = self._capacity = FreeCapacity(PlacementCostTable(found))
-            self._chosen, self._blocked = [], []
+            self._chosen = []
+            self._blocked = []
             self._places_all |= not self._is_call_queue and len(found) == len(self._workers)
             while self._shared:
                 self._assign_worker(self._shared.pop(), capacity)
@@ -288,7 +293,8 @@ class TaskPlacer:
 
         Run times are included only if they affect placement, because equal inputs share their cost calculations.
         """
-        state, found = self._state, tuple(iter_affinity_costs(self._tick, row, self._pool))
+        state = self._state
+        found = tuple(iter_affinity_costs(self._tick, row, self._pool))
         if self._by_site and not is_owed:
             found += tuple(self._budget.iter_reserved_exclusions(row.slots))
         duration_s = (
@@ -312,7 +318,8 @@ class TaskPlacer:
 
         It waits for at most half of its start timeout.
         """
-        now, max_wait_s = self._tick.now, self._state.scheduling.policy.locality_wait.total_seconds()
+        now = self._tick.now
+        max_wait_s = self._state.scheduling.policy.locality_wait.total_seconds()
         if (grace_s := row.policy.start_timeout_s) is not None:
             max_wait_s = min(max_wait_s, grace_s / 2)
         remaining_s = get_locality_wait_s(extra_cost_ms, abs(now - (row.ready_at or now)).total_seconds(), max_wait_s)
@@ -321,7 +328,8 @@ class TaskPlacer:
 
     def _is_starved(self, row: TaskRow, candidate: PlacementCandidate, capacity: FreeCapacity) -> bool:
         """Return whether a task has waited a while, and another scheduler uses more slots than we do on its workers."""
-        state, now = self._state, self._tick.now
+        state = self._state
+        now = self._tick.now
         if not state.peers.others or now - (row.ready_at or now) < _STARVATION_TIME:
             return False
         names = {

@@ -83,7 +83,8 @@ def reserve_worker(
 
     `reserved_worker` is the worker that the task had reserved before, if any.
     """
-    nodes, reservations = capacity.cost_table.nodes, tick.state.attempts.queue_loads[queue].reservations
+    nodes = capacity.cost_table.nodes
+    reservations = tick.state.attempts.queue_loads[queue].reservations
     members = [n for _, cohort in capacity.cost_table.get_costs(candidate) for n in cohort.members]
     eligible = {nodes[n].worker: n for n in members if nodes[n].backfill is None or nodes[n].worker == reserved_worker}
     eligible = {

@@ -31,8 +31,12 @@ class DispatchBudget:
     """
 
     def __init__(self, tick: Tick, queue: PoolQueue, workers: Sequence[WorkerRecord]) -> None:
-        state, load = tick.state, tick.state.attempts.queue_loads[queue]
-        self._tick, self._queue, self._load, self._workers = tick, queue, load, workers
+        state = tick.state
+        load = tick.state.attempts.queue_loads[queue]
+        self._tick = tick
+        self._queue = queue
+        self._load = load
+        self._workers = workers
         self.reserves = state.scheduling.policy.reserves.get(queue.task_queue, {})
         total_slots = state.count_queue_slots(queue, workers, tick.now)
         self.locations = {worker.location for worker in workers}
@@ -68,7 +72,10 @@ class DispatchBudget:
 
         The share is based only on demand that the other schedulers already know about.
         """
-        state, load, now, name = self._tick.state, self._load, self._tick.now, self._tick.state.peers.name
+        state = self._tick.state
+        load = self._load
+        now = self._tick.now
+        name = self._tick.state.peers.name
         known = state.peers.get_propagated_demand(self._queue, now)
         allocations = state.peers.get_reserve_allocations(self._queue, slots, now)
         turn = choose_next_scheduler(allocations)
@@ -117,7 +124,9 @@ class DispatchBudget:
 
     def iter_reserved_exclusions(self, slots: int) -> Iterator[AffinityCost]:
         """Yield a constraint that excludes the sites where a task would use slots reserved for other classes."""
-        state, free_slots, total_slots = self._tick.state, Counter[str](), Counter[str]()
+        state = self._tick.state
+        free_slots = Counter[str]()
+        total_slots = Counter[str]()
         peer_usage = state.peers.get_used_slots(self._tick.now)
         for worker in self._reserve_workers:
             total_slots[worker.site] += worker.slots

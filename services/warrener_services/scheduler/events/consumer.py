@@ -44,7 +44,8 @@ class PendingEventBatches:
     """
 
     def __init__(self, journal: EventJournal, consumer: str) -> None:
-        self._rows, self._consumer = journal.rows.pending_batches, consumer
+        self._rows = journal.rows.pending_batches
+        self._consumer = consumer
         due = self._rows.list_due(journal.now, _DUE_BATCH_LIMIT, consumer=consumer)
         self.loaded_until = due[-1].due_at if len(due) == _DUE_BATCH_LIMIT else None
         """If not None, more batches may be due from this time on than were loaded."""
@@ -98,7 +99,10 @@ class EventConsumer:
     """Processes the new journal entries of one workflow trigger or event source, within one transaction."""
 
     def __init__(self, journal: EventJournal, row: EventConsumerRow, run_factory: RunCreationContext) -> None:
-        self._journal, self._row, self._rule, self._offset = journal, row, json.loads(row.rule), row.offset
+        self._journal = journal
+        self._row = row
+        self._rule = json.loads(row.rule)
+        self._offset = row.offset
         self._actions = EventConsumerActions(journal, row, self._rule, run_factory)
         self._pending_batches = PendingEventBatches(journal, row.name)
         self._parsed: dict[int, ParsedEventJournalEntry | None] = {}
@@ -110,7 +114,8 @@ class EventConsumer:
 
     def process(self) -> None:
         """Process the next journal entries, and the pending batches that fall due between them."""
-        journal, (entries, is_last_page) = self._journal, self._read_next_entries()
+        journal = self._journal
+        (entries, is_last_page) = self._read_next_entries()
         is_done = self._drain(deque(entries), is_last_page=is_last_page)
         due_at = self._pending_batches.save()
         self._actions.save()
@@ -143,7 +148,8 @@ class EventConsumer:
 
         Return whether nothing is left to do.
         """
-        journal, batches = self._journal, self._pending_batches
+        journal = self._journal
+        batches = self._pending_batches
         timestamp = MIN_DATETIME
         while True:
             timestamp = min(entries[0].at, journal.now) if entries else journal.now if is_last_page else timestamp
@@ -156,9 +162,8 @@ class EventConsumer:
             elif entries:
                 self._handle_entry(entries.popleft())
             else:
-                return (latest := batches.get(_LATEST_KEY)) is None or (
-                    self._flush_batch(latest) and not batches.get(_LATEST_KEY)
-                )
+                latest = batches.get(_LATEST_KEY)
+                return latest is None or (self._flush_batch(latest) and not batches.get(_LATEST_KEY))
             if journal.is_over_budget:
                 return False
 
@@ -171,7 +176,8 @@ class EventConsumer:
         name = self._row.name
         limit = 1 if self._row.is_stalled else ENTRY_BATCH_SIZE
         if replayed := rows.deliveries.find(limit // 10 + 1, consumer=name, outcome=EventDeliveryOutcome.REPLAYED):
-            entries, page_ends = rows.entries.list_where_in("offset", (item.offset for item in replayed)), [0]
+            entries = rows.entries.list_where_in("offset", (item.offset for item in replayed))
+            page_ends = [0]
             rows.deliveries.delete(
                 (name, offset) for offset in {item.offset for item in replayed} - {item.offset for item in entries}
             )
@@ -233,7 +239,8 @@ class EventConsumer:
         return found
 
     def _handle_entry(self, entry: EventJournalEntryRow) -> None:
-        is_replayed, self._offset = entry.offset <= self._offset, max(self._offset, entry.offset)
+        is_replayed = entry.offset <= self._offset
+        self._offset = max(self._offset, entry.offset)
         for parsed in self._load_valid_entries([entry.offset]) if is_replayed or self._parsed[entry.offset] else ():
             first = self._originals.get(parsed.key)
             if first is not None and entry.at - first.at < self._rule["expire"] * SECOND:
@@ -250,7 +257,9 @@ class EventConsumer:
 
         Once enough of them have been announced, the announcements are passed on together to `_add_to_batch`.
         """
-        rule, key, at = self._rule, f"quorum:{parsed.key}", parsed.entry.at
+        rule = self._rule
+        key = f"quorum:{parsed.key}"
+        at = parsed.entry.at
         row = self._pending_batches.get(key)
         members = self._load_valid_entries(get_batch_offsets(row))
         replaced = [member for member in members if member.patterns == parsed.patterns]
@@ -325,7 +334,8 @@ class EventConsumer:
 
         `held` is the group that is already in a pending batch. It can be the newer one if `group` is being replayed.
         """
-        new_offset, held_offset = max(_list_offsets(group)), max(_list_offsets(held), default=0)
+        new_offset = max(_list_offsets(group))
+        held_offset = max(_list_offsets(held), default=0)
         self._record_outcome(
             held if new_offset > held_offset else group,
             EventDeliveryOutcome.SUPERSEDED,
@@ -346,7 +356,8 @@ class EventConsumer:
             EventDeliveryOutcome.SUPERSEDED,
         )
         for parsed in group:
-            offset, key = parsed.entry.offset, parsed.key if is_deduplicated else None
+            offset = parsed.entry.offset
+            key = parsed.key if is_deduplicated else None
             row = EventDeliveryRow(
                 self._row.name,
                 offset,

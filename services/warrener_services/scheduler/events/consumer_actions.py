@@ -83,7 +83,8 @@ def parse_entry(
     journal: EventJournal, rule: Mapping[str, Json], entry: EventJournalEntryRow
 ) -> ParsedEventJournalEntry | None:
     """Parse an entry according to a consumer's rule. Return None if the entry is irrelevant to the trigger."""
-    body, budget = json.loads(entry.body), TemplateOutputBudget()
+    body = json.loads(entry.body)
+    budget = TemplateOutputBudget()
     found = ParsedEventJournalEntry(entry, {}, root=body.get("root"))
     if "datasets" in rule:
         value = body["value"]
@@ -181,7 +182,10 @@ class EventConsumerActions:
         rule: Mapping[str, Json],
         run_factory: RunCreationContext,
     ) -> None:
-        self._journal, self._consumer, self._run_factory, self._action = journal, consumer, run_factory, rule["map"]
+        self._journal = journal
+        self._consumer = consumer
+        self._run_factory = run_factory
+        self._action = rule["map"]
         self._is_latest = rule.get("consume") == "latest"
         self.runs: list[RunRow] = []
         self._reads: list[DatasetReadRow] = []
@@ -199,7 +203,8 @@ class EventConsumerActions:
             return EventConsumerBlockReason("its previous run has not started yet", is_brief=True)
         if self._is_latest and (active := self._unfinished_runs):
             return EventConsumerBlockReason(f"run {active[0]} is still active (consume: latest)")
-        owner, run_factory = self._deployed.owner, self._run_factory
+        owner = self._deployed.owner
+        run_factory = self._run_factory
         rejection = run_factory.quota_tracker.try_admit(
             self._journal.tx, run_factory.active_policy, owner, {self._consumer.project: 1}, self._journal.now
         )
@@ -258,7 +263,8 @@ class EventConsumerActions:
 
     def _handle_notifications(self, system: str, event: Json, root: RunId | None) -> None:
         """Record the finished jobs and new data that an external system's adapter finds in an event."""
-        journal, jobs_topic = self._journal, format_topic("jobs", self._consumer.project, system)
+        journal = self._journal
+        jobs_topic = format_topic("jobs", self._consumer.project, system)
         with wrap_plugin_errors(f"the notifications of {system}"), journal.limit_cpu():
             adapter = get_adapter(system)
             found = call_with_timeout(system, partial(_collect_notifications, adapter, event), journal.add_time)
@@ -294,7 +300,8 @@ class EventConsumerActions:
         return RunSubmission(key=key, params=params, logical_time=logical)
 
     def _start_run(self, entries: Sequence[ParsedEventJournalEntry], request: RunSubmission) -> RunId:
-        journal, run_factory = self._journal, self._run_factory
+        journal = self._journal
+        run_factory = self._run_factory
         if self._deployed is None:
             raise TaskFailedError(
                 FailureCause.REJECTED,
@@ -319,8 +326,11 @@ class EventConsumerActions:
         with defer_if_slow(journal.cpu_clock):
             planner.plan(run, request.params)
         if self._is_latest:  # Admission enforces the limit, because an earlier run may restart at the same time.
-            run.origin, run.origin_max, run.waits_for = RunOrigin("trigger", self._consumer.name), 1, "origin"
-        run.trigger_chain, run.target = self._extend_chain(entries), run_factory.default_target
+            run.origin = RunOrigin("trigger", self._consumer.name)
+            run.origin_max = 1
+            run.waits_for = "origin"
+        run.trigger_chain = self._extend_chain(entries)
+        run.target = run_factory.default_target
         self.runs.append(run)
         self._reads += [
             DatasetReadRow(run.id, entry.version, journal.offset) for entry in entries if entry.version is not None
@@ -336,7 +346,8 @@ class EventConsumerActions:
         Raises:
             TaskFailedError: If the workflow's own triggered runs have caused all the entries.
         """
-        workflow, offsets = self._action["run"], {entry.version for entry in entries} - {None}
+        workflow = self._action["run"]
+        offsets = {entry.version for entry in entries} - {None}
         roots = [version.root for version in self._journal.rows.versions.list_where_in("offset", offsets)]
         roots += [entry.root for entry in entries if entry.version is None]
         causes = {run.id: run.trigger_chain for run in self._journal.tx.runs.load({*filter(None, roots)}).values()}
@@ -353,7 +364,9 @@ class EventConsumerActions:
     def _owner_rejection(self) -> str | None:
         """Why this consumer may not start runs for the deployment's owner, or None if it may."""
         assert self._deployed is not None
-        tx, owner, run_factory = self._journal.tx, self._deployed.owner, self._run_factory
+        tx = self._journal.tx
+        owner = self._deployed.owner
+        run_factory = self._run_factory
         if rejection := get_owner_rejection(tx, owner, self._consumer.project):
             return rejection
         # Whoever has applied a source chooses the parameters, which can become a part of the owner's commands.

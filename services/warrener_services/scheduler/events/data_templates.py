@@ -31,7 +31,8 @@ from warrener.workflows.templates.time_filters import to_zoned_time
 
 TemplateContext = Mapping[str, Json]
 _MAX_FIELD_LENGTHS = {"key": 200, "digest": 200}
-_MAX_TEXT_LENGTH, _MAX_CONDITIONS_LENGTH = 2_000, 256 * 1024
+_MAX_TEXT_LENGTH = 2_000
+_MAX_CONDITIONS_LENGTH = 256 * 1024
 _MAX_SUMMARY_LENGTH = 120
 
 
@@ -46,7 +47,8 @@ def wrap_template_errors(location: str) -> Iterator[None]:
 
 def render_line(template: Template, context: TemplateContext, budget: TemplateOutputBudget, field: str) -> str:
     """Render a template that must produce one short line of text. Otherwise raise `ValueError`."""
-    value, max_length = template.render(context, budget), _MAX_FIELD_LENGTHS.get(field, _MAX_TEXT_LENGTH)
+    value = template.render(context, budget)
+    max_length = _MAX_FIELD_LENGTHS.get(field, _MAX_TEXT_LENGTH)
     if value is None or len(text := to_text(value, budget)) > max_length or not text.isprintable():
         raise ValueError(f"expected a line of at most {max_length:,} characters, got {describe_value(value)}")
     return validate_partition_path(text) if field == "dataset" else text
@@ -54,7 +56,8 @@ def render_line(template: Template, context: TemplateContext, budget: TemplateOu
 
 def render_conditions(awaits: Json, context: TemplateContext, run: RunRow) -> list[Condition]:
     """Render wait conditions for the event processor. Raise `TaskFailedError` if a template fails."""
-    found, budget = [], TemplateOutputBudget()
+    found = []
+    budget = TemplateOutputBudget()
     for n, condition in enumerate(awaits):
         with wrap_template_errors(f"awaits[{n}].{get_condition_type(condition)}"):
             rendered = _render_condition(condition, context, run, budget)
@@ -114,7 +117,8 @@ def _render_condition(
 
 
 def _get_logical_time(run: RunRow) -> datetime:
-    if (time := run.nominal_time).year not in SUPPORTED_YEARS:
+    time = run.nominal_time
+    if time.year not in SUPPORTED_YEARS:
         raise ValueError(
             f"windows support the years {SUPPORTED_YEARS[0]} to {SUPPORTED_YEARS[-1]}, "
             f"and the logical time is in {time.year}"

@@ -72,7 +72,8 @@ class EventInboxHandler:
     """Handles a batch of the requests that scheduler ticks have left in the event processor's inbox table."""
 
     def __init__(self, journal: EventJournal, items: Sequence[EventProcessorInboxRow]) -> None:
-        self._journal, self._items = journal, items
+        self._journal = journal
+        self._items = items
         tasks = {item.subject for item in items if item.type in _TASK_ITEM_TYPES}
         names = [f"{task}/{wait_type}" for task in tasks for wait_type in EVENT_WAIT_TYPES]
         names += [item.subject for item in items if item.type == EventProcessorInboxType.WAIT]
@@ -83,7 +84,8 @@ class EventInboxHandler:
 
     def handle_all(self) -> bool:
         """Handle and delete as many inbox items as the pass's budget allows. Return whether all were handled."""
-        journal, rows = self._journal, self._journal.rows
+        journal = self._journal
+        rows = self._journal.rows
         handled: list[EventProcessorInboxRow] = []
         for item in self._items:
             self._handle_item(item)
@@ -104,7 +106,8 @@ class EventInboxHandler:
         return len(handled) == len(self._items)
 
     def _handle_item(self, item: EventProcessorInboxRow) -> None:
-        journal, subject = self._journal, item.subject
+        journal = self._journal
+        subject = item.subject
         match EventProcessorInboxType(item.type):
             case EventProcessorInboxType.WAIT:
                 self._start_wait(item)
@@ -188,7 +191,8 @@ class EventInboxHandler:
 
     def _end_task_waits(self, task: str, output: str | None = None, attempt: int = 0, files: str | None = None) -> None:
         self._expected_partitions[task] = []
-        if self._waits.is_open(name := f"{task}/{DeferredWaitType.AWAITS}"):
+        name = f"{task}/{DeferredWaitType.AWAITS}"
+        if self._waits.is_open(name):
             self._waits.unshare(name)
         for wait_type in EVENT_WAIT_TYPES:
             wait = self._waits.current.get(f"{task}/{wait_type}")
@@ -202,7 +206,8 @@ log = structlog.get_logger(__name__)
 
 _BATCH_SIZES = {"inbox_items": 500, "waits": 300, "consumers": 1, "results": 200, "entries": 100}
 _ERROR_DELAY = _SENSOR_RESULT_TTL = timedelta(minutes=1)
-_BUSY_RUN_PENALTY, _MAX_EXCLUDED = timedelta(seconds=5), 200
+_BUSY_RUN_PENALTY = timedelta(seconds=5)
+_MAX_EXCLUDED = 200
 _RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
 _INBOX_BATCH_DELAY = timedelta(seconds=0.5)
 _MAINTENANCE_STEPS = {
@@ -223,11 +228,14 @@ class EventProcessor:
         cpu_clock: CpuClock = stopped_cpu_clock, *, default_target: str | None = None,
     ) -> None:  # fmt: skip
         self._cpu_clock = cpu_clock
-        self._store, self._now, self._run_factory = store, now, RunCreationContext(shards, rng, default_target)
+        self._store = store
+        self._now = now
+        self._run_factory = RunCreationContext(shards, rng, default_target)
         self.sensors = SensorCache()
         self.shards_to_wake: set[int] = set()
         """The shards whose leaders should be woken."""
-        self._batch_sizes, self._is_behind = dict(_BATCH_SIZES), False
+        self._batch_sizes = dict(_BATCH_SIZES)
+        self._is_behind = False
         self._postponed_until: dict[str, datetime] = {}
         self._busy_waits: dict[tuple[str, str], datetime] = {}
         """The owners and runs whose waits recently used up a pass, each with the time until which others go first."""
@@ -245,7 +253,8 @@ class EventProcessor:
         Raises:
             UnavailableError: If the database is unavailable.
         """
-        due_times, now = await self._store.read(lambda tx: tx.events.get_next_due_times()), self._now()
+        due_times = await self._store.read(lambda tx: tx.events.get_next_due_times())
+        now = self._now()
         # A time that is further in the future means that the clock was set back.
         self._postponed_until = {
             table: until for table, until in self._postponed_until.items() if until <= now + _ERROR_DELAY
@@ -300,7 +309,8 @@ class EventProcessor:
         self.shards_to_wake.update(await self._store.transact(transaction))
 
     def _process_table(self, table: str, journal: EventJournal) -> None:
-        rows, limit = journal.rows, self._batch_sizes[table]
+        rows = journal.rows
+        limit = self._batch_sizes[table]
         match table:
             case "inbox_items":
                 items, is_last_page = rows.list_inbox_items(limit)
@@ -318,10 +328,12 @@ class EventProcessor:
 
         Consumers whose owners have recently used little CPU time may go ahead of the others.
         """
-        now, consumers = journal.now, journal.rows.consumers
+        now = journal.now
+        consumers = journal.rows.consumers
         usage = self._consumer_usage = {owner: item for owner, item in self._consumer_usage.items() if now < item[1]}
         busy = [owner for owner, (used_s, _) in usage.items() if used_s >= TIME_SLICE_S]
-        self._last_consumer, paused = None, self._list_paused_owners(now)
+        paused = self._list_paused_owners(now)
+        self._last_consumer = None
         quiet = (
             consumers.list_due(now, 1, ("owner", [*busy[-_MAX_EXCLUDED:], *paused]))
             if busy and self._may_overtake
@@ -332,7 +344,8 @@ class EventProcessor:
         if paused and not due:
             self._postponed_until["consumers"] = now + _RETRY_PAUSED_AFTER
         for row in due:
-            self._last_consumer, started_s = row.name, self._cpu_clock()
+            started_s = self._cpu_clock()
+            self._last_consumer = row.name
             EventConsumer(journal, row, self._run_factory).process()
             used_s = self._cpu_clock() - started_s
             before_s, until = usage.get(row.owner, (0.0, now + _BUSY_RUN_PENALTY))
@@ -388,13 +401,18 @@ class EventProcessor:
 
 def _set_aside_first_row(table: str, error_text: str, last_consumer: str | None, journal: EventJournal) -> None:
     """Set aside the inbox item, wait or consumer that the event processor failed on, and alert the administrators."""
-    rows, message, name, excerpt = journal.rows, f"the event processor could not process it: {error_text}", table, ""
+    rows = journal.rows
+    message = f"the event processor could not process it: {error_text}"
+    name = table
+    excerpt = ""
     for item in rows.list_inbox_items(1)[0] if table == "inbox_items" else ():
         rows.inbox_items.delete([item.id])
-        name, excerpt = f"the inbox item {item.type} {item.subject}", item.body
+        name = f"the inbox item {item.type} {item.subject}"
+        excerpt = item.body
     for wait in rows.waits.list_due(journal.now, 1) if table == "waits" else ():
         rows.interests.delete_where(wait=wait.name)
-        waits, name = WaitChangeSet(journal, ()), f"the wait {wait.name}"
+        waits = WaitChangeSet(journal, ())
+        name = f"the wait {wait.name}"
         end_wait(journal, waits, wait._replace(progress="[]"), WaitConditionResult(TaskWakeReason.REJECTED, message))
         waits.save()
     for consumer in rows.consumers.get([last_consumer]).values() if table == "consumers" and last_consumer else ():

@@ -28,7 +28,8 @@ class WaitChangeSet:
     """A set of waits as stored in the database, and their modified versions in `current`."""
 
     def __init__(self, journal: EventJournal, stored: Iterable[TaskWaitRow]) -> None:
-        self._journal, self._stored = journal, {wait.name: wait for wait in stored}
+        self._journal = journal
+        self._stored = {wait.name: wait for wait in stored}
         self.current = dict(self._stored)
         self._runs_with_ended_stuck_waits: set[RunId] = set()
         self._load(wait.leader for wait in self._stored.values() if wait.leader)
@@ -74,7 +75,8 @@ class WaitChangeSet:
 
     def save(self) -> None:
         """Store the changes, and resolve the alert of each run whose last long wait has ended."""
-        rows, changed = self._journal.rows, [row for name, row in self.current.items() if row != self._stored.get(name)]
+        rows = self._journal.rows
+        changed = [row for name, row in self.current.items() if row != self._stored.get(name)]
         old = _collect_interests(self._stored[row.name] for row in changed if row.name in self._stored)
         new = _collect_interests(changed)
         rows.waits.put(*changed)

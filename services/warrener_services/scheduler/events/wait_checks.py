@@ -32,7 +32,8 @@ from warrener_services.scheduler.events.conditions.sensors import check_deferred
 from warrener_services.scheduler.events.wait_changes import WaitChangeSet
 
 _SUCCESS_REASONS = (TaskWakeReason.MET, TaskWakeReason.LEAD, TaskWakeReason.HIT)
-_MAX_MESSAGE_LENGTH, _MAX_VALUE_LENGTH = 900, 512 * 1024
+_MAX_MESSAGE_LENGTH = 900
+_MAX_VALUE_LENGTH = 512 * 1024
 _MAX_SEARCHES = 20_000
 _VALUE_TOO_LONG_MESSAGE = f"the awaited values exceed {_MAX_VALUE_LENGTH:,} characters; await fewer or smaller ones"
 _TOO_MANY_SEARCHES_MESSAGE = (
@@ -59,8 +60,11 @@ def check_waits(
         The owner and the top-level run that used the most CPU time if the pass ran out of budget, and otherwise an
         empty list.
     """
-    by_owner_s, by_run_s = defaultdict[str, float](float), defaultdict[str, float](float)
-    check_context, waits, reads = WaitCheckContext(journal, sensors), WaitChangeSet(journal, due), set[DatasetReadRow]()
+    by_owner_s = defaultdict[str, float](float)
+    by_run_s = defaultdict[str, float](float)
+    check_context = WaitCheckContext(journal, sensors)
+    waits = WaitChangeSet(journal, due)
+    reads = set[DatasetReadRow]()
     ordered = sorted(
         due,
         key=lambda item: (
@@ -110,7 +114,9 @@ def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, res
     message = to_single_line(result.message, _MAX_MESSAGE_LENGTH)
     value = dump_json(result.value)
     if len(value) > _MAX_VALUE_LENGTH:
-        reason, message, value = TaskWakeReason.TEMPLATE, _VALUE_TOO_LONG_MESSAGE, "null"
+        reason = TaskWakeReason.TEMPLATE
+        message = _VALUE_TOO_LONG_MESSAGE
+        value = "null"
     waits.close(wait._replace(message=message))
     journal.changes.events.wakeups.append(
         TaskWakeupRow(0, get_run_shard(wait.run), wait.run, wait.n, wait.ticket, reason, message, value, wait.followers)
@@ -121,7 +127,8 @@ def end_wait(journal: EventJournal, waits: WaitChangeSet, wait: TaskWaitRow, res
 def _check_conditions(
     check_context: WaitCheckContext, wait: TaskWaitRow, conditions: Sequence[Condition]
 ) -> list[WaitConditionResult]:
-    results, total_length = [], 0
+    results = []
+    total_length = 0
     for condition in conditions:
         results.append(_check_condition(check_context, wait, condition, conditions))
         if isinstance(condition, EventCondition):
@@ -190,7 +197,8 @@ def _update_pending_wait(
         (condition, checked) for condition, checked in zip(conditions, results, strict=True) if checked.reason is None
     ]
     message = to_single_line("; and for ".join(checked.message for _, checked in unmet), _MAX_MESSAGE_LENGTH)
-    due_times, is_stuck = [checked.recheck_at for _, checked in unmet], wait.is_stuck
+    due_times = [checked.recheck_at for _, checked in unmet]
+    is_stuck = wait.is_stuck
     if timeout := min((condition.timeout for condition, _ in unmet if condition.timeout), default=None):
         is_stuck = is_stuck or journal.now >= wait.at + timeout / 2
         due_times.append(wait.at + (timeout if is_stuck else timeout / 2))

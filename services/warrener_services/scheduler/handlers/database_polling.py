@@ -36,7 +36,8 @@ MAX_AGED_PER_POLL = 2_000
 
 A higher value makes ticks longer. A lower value delays the ageing of a long queue.
 """
-MAX_DEAD_LETTERS, MAX_DEAD_LETTER_BYTES = 10_000, 256 * 1024 * 1024
+MAX_DEAD_LETTERS = 10_000
+MAX_DEAD_LETTER_BYTES = 256 * 1024 * 1024
 """The maximum number and total size of stored dead letters. The oldest are deleted first."""
 _MAX_REFILLS_PER_TICK = 200
 """The maximum number of ready queues refilled in one tick.

@@ -40,7 +40,8 @@ from warrener_services.scheduler.tick.outbox import format_event_prefix
 from warrener_services.scheduler.tick.tick import Tick
 
 _WAKEUP_BATCH_SIZE = 200
-_TASKS_PER_QUERY, _MAX_TASKS_PER_TICK = 100, 1_000
+_TASKS_PER_QUERY = 100
+_MAX_TASKS_PER_TICK = 1_000
 
 
 def handle_wakeups(tick: Tick) -> None:
@@ -67,9 +68,11 @@ def _apply_wakeups(tick: Tick, wakeups: Sequence[TaskWakeupRow]) -> bool:
     """
     runs = tick.runs.read_many({wakeup.run for wakeup in wakeups})
     pending = deque(wakeups)
-    is_postponed, read_count = False, 0
+    is_postponed = False
+    read_count = 0
     while pending and read_count < _MAX_TASKS_PER_TICK:
-        batch, refs = list[TaskWakeupRow](), list[TaskRef]()
+        batch = list[TaskWakeupRow]()
+        refs = list[TaskRef]()
         while pending and len(refs) < _TASKS_PER_QUERY:
             wakeup = pending.popleft()
             if wakeup.run in runs and not tick.cpu.allows(runs[wakeup.run]):
@@ -89,7 +92,9 @@ def _apply_wakeups(tick: Tick, wakeups: Sequence[TaskWakeupRow]) -> bool:
 
 def _apply_wakeup(tick: Tick, wakeup: TaskWakeupRow, rows: Mapping[TaskRef, TaskRow]) -> bool:
     """Wake the tasks of a wakeup and remove them from it. Return whether the CPU budget has postponed any."""
-    numbers, remaining, is_postponed = wakeup.task_numbers, list[int](), False
+    numbers = wakeup.task_numbers
+    remaining = list[int]()
+    is_postponed = False
     for n in numbers:
         ref = TaskRef(wakeup.run, n)
         if is_postponed:
@@ -111,7 +116,8 @@ def _apply_wakeup(tick: Tick, wakeup: TaskWakeupRow, rows: Mapping[TaskRef, Task
 
 
 def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
-    state, reason = row.wait_state, TaskWakeReason(wakeup.reason)
+    state = row.wait_state
+    reason = TaskWakeReason(wakeup.reason)
     if row.wait_type is None or state.ticket != wakeup.ticket:
         return
     if row.wait_type is DeferredWaitType.CALLBACK:
@@ -231,7 +237,8 @@ def notify_event_processor(tick: Tick) -> bool:
 def _iter_stopped_leader_keys(tick: Tick) -> Iterator[str]:
     """Yield the cache keys whose computing task is waiting again or lost its attempt, so that another can take over."""
     for change in tick.tasks.changed.values():
-        row, state = change.row, change.row.wait_state
+        row = change.row
+        state = change.row.wait_state
         if state.leader_ticket is None or state.cache_key is None:
             continue
         if row.state is TaskState.WAITING or (row.state is TaskState.READY and change.old_state in IN_FLIGHT_STATES):

@@ -84,7 +84,8 @@ def _follow_job(tick: Tick, row: TaskRow, job: TargetJobReport | None, lease: da
         phase = job.phase
     if row.state not in LEASED_STATES or row.state == phase:
         return
-    transition, started_at = _TRANSITION_BY_PHASE[phase], None if phase == "queued" else row.started_at or tick.now
+    transition = _TRANSITION_BY_PHASE[phase]
+    started_at = None if phase == "queued" else row.started_at or tick.now
     if row.state is TaskState.UNREACHABLE:
         transition = TaskTransition.REGAIN_CONTACT if phase == "running" else transition
         tick.transition(row, transition, started_at=started_at, due_at=row.due_at or lease, message=None)
@@ -138,7 +139,9 @@ def _stop_unowned_attempt(tick: Tick, heartbeat: Heartbeat, held: HeartbeatAttem
 
 def _handle_disconnection(tick: Tick, heartbeat: Heartbeat) -> None:
     """Record that a worker cannot reach its target, and raise one alert for the outage."""
-    fleet, name, error = tick.state.fleet, heartbeat.worker, heartbeat.target_error
+    fleet = tick.state.fleet
+    name = heartbeat.worker
+    error = heartbeat.target_error
     if (
         fleet.record_disconnection(heartbeat, tick.now)
         and error
@@ -154,7 +157,8 @@ def _handle_disconnection(tick: Tick, heartbeat: Heartbeat) -> None:
 
 def _register_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
     """Update the worker registry from a heartbeat, and handle the worker's pending claims and lost queues."""
-    fleet, pool = tick.state.fleet, get_worker_pool(heartbeat.worker)
+    fleet = tick.state.fleet
+    pool = get_worker_pool(heartbeat.worker)
     known = fleet.record_heartbeat(heartbeat, tick.now)
     if heartbeat.needs_instance_token:
         tick.outbox.get_replies(heartbeat.worker, heartbeat.instance_id).proof = tick.config.keys.claims.token(

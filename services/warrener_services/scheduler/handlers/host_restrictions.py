@@ -46,7 +46,8 @@ def poll_host_restrictions(tick: Tick) -> None:
         and tick.now - restrictions.polled_at < RESTRICTION_POLL_INTERVAL
     ):
         return
-    restrictions.polled_at, restrictions.is_stale = tick.now, False
+    restrictions.polled_at = tick.now
+    restrictions.is_stale = False
     restrictions.set_suspensions(tick.tx.suspensions.load(tick.now), tick.now)
     restrictions.quarantines = _merge_pending_quarantines(
         tick, {entry.host: entry for entry in tick.tx.workers.list_quarantines()}
@@ -108,7 +109,8 @@ def _send_slot_limits(tick: Tick) -> None:
     out_of_sync = {worker.name: worker for worker in tick.state.fleet if worker.limit.slots != worker.row.slot_limit}
     restrictions.sent_limits = {name: sent for name, sent in restrictions.sent_limits.items() if name in out_of_sync}
     for name, worker in out_of_sync.items():
-        wanted, (slots, at) = worker.limit, restrictions.sent_limits.get(name, (-1, tick.now))
+        wanted = worker.limit
+        (slots, at) = restrictions.sent_limits.get(name, (-1, tick.now))
         if slots != wanted.slots or tick.now - at >= _LIMIT_RESEND_INTERVAL:
             tick.outbox.get_replies(name, worker.instance_id).limit = wanted
             restrictions.sent_limits[name] = wanted.slots, tick.now

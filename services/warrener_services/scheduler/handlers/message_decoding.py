@@ -55,7 +55,8 @@ def decode_deliveries(tick: Tick, deliveries: Sequence[BrokerDelivery]) -> list[
     """
     decoded: list[tuple[BrokerDelivery, MessageBody]] = []
     for delivery in deliveries:
-        queue_type, pool = get_queue_type(delivery.queue), get_sending_pool(delivery.queue)
+        queue_type = get_queue_type(delivery.queue)
+        pool = get_sending_pool(delivery.queue)
         if queue_type in ("dead-letters", "rejected"):
             if _reserve_dead_letter(tick, delivery, pool):
                 tick.dead_letter(_build_foreign_dead_letter(delivery, pool, tick.now))

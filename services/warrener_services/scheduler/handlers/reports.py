@@ -169,7 +169,8 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         report = report.model_copy(update={"cause": FailureCause.EXIT})
     record_attempt_failure(tick, row, reporter, report)
     # A retry clears these fields, because the next attempt removes the directory.
-    row.partial_output_dir, row.partial_output_host = report.partial_output_dir, report.partial_output_host
+    row.partial_output_dir = report.partial_output_dir
+    row.partial_output_host = report.partial_output_host
     fail_attempt(tick, row, report.cause or FailureCause.ERROR, report.message, report.exit_code, worker=worker)
 
 
@@ -248,16 +249,19 @@ def fail_attempt(
     retry = row.policy.retries
     delay: timedelta | None
     if cause is FailureCause.OOM and row.policy.auto_memory is not None and cause not in retry.not_on:
-        delay, growth_problem = timedelta(0), grow_auto_memory(tick, row)
+        delay = timedelta(0)
+        growth_problem = grow_auto_memory(tick, row)
     elif cause is FailureCause.ENV and rebuild_missing_environment(tick, row):
-        delay, growth_problem = timedelta(0), None
+        delay = timedelta(0)
+        growth_problem = None
     else:
         tries = row.tries + 1 - count_memory_retries(tick, row)
         delay = compute_retry_delay(retry, tries, cause, tick.config.rng, exit_code=exit_code)
         growth_problem = None if delay is None else check_growth_limit(tick, row, cause)
     if growth_problem is not None:
         first, line_end, rest = message.partition("\n")
-        delay, message = None, f"{first}; {growth_problem}{line_end}{rest}"
+        delay = None
+        message = f"{first}; {growth_problem}{line_end}{rest}"
     if delay is None:
         tick.fail(row, cause, message, exit_code=exit_code, tries=row.tries + 1, worker=worker)
     else:
@@ -351,7 +355,9 @@ def record_job(tick: Tick, row: TaskRow, job: TargetJobReport) -> None:
     """Save the ID, node and pilot of an attempt's job. A restarted worker may not know them yet, so they are kept."""
     in_pilot = row.in_pilot if job.job_id in ("", row.job_id) else None
     if job.job_id and (usage := job.pilot) is not None:
-        in_pilot, job_id, node = True, job.job_id[:_MAX_PILOT_NAME_CHARS], job.node[:_MAX_PILOT_NAME_CHARS]
+        in_pilot = True
+        job_id = job.job_id[:_MAX_PILOT_NAME_CHARS]
+        node = job.node[:_MAX_PILOT_NAME_CHARS]
         numbers = usage.cpus, usage.jobs, usage.elapsed_s, min(usage.busy_cpu_s, usage.cpus * usage.elapsed_s)
         tick.attempts.save_pilot(tick.tx, PilotRow(row.run, row.worker or "", job_id, node, *numbers))
     known = job.job_id or row.job_id, job.node or row.node, in_pilot
@@ -416,10 +422,12 @@ def handle_logs(tick: Tick, message: LogBatch) -> None:
             if not tick.state.storage_quotas.reserve_log(row.pool, chunk, tick.now):
                 tick.state.count_ignored("log chunk over the attempt's quota")
                 continue
-            start, at = chunk.offset, chunk.at
+            start = chunk.offset
+            at = chunk.at
             if row.policy.is_driver:  # The log of a turn continues those of the earlier turns, which are complete.
                 sizes = tick.tx.diagnostics.get_total_log_sizes(chunk.task, chunk.attempt - 1)
-                start, at = start + sizes[chunk.stream], (at or 0) + sum(sizes.values())
+                start = start + sizes[chunk.stream]
+                at = (at or 0) + sum(sizes.values())
                 if max(start, at) > MAX_INT32:
                     continue
             tick.attempts.save_log_chunk(

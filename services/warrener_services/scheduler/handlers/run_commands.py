@@ -105,7 +105,8 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
         tick.runs.transition(run, RunTransition.CONFIRM_CANCEL)
         return True
     options = parse_json_object(detail)
-    cancel_all, by_operator = bool(options.get("everything")), bool(options.get("by_operator"))
+    cancel_all = bool(options.get("everything"))
+    by_operator = bool(options.get("by_operator"))
     if by_operator:
         run.cancelled_by_operator = True
     if run.paused_at is not None:  # Cancelling ends a pause, so that `finally` tasks can start.
@@ -216,10 +217,12 @@ def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             raise InvalidStateError(f"{task.name} is {task.state}, so its priority no longer matters")
         rows = [row for row in rows if task.n in (row.n, row.parent)]
     for row in rows:
-        if priority > (maximum := get_max_priority(tick, row)):
+        maximum = get_max_priority(tick, row)
+        if priority > maximum:
             raise InvalidStateError(f"{priority} exceeds the maximum priority of the class of {row.name}: {maximum}")
     if not detail.get("tasks"):
-        run.priority, run.revised = priority, True
+        run.priority = priority
+        run.revised = True
         tick.runs.mark_dirty(run)
     for row in rows:
         set_priority(tick, row, priority)
@@ -245,7 +248,9 @@ def _change_queued_run(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> No
                 raise InvalidStateError("this would alter its `concurrency` key; cancel it, and submit a new run")
     except InvalidWorkflowError as error:
         raise InvalidStateError(str(error)) from error
-    run.params, run.priority, run.revised = changed.params, changed.priority, True
+    run.params = changed.params
+    run.priority = changed.priority
+    run.revised = True
     run.queue_priority = admission.get_queue_priority(tick, run)
     tick.runs.mark_dirty(run)
 
@@ -256,7 +261,8 @@ def _handle_throttle(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         raise InvalidStateError(f"the run is {run.state}")
     if run.max_parallel is None:
         raise InvalidStateError("it was submitted without `max_parallel`, so its active tasks are not counted")
-    run.max_parallel, run.revised = json.loads(command.detail or "{}")["max_parallel"], True
+    run.max_parallel = json.loads(command.detail or "{}")["max_parallel"]
+    run.revised = True
     tick.runs.mark_dirty(run)
     if run.state in (RunState.RUNNING, RunState.CANCELLING):
         tick.throttles.update_limits(run)

@@ -45,7 +45,8 @@ from warrener_services.scheduler.tick.tick import Tick
 log = structlog.get_logger(__name__)
 
 _REPLY_QUEUE_PATTERN = re.compile(r"(?:replies|amq\.rabbitmq\.reply-to)\.[!-~]{1,230}")
-_MAX_KEY_LENGTH, _MAX_NAME_LENGTH = 200, 64
+_MAX_KEY_LENGTH = 200
+_MAX_NAME_LENGTH = 64
 _MAX_INLINE_PLANNING_S = 0.3
 """The CPU time after which the planning of a run is interrupted, and repeated in the planning subprocess."""
 
@@ -147,7 +148,8 @@ def _accept_run(
     tick: Tick, message: SubmitMessage, planner: SubmissionPlanner, request: RunSubmission, problems: Sequence[str]
 ) -> SubmissionResult:
     project = request.project or message.project
-    known, config = tick.runs.find_by_key(RunIdempotencyKey(message.owner, request.key, project)), tick.config
+    known = tick.runs.find_by_key(RunIdempotencyKey(message.owner, request.key, project))
+    config = tick.config
     if known is not None:
         return SubmissionResult(key=request.key, run=known.id, new=False, state=known.state)
     if problems:

@@ -147,7 +147,8 @@ def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
 
 def _is_ignored_by_pool(tick: Tick, row: TaskRow) -> bool:
     """Return whether a dispatch has timed out although its pool has live workers that should have taken it."""
-    fleet, attempts = tick.state.fleet, tick.state.attempts
+    fleet = tick.state.fleet
+    attempts = tick.state.attempts
     if len(fleet.pools.active) == 1 or tick.now - (row.dispatched_at or tick.now) < tick.config.dispatch_timeout:
         return False
     workers = [
@@ -170,7 +171,8 @@ def recall_overbooked(tick: Tick) -> None:
     state = tick.state
     if state.attempts.recalled_at is not None and tick.now - state.attempts.recalled_at < _RECALL_AFTER:
         return
-    state.attempts.recalled_at, peer_usage = tick.now, state.peers.get_used_slots(tick.now)
+    state.attempts.recalled_at = tick.now
+    peer_usage = state.peers.get_used_slots(tick.now)
     full = {
         name
         for name, used in state.attempts.used_slots.items()
@@ -195,7 +197,8 @@ def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
 
     Tasks from the shared queue or from another scheduler can take the capacity first.
     """
-    state, worker = tick.state, tick.state.fleet.get(row.worker or "")
+    state = tick.state
+    worker = tick.state.fleet.get(row.worker or "")
     if worker is None or not state.fleet.is_alive(worker.name, tick.now):
         return False
     return any(min(node.free) < 0 for node in build_placement_nodes(tick, [worker]))
@@ -235,7 +238,8 @@ def _handle_lease_expiry(tick: Tick, row: TaskRow) -> None:
         )
     else:
         tick.tasks.mark_dirty(row)
-        row.due_at, row.message = None, f"{_format_lost_message(row)}; {_HELD_MESSAGES[row.policy.on_lost]}"
+        row.message = f"{_format_lost_message(row)}; {_HELD_MESSAGES[row.policy.on_lost]}"
+        row.due_at = None
 
 
 def _handle_due_cancelling(tick: Tick, row: TaskRow) -> None:
@@ -264,7 +268,8 @@ def _postpone_for_broker_outage(tick: Tick, row: TaskRow) -> bool:
     The attempt may have succeeded without being able to report. After an outage, each worker has
     `HEARTBEAT_OVERDUE_AFTER` to reconnect.
     """
-    peers, worker = tick.state.peers, tick.state.fleet.get(row.worker or "")
+    peers = tick.state.peers
+    worker = tick.state.fleet.get(row.worker or "")
     if not peers.is_broker_down(tick.now):
         reconnected_at = peers.reconnected_at
         if reconnected_at is None or tick.now - reconnected_at >= HEARTBEAT_OVERDUE_AFTER:

@@ -50,7 +50,8 @@ def remove_foreign_attempts(tick: Tick, body: B) -> B:
     """
     if len(tick.state.fleet.pools.rows) == 1:
         return body
-    fields, attempts = vars(body), tick.state.attempts
+    fields = vars(body)
+    attempts = tick.state.attempts
     pool = get_worker_pool(fields["worker"])
     for name, parts in fields.items():
         if isinstance(parts, list) and parts and isinstance(parts[0], AttemptScopedModel):

@@ -179,7 +179,8 @@ _MAX_UNREACHABLE_PER_POLL = 500
 
 def detect_silent_workers(tick: Tick) -> None:
     """Raise alerts for workers that have gone silent, and resolve the alerts of those that are back."""
-    state, fleet = tick.state, tick.state.fleet
+    state = tick.state
+    fleet = tick.state.fleet
     for name in [name for name in state.fleet.alerted_lost if fleet.is_alive(name, tick.now)]:
         state.fleet.alerted_lost.remove(name)
         tick.alert(Alert(AlertKind.WORKER_LOST, name, f"Worker {name} is back.", resolved=True))

@@ -56,7 +56,8 @@ _MAX_READ_PER_KEY = 1_100
 """The maximum number of runs read for one concurrency key. It exceeds the largest allowed `concurrency.max`."""
 _PAGE_SIZE = 100
 """The number of waiting runs checked at a time, both per origin and per periodic check."""
-_MAX_HOLDERS_CHECKED, _MAX_WAITS = 10, 200
+_MAX_HOLDERS_CHECKED = 10
+_MAX_WAITS = 200
 """Limits on the search for active runs that are waiting for a queued run."""
 
 _by_arrival = attrgetter("accepted_at", "id")
@@ -181,7 +182,8 @@ def _check_key(tick: Tick, run: RunRow) -> None:
 
 def _block(tick: Tick, run: RunRow) -> None:
     if not run.blocked:
-        run.blocked, run.queue_priority = True, get_queue_priority(tick, run)
+        run.queue_priority = get_queue_priority(tick, run)
+        run.blocked = True
         tick.runs.mark_dirty(run)
         if _may_be_awaited(run):
             tick.state.runs.request_recheck()
@@ -205,7 +207,8 @@ def _choose_admitted(
         )
         return -priority, run.accepted_at, run.id
 
-    queue, chosen = sorted(waiting, key=rank), list[RunRow]()
+    queue = sorted(waiting, key=rank)
+    chosen = list[RunRow]()
     for run in queue:
         if not _has_free_slot(len(holders) + len(chosen), get_maximum(run)):
             break
@@ -241,7 +244,8 @@ class RunSlotsByOrigin:
         requested = set(names)
         for run in (*tick.runs.new.values(), *tick.runs.changed.values()):
             if run.origin is not None and (name := run.origin_schedule) in requested:
-                origins[run.id], waits_for[run.id] = (name, run.origin), run.waits_for
+                origins[run.id] = (name, run.origin)
+                waits_for[run.id] = run.waits_for
                 priorities[run.id] = run.queue_priority or 0
                 if run.is_finished and run.id not in granted:
                     del origins[run.id]
@@ -303,7 +307,8 @@ def _admit_by_key(tick: Tick, key: str) -> None:
         run.blocked = False
         tick.runs.mark_dirty(run)
         tick.state.schedule_poll(tick.now)
-    active, waiting = [run for run in runs if run.blocked is False], list[RunRow]()
+    active = [run for run in runs if run.blocked is False]
+    waiting = list[RunRow]()
     for run in (other for other in runs if other.blocked is not False):
         when_full = run.when_full if run.blocked is None else None
         _block(tick, run)
@@ -407,7 +412,8 @@ class _AwaitingRunFinder:
 
     def _read_awaited(self, run: RunRow) -> _AwaitedRunsAndDatasets | None:
         """Return what a run is waiting for, or None if any of its tasks has other work."""
-        tick, awaited = self._tick, _AwaitedRunsAndDatasets(run)
+        tick = self._tick
+        awaited = _AwaitedRunsAndDatasets(run)
         for wait in tick.tx.events.waits.find(_MAX_WAITS, run=run.id, is_open=True):
             for condition in load_conditions(wait) if wait.has_progress else ():
                 if isinstance(condition, DatasetCondition):

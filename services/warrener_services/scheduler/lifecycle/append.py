@@ -45,8 +45,11 @@ class CallAppender:
     """
 
     def __init__(self, tick: Tick, run: RunRow, code: Json = None) -> None:
-        self._tick, self._run, self._next = tick, run, tick.get_last_task_number(run.id) + 1
-        self._rows, self._edges = dict[int, TaskRow](), list[DependencyEdge]()
+        self._tick = tick
+        self._run = run
+        self._next = tick.get_last_task_number(run.id) + 1
+        self._rows = dict[int, TaskRow]()
+        self._edges = list[DependencyEdge]()
         definition = json.loads(tick.runs.get_definition(run.digest) or "{}") | ({"code": code} if code else {})
         self._header = {name: definition[name] for name in SHARED_FIELDS if name in definition}
         self._overrides = definition.get(OVERRIDES_FIELD, {})
@@ -90,7 +93,8 @@ class CallAppender:
         self._edges += ((call.run, n, call.n, None) for n in {*needs} if 0 < n < call.n and n not in self._rows)
         for row in (self._builders[builder.name] for builder in builders):
             if row.state not in FINAL_TASK_STATES:
-                row.fanout, call.unmet_needs = row.fanout + 1, 1
+                row.fanout = row.fanout + 1
+                call.unmet_needs = 1
                 self._tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The fan-out is written with it.
                 self._edges = [edge for edge in self._edges if edge[1:3] != (row.n, call.n)]
                 self._edges.append((call.run, row.n, call.n, next(iter(task.conditions.values()), None)))
@@ -102,7 +106,8 @@ class CallAppender:
 
     def _plan(self, name: str, fields: Mapping[str, Json]) -> list[TaskPlan]:
         """Return the env task of a task if it has one, and then the task itself."""
-        tick, run = self._tick, self._run
+        tick = self._tick
+        run = self._run
         if name.startswith(GENERATED_TASK_PREFIX) or name.endswith("[]"):
             raise InvalidWorkflowError(["this name is reserved; choose another"])
         if unsupported := sorted(fields.keys() & _CONTROL_FIELDS):
@@ -125,7 +130,8 @@ class CallAppender:
 
     def _get_builder(self, task: TaskPlan, *, is_cleanup: bool) -> TaskRow:
         """Return the task that builds an environment, and add one unless an earlier call has a usable one."""
-        tick, driver = self._tick, load_task(self._tick, self._run.id, 0)
+        tick = self._tick
+        driver = load_task(self._tick, self._run.id, 0)
         assert driver is not None
         if task.name not in self._builders:
             known = get_driver_state(driver).builders or {}
@@ -160,10 +166,12 @@ def _parse_call(document: str) -> WorkflowDefinition:
 
 def _split_arguments(fields: Mapping[str, Json]) -> tuple[Mapping[str, Json], Json]:
     """Separate arguments that are plain data from a task's fields, so that the calls of a function are parsed once."""
-    arguments, path = fields.get("kwargs"), ("tasks", _CALL_NAME, "kwargs")
+    arguments = fields.get("kwargs")
+    path = ("tasks", _CALL_NAME, "kwargs")
     if not (fields.get("function") and isinstance(arguments, dict)) or [*find_non_json(arguments, path)]:
         return fields, None
-    if TEMPLATE_OPEN in (text := dump_json(arguments)) or "{%" in text:
+    text = dump_json(arguments)
+    if TEMPLATE_OPEN in text or "{%" in text:
         return fields, None
     return {**fields, "kwargs": {}}, arguments
 
@@ -174,6 +182,8 @@ def _add_arguments(plan: RunPlan, arguments: Json) -> RunPlan:
     task, *builders = plan.tasks
     body = {**task.spec.get("template", task.spec), "kwargs": arguments}
     spec = {**task.spec, "template": body} if task.is_unresolved else body
-    if problem := get_spec_size_error(text := dump_json(spec)):
+    text = dump_json(spec)
+    problem = get_spec_size_error(text)
+    if problem:
         raise InvalidWorkflowError([problem])
     return replace(plan, tasks=(replace(task, spec=spec, spec_json=text), *builders))

@@ -157,7 +157,8 @@ def check_next_spec(tick: Tick, row: TaskRow) -> str | None:
 
 def check_growth_limit(tick: Tick, row: TaskRow, cause: str) -> str | None:
     """Return why a retry is pointless because it cannot get more time or memory, or None if a retry may help."""
-    resource, policy = RESOURCE_BY_CAUSE.get(cause), row.policy
+    resource = RESOURCE_BY_CAUSE.get(cause)
+    policy = row.policy
     if resource is None or not _can_grow(row, resource):
         return None
     initial = (
@@ -180,7 +181,8 @@ def get_auto_memory_bytes(tick: Tick, row: TaskRow, attempt: int) -> int:
     assert row.policy.auto_memory is not None
     amount = row.auto_memory_bytes if row.tries or attempt == row.attempt else None
     if amount is None:
-        known, key = tick.attempts.suggested_memory, (row.project, row.workflow, row.history_name)
+        known = tick.attempts.suggested_memory
+        key = (row.project, row.workflow, row.history_name)
         if key not in known:
             suggestion = tick.tx.run_times.get_suggestion(row)
             known[key] = None if suggestion is None else suggestion[0]
@@ -193,7 +195,8 @@ def grow_auto_memory(tick: Tick, row: TaskRow) -> str | None:
     """Give a job with `memory: auto` more for its next try. Return why that is impossible, or None if it is done."""
     assert row.policy.auto_memory is not None
     failed = row.auto_memory_bytes or FIRST_MEMORY_BYTES
-    grown, largest = grow_memory_bytes(row.policy.auto_memory, failed), _get_largest_worker_bytes(tick, row)
+    grown = grow_memory_bytes(row.policy.auto_memory, failed)
+    largest = _get_largest_worker_bytes(tick, row)
     if largest <= failed:
         return "it will not be retried, because no worker has more memory"
     if grown <= failed:

@@ -27,7 +27,9 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardow
     open_map = tick.state.maps.get(row.ref)
     if old_state is TaskState.DEFERRED and open_map is not None and open_map.row.ended < open_map.row.created:
         tick.tasks.mark_dirty(row)
-        row.cause, row.message, open_map.is_cancelling = FailureCause.CANCELLED, reason, True
+        row.cause = FailureCause.CANCELLED
+        row.message = reason
+        open_map.is_cancelling = True
         tick.state.maps.mark_pending(row.ref)
         return
     if old_state is TaskState.DEFERRED and not include_teardown and stop_external_job(tick, row):

@@ -36,7 +36,8 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
     """
     if not row.policy.uses_events or row.parent is not None or row.state in FINAL_TASK_STATES:
         return
-    unresolved_spec, partitions = parse_unresolved_spec(row), []
+    unresolved_spec = parse_unresolved_spec(row)
+    partitions = []
     for product in (
         *unresolved_spec.get("data", {}).get("produces", ()),
         *unresolved_spec.get("item_data", {}).get("produces", ()),

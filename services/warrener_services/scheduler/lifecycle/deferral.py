@@ -40,7 +40,8 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
         every=fields["every"] * SECOND,
     )
     timeout = fields["timeout"] * SECOND if "timeout" in fields else None
-    job, is_cancelled = output.get("id"), row.state is TaskState.CANCELLING
+    job = output.get("id")
+    is_cancelled = row.state is TaskState.CANCELLING
     if (
         row.kind == TaskKind.CALL
         and (system := get_queue_app(row.task_queue)) is not None

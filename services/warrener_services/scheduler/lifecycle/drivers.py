@@ -64,7 +64,8 @@ def expire_driver(tick: Tick, driver: TaskRow) -> None:
     if tick.now - driver.due_at > _MAX_TIMER_DELAY:
         _renew_lease(tick, driver)  # The program had no chance to renew it.
         return
-    if driver.run not in (overdue := tick.state.runs.overdue_drivers):
+    overdue = tick.state.runs.overdue_drivers
+    if driver.run not in overdue:
         overdue.add(driver.run)
         tick.set_timer(driver, tick.now + _GRACE_PERIOD)
         return
@@ -96,10 +97,12 @@ def _cancel_tasks(tick: Tick, run: RunRow, names: Collection[str]) -> None:
 
 def _add_tasks(tick: Tick, run: RunRow, tasks: Mapping[str, Json], code: Json) -> None:
     """Add those tasks of a batch whose names the run does not have yet, or none of them."""
-    known, appender = tick.tx.tasks.get_numbers_by_name(run.id, tasks), CallAppender(tick, run, code)
+    known = tick.tx.tasks.get_numbers_by_name(run.id, tasks)
+    appender = CallAppender(tick, run, code)
     if run.tasks + len(tasks) - len(known) > MAX_TASKS:
         raise InvalidStateError(f"a run can have at most {MAX_TASKS:,} tasks; continue in a new run")
-    for name in (new := [name for name in tasks if name not in known]):
+    new = [name for name in tasks if name not in known]
+    for name in new:
         try:
             appender.check(name, tasks[name])
         except InvalidWorkflowError as error:

@@ -78,7 +78,8 @@ def check_environment(tick: Tick, row: TaskRow) -> bool:
         return True
     helper = load_task(tick, builder.run, builder.wait_state.helper)
     latest = helper or builder
-    waiting, message = f"{builder.name} is building its environment", None
+    waiting = f"{builder.name} is building its environment"
+    message = None
     if latest.state is TaskState.SUCCEEDED:
         if latest is builder or (latest.output == builder.output and tick.tasks.get_changed(builder.ref) is None):
             row.message = None if row.message == waiting else row.message
@@ -108,7 +109,8 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
     helper = load_task(tick, builder.run, builder.wait_state.helper)
     if can_add_helpers(tick, row.run) and (helper is None or helper.state in FINAL_TASK_STATES):
         policy = builder.policy.model_copy(update={"is_finally": False, "survives_cancel": builder.policy.is_teardown})
-        spec, key = _build_spec(builder, is_pinned=True), builder.scheduling_key.planned
+        spec = _build_spec(builder, is_pinned=True)
+        key = builder.scheduling_key.planned
         helper = add_helper(tick, builder, RECREATE_SUFFIX, spec, policy, key=key)
         helper.kind = TaskKind.ENV
         tick.update_wait_state(builder, helper=helper.n)

@@ -86,11 +86,10 @@ class NewRunPlanningJob:
             return ()
         existing = tx.tasks.list_numbers(run.id) if run.tasks else frozenset[int]()
         means_s = tx.run_times.get_means(qualify_workflow(run.project, run.workflow), MAX_TASKS_PER_WORKFLOW)
-        targets, active = (
-            load_active_targets(tx, NO_ACTIVE_TARGETS).config,
-            load_active_policy(tx, ActiveSchedulingPolicy()),
-        )
-        plan, maximum = tx.runs.get_plan(run.digest), active.get_user_max_priority(tx, run.owner, run.project)
+        targets = load_active_targets(tx, NO_ACTIVE_TARGETS).config
+        active = load_active_policy(tx, ActiveSchedulingPolicy())
+        plan = tx.runs.get_plan(run.digest)
+        maximum = active.get_user_max_priority(tx, run.owner, run.project)
         return _plan_or_reject(
             RunExpansionInput(run, definition, means_s, existing, self.now, targets, active.policy, plan, maximum)
         )
@@ -142,7 +141,9 @@ def plan_in_chunks(inputs: RunExpansionInput) -> Iterator[RunPlanChunk]:
     missing.sort(key=lambda n: not plan.tasks[n].policy.is_finally)
     end = 0
     while True:
-        start, rows, size = end, 0, 0
+        start = end
+        rows = 0
+        size = 0
         while end < len(missing) and (end == start or (rows < CHUNK_ROWS and size < CHUNK_BYTES)):
             rows += 1 + len(followers[missing[end]])
             task = plan.tasks[missing[end]]

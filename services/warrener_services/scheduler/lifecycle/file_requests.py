@@ -215,7 +215,8 @@ def send_input_queries(tick: Tick) -> None:
 
 def _apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> None:
     """Give jobs the digests of their inputs. A job without an answer asks again, unless the helper has failed."""
-    answers, problem = {}, helper.message if helper.state in COUNTS_AS_FAILED else None
+    answers = {}
+    problem = helper.message if helper.state in COUNTS_AS_FAILED else None
     if helper.state is TaskState.SUCCEEDED:
         try:
             answers = {answer.n: answer for answer in _ANSWERS.validate_json(helper.output or "")}
@@ -256,7 +257,8 @@ def _start_merge(tick: Tick, row: TaskRow, merge: PendingMerge) -> TaskRow:
 
 def _apply_merge(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> None:
     n, field, end = helper.parse_spec().get("result", (None, "", 0))
-    owner, output = load_task(tick, helper.run, n), json.loads(helper.output or "null")
+    owner = load_task(tick, helper.run, n)
+    output = json.loads(helper.output or "null")
     tick.tasks.replace_spec(helper, dump_json({FILES_FIELD: {}}), templated=False)
     if isinstance(output, str) and re.fullmatch(r"[0-9a-f]{64}", output):
         if owner is not None and (getattr(owner.wait_state, field) or MergedManifest()).helper == helper.n:
@@ -316,11 +318,13 @@ def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
     helpers = {
         h.n: h for h in load_tasks(tick, row.run, [p.wait_state.helper for p in producers if p.wait_state.helper])
     }
-    awaited, absent = None, list[TaskRow]()
+    awaited = None
+    absent = list[TaskRow]()
     for producer in producers:
         helper = helpers.get(producer.wait_state.helper or NO_TASK)
         if helper is not None and helper.state not in FINAL_TASK_STATES:
-            _add_waiter(tick, row, awaited := helper)
+            awaited = helper
+            _add_waiter(tick, row, awaited)
         elif _must_recreate(tick, row, producer, helper, missing):
             absent.append(producer)
     builders = (load_environment_task(tick, producer) for producer in absent)
@@ -331,7 +335,8 @@ def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
         _postpone(tick, row, None)
         return False
     for producer in absent:
-        _add_waiter(tick, row, awaited := _start_recreating(tick, producer, row))
+        awaited = _start_recreating(tick, producer, row)
+        _add_waiter(tick, row, awaited)
     if awaited is None:
         tick.update_wait_state(row, missing=None)
     else:
@@ -384,7 +389,9 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
         with tick.cpu.step(producer):
             spec = resolve_spec(spec, results, attempt=max(1, producer.attempt))
     helper = add_helper(tick, producer, RECREATE_SUFFIX, spec or producer.parse_spec(), policy, key=key)
-    helper.kind, helper.slots, helper.due_at = TaskKind.JOB, producer.slots, tick.now
+    helper.kind = TaskKind.JOB
+    helper.slots = producer.slots
+    helper.due_at = tick.now
     helper.cache_miss = f"{reader.name.removesuffix(RECREATE_SUFFIX)} needs its output, which is no longer stored"
     tick.update_wait_state(producer, helper=helper.n, recreations=producer.wait_state.recreations + 1)
     tick.state.schedule_poll(tick.now)

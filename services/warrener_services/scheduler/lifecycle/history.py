@@ -42,7 +42,8 @@ def add_entry(tick: Tick, driver: TaskRow, entry: dict[str, Json]) -> None:
     """Append an entry to the history of a driver's run."""
     state = get_driver_state(driver)
     tick.changes.drivers.entries.append(HistoryEntryRow(driver.run, state.length, dump_json(entry)))
-    calls, ends = state.calls + len(entry.get("calls", ())), state.ends + ("state" in entry)
+    calls = state.calls + len(entry.get("calls", ()))
+    ends = state.ends + ("state" in entry)
     update_driver(tick, driver, length=state.length + 1, calls=calls, ends=ends)
 
 
@@ -55,7 +56,8 @@ def serialize_page(tick: Tick, driver: TaskRow) -> str:
     entries += (row.entry for row in new if len(entries) >= stored)
     count = size_bytes = 0
     while count < len(entries) and size_bytes < _PAGE_BYTES:
-        count, size_bytes = count + 1, size_bytes + len(entries[count])
+        size_bytes = size_bytes + len(entries[count])
+        count = count + 1
     fields = {"start": state.delivered, "is_last": state.delivered + count == state.length, "replayed": state.replayed}
     return f'{dump_json(fields)[:-1]},"entries":[{",".join(entries[:count])}]}}'
 
@@ -128,7 +130,8 @@ def _acquire_state(tick: Tick, row: TaskRow) -> str | None:
     elif (holder := tick.tx.runs.load([state.holder]).get(state.holder)) is None or holder.is_finished:
         tick.changes.drivers.claimed_states.append((row.project, row.workflow, state.holder, row.run))
     else:
-        row.due_at, row.message = tick.now + _STATE_POLL_INTERVAL, f"run {holder.id} is using the workflow's state"
+        row.due_at = tick.now + _STATE_POLL_INTERVAL
+        row.message = f"run {holder.id} is using the workflow's state"
     tick.state.schedule_poll(row.due_at)
     return None
 

@@ -70,7 +70,9 @@ def gather_inputs(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]) -> 
 
 def get_item_needs(tick: Tick, run: RunId, n: int, index: int) -> Sequence[Sequence[int]]:
     """Return the `needs` of an item of a map, or nothing if the map's current list has no such item."""
-    if (items := tick.maps.get_row(ref := TaskRef(run, n))) is None or not 0 <= index < items.size:
+    ref = TaskRef(run, n)
+    items = tick.maps.get_row(ref)
+    if items is None or not 0 <= index < items.size:
         return ()
     known = tick.state.runs.item_needs.setdefault(ref.run, {})
     if items.first + index not in known:

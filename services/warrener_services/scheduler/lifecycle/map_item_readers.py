@@ -56,7 +56,8 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
     Raises:
         TemplateError: If a path cannot be rendered or is invalid.
     """
-    map_task, item_policy = template.task, template.policy
+    map_task = template.task
+    item_policy = template.policy
     context = build_context(template.unresolved_spec, template.upstream_results)
     request = build_listing(template.unresolved_spec, context, map_task.task_queue)
     policy = TaskPolicy(

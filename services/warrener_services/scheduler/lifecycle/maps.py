@@ -107,12 +107,14 @@ def _build_and_open(
     tick: Tick, row: TaskRow, active_map: ActiveMap, unresolved_spec: dict[str, Any], results: TaskResults
 ) -> bool:
     """Build as much of a map's list as this tick has time for. If it is complete, start the map and return True."""
-    fields, reader = unresolved_spec["for_each"], active_map.row.reader
+    fields = unresolved_spec["for_each"]
+    reader = active_map.row.reader
     if active_map.builder is None:
         listed: Iterable[Json] | None = tick.maps.iter_items(row.ref) if "size" in fields else None
         if has_reader(fields):
             listed = join_pages(tick, tick.tx.tasks.load([reader])[reader])
-        context, linked = build_context(unresolved_spec, results), load_linked_items(tick, row.run, fields)
+        context = build_context(unresolved_spec, results)
+        linked = load_linked_items(tick, row.run, fields)
         active_map.builder = _to_chunks(build_items(unresolved_spec, context, linked, listed=listed))
     try:
         for step in itertools.count(1):
@@ -131,7 +133,9 @@ def _build_and_open(
 
 
 def _to_chunks(builder: Steps[list[MapItem]]) -> Steps[tuple[int, list[ItemChunk]]]:
-    items, chunks, length = (yield from builder), list[ItemChunk](), 0
+    items = yield from builder
+    chunks = list[ItemChunk]()
+    length = 0
     for chunk in chunk_items(items):
         yield from itertools.repeat(None, _BUILD_STEPS if chunks else 0)
         chunks.append(chunk)
@@ -304,13 +308,16 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
 
 def _advance_list(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, run: RunRow) -> None:
     """Start the reader of a map that has no list yet or, if that has finished or is not needed, build the list."""
-    row, spec = active_map.row, template.unresolved_spec
+    row = active_map.row
+    spec = template.unresolved_spec
     task = tick.tasks.load([row.ref])[row.ref]
     tick.maps.save(row, is_new=True)  # Write the whole row, because its first task number changes.
     try:
         if has_reader(spec["for_each"]) and not row.created:
-            start_reader(tick, template, n := tick.get_last_task_number(run.id) + 1)
-            row.first, row.created = n, 1
+            n = tick.get_last_task_number(run.id) + 1
+            start_reader(tick, template, n)
+            row.first = n
+            row.created = 1
             _add_to_run_counts(tick, run, row, 1)
         elif row.ended == row.created:
             is_committed = not row.created or tick.tasks.get_changed(row.reader) is None  # This includes the last page.
@@ -361,9 +368,11 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
     Returns:
         Whether no more items will be created. A fail-fast map can finish before it has started all of its items.
     """
-    row, links = active_map.row, list_links(template.unresolved_spec["for_each"])
+    row = active_map.row
+    links = list_links(template.unresolved_spec["for_each"])
     maps = {link.n: found for link in links if link.is_map and (found := tick.maps.get_row(TaskRef(run.id, link.n)))}
-    startable, edges = list[tuple[MapItem, list[tuple[ItemLink, bool, TaskRef]]]](), 0
+    startable = list[tuple[MapItem, list[tuple[ItemLink, bool, TaskRef]]]]()
+    edges = 0
     for item in _list_next_items(tick, active_map, MAX_ITEMS_PER_TICK):
         needs = [(link, indexes) for link, indexes in zip(links, item.needs, strict=True) if link.is_map and indexes]
         if edges > 5 * MAX_ITEMS_PER_TICK or any(
@@ -373,7 +382,8 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
         refs = [(link, n == of[0], TaskRef(run.id, maps[link.n].first + n)) for link, of in needs for n in of]
         startable.append((item, refs))
         edges += len(refs)
-    rows, started = tick.tasks.load({ref for _, refs in startable for *_, ref in refs}), 0
+    rows = tick.tasks.load({ref for _, refs in startable for *_, ref in refs})
+    started = 0
     for item, refs in startable:
         if tick.is_full or (started and not tick.cpu.allows(run)):
             break
@@ -424,7 +434,9 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapI
     map_task = template.task
     n = active_map.row.first + active_map.row.created
     row = build_child_row(map_task, n, f"[{item.key}]", EMPTY_SPEC, template.policy, key=map_task.scheduling_key)
-    row.kind, row.slots, row.fanout = map_task.kind, map_task.slots, template.followers
+    row.kind = map_task.kind
+    row.slots = map_task.slots
+    row.fanout = template.followers
     active_map.last_item = row
     return row
 
@@ -462,7 +474,8 @@ def _list_next_items(tick: Tick, active_map: ActiveMap, limit: int) -> list[MapI
 
 def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: MapItem) -> None:
     """Create the task for a map's next item, and make it ready, skip it, or fail it on a template error."""
-    unresolved_spec, named = template.unresolved_spec, item.variables
+    unresolved_spec = template.unresolved_spec
+    named = item.variables
     fields = unresolved_spec["for_each"]
     if "links" in fields or item.files:
         _start_linked_item(tick, active_map, template, item, ())
@@ -488,7 +501,8 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
         if unresolved_spec.get("attempt"):  # The spec is rendered again for each attempt.
             _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
     except (TaskFailedError, TemplateError) as error:
-        row.spec, row.templated = EMPTY_SPEC, False
+        row.spec = EMPTY_SPEC
+        row.templated = False
         tick.fail(row, FailureCause.TEMPLATE, str(error))
         return
     if tick.runs.read_many({row.run})[row.run].continues is None:
@@ -499,7 +513,8 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
 
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
     """Give a new map item a spec with unrendered templates."""
-    row.spec, row.templated = dump_json(spec), True
+    row.spec = dump_json(spec)
+    row.templated = True
     tick.maps.spec_bytes += len(row.spec)
 
 

@@ -37,7 +37,8 @@ def _release_run(tick: Tick, run: RunId) -> None:
     # The rows that this tick has changed are still in the page, so it must be longer by their number.
     free = max((limit - throttle.active[group] for group, limit in throttle.limits.items()), default=_BATCH_SIZE)
     limit = min(max(1, free) + len(tick.tasks.changed), _BATCH_SIZE)
-    stored, has_progressed = tick.tx.tasks.list_held(run, limit, throttle.full_groups), False
+    stored = tick.tx.tasks.list_held(run, limit, throttle.full_groups)
+    has_progressed = False
     throttle.may_hold_tasks = bool(stored or tick.throttles.held[run] or throttle.full_groups)
     for row in map(tick.tasks.get_current, (*stored, *tick.throttles.held[run])):
         if not _is_held(row):

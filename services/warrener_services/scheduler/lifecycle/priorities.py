@@ -18,13 +18,16 @@ def get_max_priority(tick: Tick, row: TaskRow) -> int:
 
 def set_priority(tick: Tick, row: TaskRow, priority: int) -> None:
     """Give a task a priority, as far as its class allows. A task that is in flight or finished keeps its own."""
-    state, priority = row.state, min(priority, get_max_priority(tick, row))
+    state = row.state
+    priority = min(priority, get_max_priority(tick, row))
     if row.priority == priority or state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
         return
-    ready_at, queued_at = row.ready_at, row.queued_at
+    ready_at = row.ready_at
+    queued_at = row.queued_at
     if state is TaskState.READY:
         tick.transition(row, TaskTransition.HOLD, due_at=None)  # Its position in the ready queue changes.
-    row.priority, row.level = priority, get_initial_level(priority)
+    row.priority = priority
+    row.level = get_initial_level(priority)
     tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The priority is written with the spec.
     if state is TaskState.READY:
         tick.make_ready(row, TaskTransition.NEEDS_MET)

@@ -34,11 +34,13 @@ def iter_with_lookups(tick: Tick, rows: Sequence[TaskRow]) -> Iterator[TaskRow]:
     """Yield tasks that are about to start. The cache entries of those whose inputs are known are read in batches."""
     lookups = tick.tasks.lookups
     for start in range(0, len(rows), _LOOKUPS_PER_QUERY):
-        batch, keys = rows[start : start + _LOOKUPS_PER_QUERY], dict[TaskRow, tuple[dict[str, Json], CacheKey]]()
+        batch = rows[start : start + _LOOKUPS_PER_QUERY]
+        keys = dict[TaskRow, tuple[dict[str, Json], CacheKey]]()
         for row in batch:
             if row.wait_state.input_digest and tick.cpu.allows(row):
                 with suppress(TaskFailedError):  # `check_cache` reports it.
-                    if (spec := _parse_cached_spec(row)) and (found := compute_task_key(tick, row, spec))[1]:
+                    spec = _parse_cached_spec(row)
+                    if spec and (found := compute_task_key(tick, row, spec))[1]:
                         keys[row] = found[0], found[1]
         entries = tick.tx.events.results.get(key.digest for _, key in keys.values())
         lookups |= {(row.ref, row.spec): (body, key, entries.get(key.digest)) for row, (body, key) in keys.items()}
@@ -51,7 +53,8 @@ def _parse_cached_spec(row: TaskRow) -> dict[str, Json] | None:
     state = row.wait_state
     if not row.policy.uses_events or state.leader_ticket or state.is_uncacheable or '"cache"' not in row.spec:
         return None
-    return spec if (spec := parse_unresolved_spec(row)).get("data", {}).get("cache") is not None else None
+    spec = parse_unresolved_spec(row)
+    return spec if spec.get("data", {}).get("cache") is not None else None
 
 
 def _look_up(tick: Tick, row: TaskRow, spec: Mapping[str, Json]) -> CacheLookup:
@@ -66,7 +69,8 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     """
     if (unresolved_spec := _parse_cached_spec(row)) is None:
         return True
-    state, cache = row.wait_state, unresolved_spec["data"]["cache"]
+    state = row.wait_state
+    cache = unresolved_spec["data"]["cache"]
     try:
         body, key, entry = tick.tasks.lookups.get((row.ref, row.spec)) or _look_up(tick, row, unresolved_spec)
     except TaskFailedError as error:
@@ -103,7 +107,8 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
         project_outputs=state.project_outputs,
     )
     if state.released_ticket is not None:
-        condition.counted, condition.handovers = "waited", state.handovers
+        condition.counted = "waited"
+        condition.handovers = state.handovers
     tick.update_wait_state(
         row,
         cache_key=key.digest,
@@ -119,7 +124,8 @@ def _compute_queue_digest(tick: Tick, row: TaskRow, body: Mapping[str, Json]) ->
     if any(use.keep != KEEP_FOR_ATTEMPT for use in row.limits):
         # The task may already hold the limit that others are waiting for, so it is unlike any other.
         return format_task_key(row.ref)
-    run, policy = tick.runs.read(row.run), row.policy
+    run = tick.runs.read(row.run)
+    policy = row.policy
     placement = policy.model_dump_json(include={"task_class", "requires", "spread", "together"})
     constraints = [
         row.task_queue,

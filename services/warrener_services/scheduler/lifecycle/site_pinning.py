@@ -28,7 +28,8 @@ from warrener_services.scheduler.state.workers.site_directory_conflicts import b
 from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tick import Tick
 
-RUNS_PER_POLL, _TASKS_PER_POLL = 20, 1_000
+RUNS_PER_POLL = 20
+_TASKS_PER_POLL = 1_000
 """The maximum number of runs checked per poll, and the task count at which a poll stops. More would delay submissions.
 """
 _IDLE_POLL_INTERVAL = timedelta(seconds=10)
@@ -36,7 +37,9 @@ _IDLE_POLL_INTERVAL = timedelta(seconds=10)
 
 def poll_lost_sites(tick: Tick) -> None:
     """Fail the `on_site_lost: fail` tasks of the next few runs whose site has no live worker, once a second."""
-    state, monitor, lost_after = tick.state, tick.state.fleet.site_monitor, tick.config.site_lost_after
+    state = tick.state
+    monitor = tick.state.fleet.site_monitor
+    lost_after = tick.config.site_lost_after
     if not state.runs.sites or (monitor.next_check_at is not None and tick.now < monitor.next_check_at):
         return
     pinned = {run: (state.runs.pinned_projects[run], location) for run, location in state.runs.sites.items()}
@@ -51,7 +54,8 @@ def poll_lost_sites(tick: Tick) -> None:
 
 
 def _check_next_runs(tick: Tick, lost: set[tuple[str, SiteLocation]]) -> None:
-    state, tasks = tick.state, 0
+    state = tick.state
+    tasks = 0
     for _ in range(min(RUNS_PER_POLL, len(state.fleet.site_monitor.runs_to_check))):
         if tick.is_full or tasks >= _TASKS_PER_POLL:
             break
@@ -128,7 +132,8 @@ def _must_stay_at_site(tick: Tick, row: TaskRow, location: SiteLocation) -> bool
     It must if its target has a worker at that site. It also must while no worker there is alive, because the lost-site
     check can fail only tasks that are still ready. The second rule does not apply with `on_site_lost: wait`.
     """
-    fleet, now = tick.state.fleet, tick.now
+    fleet = tick.state.fleet
+    now = tick.now
     if not row.site and any(
         fleet.is_at(worker, location) for worker in fleet.list_available_for(row.project, row.task_queue, now)
     ):
@@ -188,7 +193,8 @@ def pin_like_run(tick: Tick, row: TaskRow, earlier: RunRow) -> bool:
 
 def _list_serving_locations(tick: Tick, project: str, task_queues: Collection[TaskQueue]) -> list[SiteLocation]:
     """Return the sorted locations that have a live worker for a project in every one of these task queues."""
-    fleet, served = tick.state.fleet, Counter[SiteLocation]()
+    fleet = tick.state.fleet
+    served = Counter[SiteLocation]()
     for task_queue in task_queues:
         eligible = (
             worker

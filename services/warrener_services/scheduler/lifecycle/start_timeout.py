@@ -86,7 +86,8 @@ def _get_timeout_origin(tick: Tick, row: TaskRow, ready_at: datetime) -> datetim
     The timeout restarts when a pause ends. During a pause, the result is a few seconds in the future, so that the task
     is checked again.
     """
-    restrictions, names = tick.state.fleet.restrictions, list_pause_selectors(row)
+    restrictions = tick.state.fleet.restrictions
+    names = list_pause_selectors(row)
     if not restrictions.pauses.isdisjoint(names):
         return tick.now + _RECHECK_PAUSED
     return max([ready_at, *(restrictions.resumed[name] for name in names if name in restrictions.resumed)])

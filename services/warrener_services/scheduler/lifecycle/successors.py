@@ -102,7 +102,8 @@ def propagate_to_successors(tick: Tick) -> None:
             if row.fanout and (row.state is not TaskState.CANCELLED or row.parent is not None)
         }
         for upstream, condition, loaded in _iter_successors(tick, finished):
-            row, need = tick.tasks.get_current(loaded), finished[TaskRef(loaded.run, upstream)]
+            row = tick.tasks.get_current(loaded)
+            need = finished[TaskRef(loaded.run, upstream)]
             if row.state is TaskState.SUCCEEDED and can_handle_failure(row, condition):
                 _excuse(tick, need, row)
             if not is_joining(row):
@@ -159,7 +160,8 @@ def _start_chained_maps(tick: Tick) -> None:
 
     New items whose upstream item had already finished are also given that item's result.
     """
-    opened, tick.maps.opened = {row.ref: row for row in tick.maps.opened}, []
+    opened = {row.ref: row for row in tick.maps.opened}
+    tick.maps.opened = []
     for upstream, condition, loaded in _iter_successors(tick, opened) if opened else ():
         row = tick.tasks.get_current(loaded)
         if condition == ON_EACH and is_joining(row):
@@ -252,7 +254,9 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
 
 def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None, *, is_batched: bool = False) -> None:
     if decision is JoinDecision.RUN:
-        row.unmet_needs, row.cause, row.message = 0, None, None
+        row.unmet_needs = 0
+        row.cause = None
+        row.message = None
         if is_batched:
             row.due_at = tick.now + _LOOKUP_INTERVAL - (tick.now - MIN_DATETIME) % _LOOKUP_INTERVAL
             tick.state.schedule_poll(row.due_at)
@@ -280,7 +284,8 @@ def _record_blocking_reason(
         if row.message is None or row.cause is not None:
             # In a chain of failures, every task names the original failure.
             first = need.message if need.state is TaskState.UPSTREAM_FAILED else None
-            row.cause, row.message = None, first or f"it needs {need.name}, which {_describe_state(need.state)}"
+            row.cause = None
+            row.message = first or f"it needs {need.name}, which {_describe_state(need.state)}"
     elif row.message is None:
         by_case = need.state is TaskState.SUCCEEDED and condition is not None and bool(condition.cases)
         row.cause = SkipReason.CASE if by_case else SkipReason.NEED
@@ -441,7 +446,8 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
     if policy.delay_s and not _check_delay(tick, row, policy.delay_s):
         return False
     if policy.approve is not None:
-        timeout, spec = policy.approve.timeout, row.parse_spec() if row.kind == TaskKind.WAIT else {}
+        timeout = policy.approve.timeout
+        spec = row.parse_spec() if row.kind == TaskKind.WAIT else {}
         tick.transition(
             row,
             TaskTransition.DEFER,
@@ -466,6 +472,7 @@ def _check_delay(tick: Tick, row: TaskRow, delay_s: float) -> bool:
     if row.ready_at is not None:
         return True  # The delay has just ended.
     tick.tasks.mark_dirty(row)
-    row.ready_at, row.due_at = tick.now, tick.now + timedelta(seconds=delay_s)
+    row.ready_at = tick.now
+    row.due_at = tick.now + timedelta(seconds=delay_s)
     tick.state.schedule_poll(row.due_at)
     return False

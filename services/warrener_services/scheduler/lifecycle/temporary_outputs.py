@@ -69,7 +69,8 @@ class _RunFiles:
     """Finds the producers and readers of a run's temporary files, for one step of a tick."""
 
     def __init__(self, tick: Tick, run: RunRow) -> None:
-        self._tick, self.run = tick, run
+        self._tick = tick
+        self.run = run
         self._graph = _load_graph(tick, run)
         self._rows: dict[int, TaskRow] = {}
         self._is_read: dict[int, bool] = {}
@@ -129,7 +130,8 @@ class _RunFiles:
 
     def _list_needed(self, reader: str, index: int, writer: str) -> Sequence[int]:
         """Return the indexes of the items of one map that an item of another one needs."""
-        n, upstream = self._graph.numbers.get(reader, -1), self._graph.numbers.get(writer)
+        n = self._graph.numbers.get(reader, -1)
+        upstream = self._graph.numbers.get(writer)
         links = get_dependency_graph(self._tick, self.run.id).links.get(n, ())
         needs = zip(links, get_item_needs(self._tick, self.run.id, n, index), strict=False)
         return next((indexes for of, indexes in needs if of == upstream), ())

@@ -36,7 +36,8 @@ _MAX_PROBLEM_LENGTH = 1_000
 
 def apply_turn(tick: Tick, driver: TaskRow, report: AttemptReport) -> None:
     """Add the calls of a turn to the run and make the driver wait for them, or end the driver."""
-    run, state = tick.runs.get_for_update(driver.run), get_driver_state(driver)
+    run = tick.runs.get_for_update(driver.run)
+    state = get_driver_state(driver)
     assert run is not None
     if driver.state is TaskState.CANCELLING:
         tick.transition(driver, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
@@ -73,10 +74,13 @@ def apply_turn(tick: Tick, driver: TaskRow, report: AttemptReport) -> None:
 def _add_calls(tick: Tick, run: RunRow, driver: TaskRow, calls: list[NewCall]) -> None:
     if not calls:
         return
-    appender, recorded, ends = CallAppender(tick, run), list[Json](), list[dict[str, Json]]()
+    appender = CallAppender(tick, run)
+    recorded = list[Json]()
+    ends = list[dict[str, Json]]()
     is_cleanup = get_driver_state(driver).is_cancelled
     for call in calls:
-        n, problem = None, call.problem
+        n = None
+        problem = call.problem
         if call.task is not None:
             try:
                 group = get_map_name(call.name) if "[" in call.name else ""
@@ -108,7 +112,8 @@ def _prefer_worker(tick: Tick, driver: TaskRow) -> None:
 
 
 def _finish(tick: Tick, run: RunRow, driver: TaskRow, end: FunctionEnd, report: AttemptReport) -> None:
-    state, output = get_driver_state(driver), dump_json(end.result)
+    state = get_driver_state(driver)
+    output = dump_json(end.result)
     update_driver(tick, driver, cleanup=state.cleanup or end.cleanup)
     driver.started_at = run.deadline_base_at or run.accepted_at
     if state.is_cancelled:

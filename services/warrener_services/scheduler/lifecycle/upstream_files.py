@@ -64,11 +64,13 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
     if not tick.runs.read_many({row.run})[row.run].has_files:
         return [], []
     if task.parent is None:
-        ancestors, needed = _list_ancestors(tick, task.ref), {}
+        ancestors = _list_ancestors(tick, task.ref)
+        needed = {}
     else:
         if (parent := TaskRef(row.run, task.parent)) not in tick.tasks.ancestors:
             tick.tasks.ancestors[parent] = _list_ancestors(tick, parent)
-        ancestors, items = tick.tasks.ancestors[parent], tick.maps.get_row(parent)
+        ancestors = tick.tasks.ancestors[parent]
+        items = tick.maps.get_row(parent)
         index = -1 if items is None else task.n - items.first
         graph = get_dependency_graph(tick, row.run)
         needed = graph.list_upstream_items(task.parent, index, partial(get_item_needs, tick, row.run))
@@ -77,7 +79,8 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
         for found in ancestors.layers
         if not isinstance(found, Layer)
     }
-    numbers, layers = [*chain.from_iterable(wanted.values())], list[Layer]()
+    numbers = [*chain.from_iterable(wanted.values())]
+    layers = list[Layer]()
     manifests = _load_manifests(tick, row.run, numbers, _READ_AHEAD // max(1, len(numbers)))
     for found in ancestors.layers:
         if isinstance(found, Layer):

@@ -74,7 +74,8 @@ def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], resu
     run = tick.runs.read(row.run)
     awaits = unresolved_spec["data"]["awaits"]
     conditions = render_conditions(awaits, build_context(unresolved_spec, results), run)
-    last, digest = row.wait_state.last_await, compute_short_digest(dump_conditions(conditions))
+    last = row.wait_state.last_await
+    digest = compute_short_digest(dump_conditions(conditions))
     if last is None or last.digest != digest:
         last = LastAwaitRecord(digest, tick.now)
         tick.update_wait_state(row, last_await=last)
@@ -119,7 +120,8 @@ def compute_task_key(
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    results, state = tick.get_upstream_results(row.run, unresolved_spec), row.wait_state
+    results = tick.get_upstream_results(row.run, unresolved_spec)
+    state = row.wait_state
     with tick.cpu.step(row):
         body = render_cached_spec(unresolved_spec, results)
         if state.input_digest is None and needs_input_digests(unresolved_spec, body):
@@ -148,7 +150,8 @@ def _load_upstream_tickets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
         if name not in numbers:  # The task is not stored yet, so it cannot have a result that is known elsewhere.
             tickets[name] = [format_task_key(row.ref)]
             continue
-        refs = [ref := TaskRef(row.run, numbers[name])]
+        ref = TaskRef(row.run, numbers[name])
+        refs = [ref]
         if (map_row := tick.maps.get_row(ref)) is not None:
             refs = [TaskRef(row.run, n) for n in range(map_row.first, map_row.first + map_row.created)]
         rows = tick.tasks.load(refs).values()

@@ -36,7 +36,8 @@ from warrener_services.scheduler.state.workers.models import WorkerRecord
 _IDLE_PAUSE = timedelta(seconds=30)
 """An idle scheduler signals when it becomes busy, which it also does after wakeups may have been lost."""
 _MIN_PAUSE_S = 0.002
-_MAX_REQUESTS, _MAX_REQUESTS_PER_TARGET = 64, 4
+_MAX_REQUESTS = 64
+_MAX_REQUESTS_PER_TARGET = 4
 """The maximum number of concurrent sensor requests per worker pool and per target, so a hung one blocks no others."""
 
 
@@ -46,11 +47,15 @@ class EventProcessorLoop:
     def __init__(
         self, engine: SchedulerEngine, store: Store, broker: Broker, clock: Clock, config: SchedulerConfig
     ) -> None:
-        self._engine, self._broker, self._clock, self._config = engine, broker, clock, config
+        self._engine = engine
+        self._broker = broker
+        self._clock = clock
+        self._config = config
         self._processor = EventProcessor(
             store, clock.now, config.shards, config.rng, config.cpu_clock, default_target=config.default_target
         )
-        self.signal, self._has_wakeups = asyncio.Event(), asyncio.Event()
+        self.signal = asyncio.Event()
+        self._has_wakeups = asyncio.Event()
         self._in_flight: list[Mapping[str, SensorRequest]] = []
         self._results: dict[str, tuple[SensorRequest, SensorResult]] = {}
 
@@ -99,7 +104,9 @@ class EventProcessorLoop:
                 await self._broker.publish(build_hint_message("wake", body, new_token(self._config.rng)))
 
     def _send_sensor_checks(self, tasks: asyncio.TaskGroup) -> None:
-        requests, fleet, now = self._processor.sensors.requests, self._engine.state.fleet, self._clock.now()
+        requests = self._processor.sensors.requests
+        fleet = self._engine.state.fleet
+        now = self._clock.now()
         groups = defaultdict[tuple[str, str | None, str | None, str], list[str]](list)
         for name in (name for batch in (*self._in_flight, self._results) for name in batch):
             requests.pop(name, None)
@@ -111,7 +118,8 @@ class EventProcessorLoop:
                 for entry in fleet.list_known_for(project, TaskQueue(task_queue))
                 if site in (None, entry.site) and fleet.is_alive(entry.name, now)
             ]
-            pools, sent = fleet.pools.list_serving(project), (next(iter(batch.values())) for batch in self._in_flight)
+            pools = fleet.pools.list_serving(project)
+            sent = (next(iter(batch.values())) for batch in self._in_flight)
             circuits = [entry.circuit for entry in sent if fleet.pools.list_serving(entry.project) == pools]
             capacity = (
                 min(_MAX_REQUESTS_PER_TARGET - circuits.count(circuit), _MAX_REQUESTS - len(circuits))

@@ -47,7 +47,8 @@ class IncomingMessageBuffer:
     """
 
     def __init__(self, subscription: QueueSubscription, wakeup: asyncio.Event) -> None:
-        self._subscription, self._wakeup = subscription, wakeup
+        self._subscription = subscription
+        self._wakeup = wakeup
         self._waiting: list[_BufferedDelivery] = []
         self._numbers = itertools.count()
 

@@ -84,11 +84,14 @@ class InstallationMetrics:
     def __init__(
         self, store: Store, get_epochs: Callable[[], Mapping[int, int]], get_queue_label: Callable[[str], str]
     ) -> None:
-        self._store, self._get_epochs, self._get_queue_label = store, get_epochs, get_queue_label
+        self._store = store
+        self._get_epochs = get_epochs
+        self._get_queue_label = get_queue_label
         self._samples: Sequence[Sample] = ()
         self._samples_epoch: int | None = None
         self._next_read_s = float("-inf")
-        self._requested, self._refreshed = asyncio.Event(), asyncio.Event()
+        self._requested = asyncio.Event()
+        self._refreshed = asyncio.Event()
 
     async def collect(self) -> Sequence[Sample]:
         """Return the gauges, or nothing if another scheduler exports them or the database is unavailable."""
@@ -106,8 +109,10 @@ class InstallationMetrics:
         get_time_s = asyncio.get_running_loop().time
         while True:
             await self._requested.wait()
-            epoch, started_s = self._get_epochs().get(WORKER_TABLE_SHARD), get_time_s()
-            self._samples, self._samples_epoch = await self._read(epoch), epoch
+            epoch = self._get_epochs().get(WORKER_TABLE_SHARD)
+            started_s = get_time_s()
+            self._samples = await self._read(epoch)
+            self._samples_epoch = epoch
             # A read that has failed may have waited for a long time, but it has not loaded the database.
             pause_s = min((get_time_s() - started_s) * _PAUSE_FACTOR, _MAX_PAUSE_S) if self._samples else 0.0
             self._next_read_s = get_time_s() + pause_s

@@ -32,7 +32,10 @@ class LargeRunPlanner:
         self, engine: SchedulerEngine, runner: PlanningRunner, clock: Clock, on_chunk: Callable[[], object]
     ) -> None:
         """Create a planner that calls `on_chunk` whenever a chunk is ready to be written."""
-        self._engine, self._runner, self._clock, self._on_chunk = engine, runner, clock, on_chunk
+        self._engine = engine
+        self._runner = runner
+        self._clock = clock
+        self._on_chunk = on_chunk
         self._requests: asyncio.Queue[RunId] = asyncio.Queue()
 
     def request(self, run: RunId) -> None:
@@ -49,7 +52,8 @@ class LargeRunPlanner:
 
     async def _plan_run(self, run: RunId, expansion: ChunkedRunExpansion) -> None:
         """Plan a large run, and hand its chunks to the ticks until the last one is written or the run is cancelled."""
-        state, has_chunks = self._engine.state, False
+        state = self._engine.state
+        has_chunks = False
         try:
             async with self._runner(NewRunPlanningJob(run, self._clock.now())) as chunks:
                 async for chunk in chunks:

@@ -53,7 +53,10 @@ class LimitAllocator:
         self, engine: SchedulerEngine, store: Store, epochs: Mapping[int, int], on_change: Callable[[], object]
     ) -> None:
         """Create an allocator that calls `on_change` after each change, because tasks may then be able to start."""
-        self._engine, self._store, self._epochs, self._on_change = engine, store, epochs, on_change
+        self._engine = engine
+        self._store = store
+        self._epochs = epochs
+        self._on_change = on_change
         self._requested = asyncio.Event()
 
     def request_rebalance(self) -> None:
@@ -87,7 +90,8 @@ class LimitAllocator:
                 await committed.wait()
                 committed.clear()
             await asyncio.sleep(_FAST_INTERVAL_S)
-            state, now = self._engine.state, clock.now()
+            state = self._engine.state
+            now = clock.now()
             if state.limits.get_wanted_tokens(now):
                 drawn = await self._store.transact(partial(draw_tokens, limits=state.limits, now=now))
                 if state.limits.add_tokens(drawn):
@@ -102,7 +106,9 @@ class LimitAllocator:
         state = self._engine.state
         if state.epochs != self._epochs or not state.limits.is_declared:
             return False  # The state is from the previous session or only partly loaded, so attempts may be missing.
-        requests, name, maximums = state.limits.build_requests(), state.peers.name, state.limits.maximums
+        requests = state.limits.build_requests()
+        name = state.peers.name
+        maximums = state.limits.maximums
 
         def is_stale() -> bool:
             return self._engine.state is not state
@@ -132,14 +138,17 @@ def draw_tokens(tx: Transaction, limits: SchedulerLimitShares, now: datetime) ->
     wanted = limits.get_wanted_tokens(now)
     unspent = {name: limits.tokens.pop(name) for name in wanted if name in limits.tokens}
     tx.limits.lock()
-    stored, buckets, drawn = tx.limits.get_buckets(wanted), list[TokenBucketRow](), dict[str, DrawnRateTokens]()
+    stored = tx.limits.get_buckets(wanted)
+    buckets = list[TokenBucketRow]()
+    drawn = dict[str, DrawnRateTokens]()
     for name, tasks in wanted.items():
         if (rate := find_limit_entry(name, limits.rates)) is not None:
             _, tokens, at, _ = stored.get(name) or TokenBucketRow(name, rate.burst, now, now)
             tokens = rate.refill(
                 tokens + (unspent[name].remaining if name in unspent else 0), (now - at).total_seconds()
             )
-            count, interval = max(0, min(tasks, int(tokens))), timedelta(seconds=rate.per_s / rate.starts)
+            count = max(0, min(tasks, int(tokens)))
+            interval = timedelta(seconds=rate.per_s / rate.starts)
             full_in = interval * min(rate.burst - tokens + count, MAX_DURATION / interval)
             buckets.append(TokenBucketRow(name, tokens - count, max(now, min(at, now + TOKEN_TTL)), now + full_in))
             if tasks:

@@ -100,14 +100,16 @@ class _QueueTotals:
     def __init__(self) -> None:
         self.endings = dict.fromkeys(AttemptEnding, 0)
         self.failures: dict[str, int] = dict.fromkeys(_FAILURE_CAUSES, 0)
-        self.queue_time, self.run_time = Histogram(_WORK_BOUNDS_S), Histogram(_WORK_BOUNDS_S)
+        self.queue_time = Histogram(_WORK_BOUNDS_S)
+        self.run_time = Histogram(_WORK_BOUNDS_S)
 
 
 class SchedulerMetrics:
     """Adds up the activity of committed ticks. It uses no clock and no randomness, so simulations are unaffected."""
 
     def __init__(self) -> None:
-        self._workflow_labels, self._queue_labels = LabelLimiter(MAX_WORKFLOW_LABELS), LabelLimiter(MAX_QUEUE_LABELS)
+        self._workflow_labels = LabelLimiter(MAX_WORKFLOW_LABELS)
+        self._queue_labels = LabelLimiter(MAX_QUEUE_LABELS)
         self._workflows: dict[str, _WorkflowTotals] = {}
         self._queues: dict[str, _QueueTotals] = {}
         self._tasks = Counter(dict.fromkeys(FINAL_TASK_STATES, 0))
@@ -127,7 +129,9 @@ class SchedulerMetrics:
         if activity.finished_task_states:
             self._tasks.update(activity.finished_task_states)
             self._cache_hits += activity.cache_hits
-        now, workflows, queues = activity.now, self._workflows, self._queues
+        now = activity.now
+        workflows = self._workflows
+        queues = self._queues
         for run in activity.started_runs:
             (workflows.get(run.workflow) or self._get_workflow_totals(run.workflow)).started += 1
         for run, state, run_started_at in activity.ended_runs:

@@ -57,8 +57,13 @@ class PoolConsumer:
         on_queue_lost: QueueLostCallback,
     ) -> None:
         """Create the consumer for one session. `name` must be unique, and `wakeup` is set when messages arrive."""
-        self._broker, self._requests, self._name, self._shards = broker, requests, name, shards
-        self._rng, self._wakeup, self._on_queue_lost = rng, wakeup, on_queue_lost
+        self._broker = broker
+        self._requests = requests
+        self._name = name
+        self._shards = shards
+        self._rng = rng
+        self._wakeup = wakeup
+        self._on_queue_lost = on_queue_lost
         self.messages = messages
         self.get_pools: Callable[[], PoolDirectory] = lambda: pools
         self.has_started = asyncio.Event()
@@ -94,7 +99,8 @@ class PoolConsumer:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._receive(pool, subscription))
-                queues, handle = [get_request_queue(pool)], partial(self._handle_requests, pool)
+                queues = [get_request_queue(pool)]
+                handle = partial(self._handle_requests, pool)
                 await consume_forever(self._broker, queues, handle, rng=self._rng, prefetch=_REQUEST_PREFETCH)
         finally:
             self.messages.buffers.pop(pool, None)
@@ -138,7 +144,8 @@ class PoolConsumer:
         """Return the deliveries that the pool has sent, and the others."""
         accepted: list[BrokerDelivery] = []
         dropped: list[BrokerDelivery] = []
-        pools, own_user = self.get_pools(), self._broker.user
+        pools = self.get_pools()
+        own_user = self._broker.user
         for delivery in deliveries:
             (accepted if is_sent_by_pool(delivery, pool, pools, own_user) else dropped).append(delivery)
         if dropped:

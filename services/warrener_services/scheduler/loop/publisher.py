@@ -47,7 +47,10 @@ class OutboxPublisher:
         rng: Random | None = None,
     ) -> None:
         """Create a publisher that calls `on_queue_lost` when a destination queue turns out not to exist."""
-        self._broker, self._tasks, self._on_queue_lost, self._rng = broker, tasks, on_queue_lost, rng
+        self._broker = broker
+        self._tasks = tasks
+        self._on_queue_lost = on_queue_lost
+        self._rng = rng
         self._slots = asyncio.Semaphore(_MAX_IN_FLIGHT)
         self._unsent = 0
         self._unsent_bytes = 0
@@ -93,7 +96,8 @@ class OutboxPublisher:
 
     async def _wait(self, should_wait: Callable[[], bool], stop: asyncio.Event) -> None:
         """Wait while `should_wait` returns True, and log the reason if that takes long."""
-        warn_at_s, has_warned = asyncio.get_running_loop().time() + _WARN_AFTER_S, False
+        warn_at_s = asyncio.get_running_loop().time() + _WARN_AFTER_S
+        has_warned = False
         while should_wait() and not stop.is_set():
             self._drained.clear()
             await wait_for_event(self._drained, _POLL_INTERVAL_S)

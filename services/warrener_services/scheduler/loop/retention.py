@@ -83,7 +83,9 @@ class RetentionCleaner:
 
         Those values are read from the database, because updates through gossip may be late.
         """
-        self._store, self._clock, self._get_policy = store, clock, get_policy
+        self._store = store
+        self._clock = clock
+        self._get_policy = get_policy
         self._policy = RetentionPolicy()
         self._next_definition_purge_s = 0.0
 
@@ -100,7 +102,8 @@ class RetentionCleaner:
     async def purge(self, epochs: Mapping[int, int]) -> int:
         """Delete all expired rows, and return how many rows were removed."""
         self._policy = await self._load_policy()
-        now, deleted = self._clock.now(), 0
+        now = self._clock.now()
+        deleted = 0
         before = now - self._policy.dead_letter_retention
         await self._store.transact(lambda tx: tx.retention.purge_diagnostics(before, PURGE_BATCH_ROWS))
         if _FIRST_SHARD in epochs:

@@ -111,10 +111,14 @@ class SchedulerService:
             planning_runner: Runs the planning of large runs. By default, they are planned in this process.
             export_spans: Receives the activity of each committed tick, if tracing is on.
         """
-        self._store, self._broker, self._config, self._name = store, broker, config, config.name
+        self._store = store
+        self._broker = broker
+        self._config = config
+        self._name = config.name
         self._clock = DatabaseSyncedClock(clock, store.now)
         self._leases = ShardLeaseManager(store, config.name, new_token(config.rng), config.shard_lease, self._clock.now)
-        self._engine, self._refresh_config = SchedulerEngine(config), refresh_config
+        self._engine = SchedulerEngine(config)
+        self._refresh_config = refresh_config
         self._engine.state.peers.name = config.name
         self._guard = ErrorGuard(store, self._clock)
         self._has_reported_clock = False
@@ -125,7 +129,8 @@ class SchedulerService:
         self._event_processing = EventProcessorLoop(self._engine, store, broker, self._clock, config)
         self._requests = WorkerRequestHandler(broker, self._clock, config, self._on_queue_lost)
         self._planning_runner = planning_runner or create_inline_runner(store)
-        self.metrics, self._export_spans = SchedulerMetrics(), export_spans
+        self.metrics = SchedulerMetrics()
+        self._export_spans = export_spans
 
     def get_epochs(self) -> Mapping[int, int]:
         """Return the epochs of the shards that this scheduler leads."""
@@ -137,7 +142,8 @@ class SchedulerService:
 
     async def run(self) -> None:
         """Run sessions until cancelled, and then release the shards."""
-        backoff, before = Backoff(self._config.rng), count_cancellations()
+        backoff = Backoff(self._config.rng)
+        before = count_cancellations()
         try:
             while True:
                 has_failed = True
@@ -167,7 +173,8 @@ class SchedulerService:
     async def _run_session(self) -> None:
         epochs = await self._wait_for_shards()
         crash_point("scheduler.shards-acquired")
-        self._rebalancing, self._wakeup = asyncio.Event(), asyncio.Event()
+        self._rebalancing = asyncio.Event()
+        self._wakeup = asyncio.Event()
         # Renew the leases from now on, however long loading takes. Otherwise other schedulers would take the shards.
         async with asyncio.TaskGroup() as tasks:
             renewal = tasks.create_task(self._renew_leases(self._wakeup))
@@ -187,11 +194,13 @@ class SchedulerService:
 
     async def _report_clock_skew(self, adjustment: timedelta) -> None:
         """Raise or resolve the clock skew alert, once after startup and whenever stored timestamps were corrected."""
-        skew, first = self._leases.previous_leader_skew, not self._has_reported_clock
+        skew = self._leases.previous_leader_skew
+        first = not self._has_reported_clock
         if skew:
             log.warning("corrected timestamps that were in the future", ahead_s=round(skew.total_seconds()))
         if skew or first:
-            alert, now = build_clock_skew_alert(self._name, adjustment, skew), self._clock.now()
+            alert = build_clock_skew_alert(self._name, adjustment, skew)
+            now = self._clock.now()
             await self._store.apply(lambda _: (None, ChangeSet(alerts=[(alert, now)])))
         self._has_reported_clock = True
 
@@ -309,7 +318,8 @@ class SchedulerService:
 
     async def _subscribe_with_retry(self, queues: Sequence[QueueDeclaration], *, prefetch: int) -> QueueSubscription:
         """Subscribe to the queues, retrying while the broker is unavailable, unless the shards need rebalancing."""
-        backoff, has_logged = Backoff(self._config.rng), False
+        backoff = Backoff(self._config.rng)
+        has_logged = False
         while True:
             try:
                 return await self._broker.subscribe(queues, prefetch=prefetch, on_queue_lost=self._on_queue_lost)
@@ -338,7 +348,8 @@ class SchedulerService:
         self._wakeup.set()
 
     async def _load(self) -> list[Message]:
-        epochs, now = dict(self._leases.epochs), self._clock.now()
+        epochs = dict(self._leases.epochs)
+        now = self._clock.now()
 
         def load(tx: Transaction) -> list[Message]:
             tx.shards.fence(epochs)

@@ -57,7 +57,10 @@ class ShardLeaseManager:
     def __init__(
         self, store: Store, name: str, instance_id: str, lease: timedelta, now: Callable[[], datetime]
     ) -> None:
-        self._store, self._name, self._instance_id, self._now = store, name, instance_id, now
+        self._store = store
+        self._name = name
+        self._instance_id = instance_id
+        self._now = now
         self._lease_s = lease.total_seconds()
         self._shard_heartbeats: _HeartbeatTracker[int] = _HeartbeatTracker(self._lease_s)
         self._scheduler_heartbeats: _HeartbeatTracker[str] = _HeartbeatTracker(self._lease_s)
@@ -111,7 +114,8 @@ class ShardLeaseManager:
 
     async def release(self) -> None:
         """Release all shards, and remove this scheduler from the membership."""
-        epochs, self.epochs = dict(self.epochs), {}
+        epochs = dict(self.epochs)
+        self.epochs = {}
 
         def leave(tx: Transaction) -> None:
             tx.shards.release(epochs)

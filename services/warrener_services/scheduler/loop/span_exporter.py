@@ -66,7 +66,8 @@ class _PresetIdGenerator(IdGenerator):
 
 def _hide_header_values(record: logging.LogRecord) -> bool:
     """Replace the SDK's warning about a malformed header, which quotes it. Headers usually hold an API key."""
-    record.msg, record.args = "OTEL_EXPORTER_OTLP_HEADERS is malformed; write it as name=value,name=value", ()
+    record.msg = "OTEL_EXPORTER_OTLP_HEADERS is malformed; write it as name=value,name=value"
+    record.args = ()
     return True
 
 
@@ -124,7 +125,8 @@ class RunSpanExporter:
             "warrener.project": run.project,
             "warrener.run.state": state.value,
         }
-        self._ids.trace_id, self._ids.span_id = compute_trace_id(run.id), compute_run_span_id(run.id)
+        self._ids.trace_id = compute_trace_id(run.id)
+        self._ids.span_id = compute_run_span_id(run.id)
         span = self._start_span(run.workflow, Context(), attributes, min(started_at, activity.now))
         if state is RunState.FAILED:
             span.set_status(StatusCode.ERROR)

@@ -104,14 +104,21 @@ class TickLoop:
         `signal_events` wakes the event processor. `on_commit` is called after each committed tick, and `export_spans`
         receives its activity.
         """
-        self._engine, self._store, self._clock, self._publisher = engine, store, clock, publisher
-        self._reports, self._submissions, self._wakeup, self._load = reports, submissions, wakeup, load
+        self._engine = engine
+        self._store = store
+        self._clock = clock
+        self._publisher = publisher
+        self._reports = reports
+        self._submissions = submissions
+        self._wakeup = wakeup
+        self._load = load
         self._guard = guard
         self._plan_large_run = plan_large_run
         self._request_rebalance = request_rebalance
         self._signal_events = signal_events
         self._on_commit = on_commit
-        self._metrics, self._export_spans = metrics, export_spans
+        self._metrics = metrics
+        self._export_spans = export_spans
         self._last_tick_at = clock.now()
         self._batch_sizer = MessageBatchSizer()
         self._in_progress: deque[_InFlightTick] = deque()
@@ -214,7 +221,8 @@ class TickLoop:
     async def _tick(
         self, deliveries: Sequence[BrokerDelivery], computed: asyncio.Event | None = None, *, poll: bool = True
     ) -> None:
-        sent, now = self._publisher.take_confirmed(), self._clock.now()
+        sent = self._publisher.take_confirmed()
+        now = self._clock.now()
         due_at = max(self._last_tick_at, self._engine.state.next_tick_at or now)
         if now - due_at > _STALL_AFTER:  # The workers' heartbeats could not be handled in that time.
             self._engine.state.peers.reconnected_at = now

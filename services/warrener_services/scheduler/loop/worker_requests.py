@@ -43,7 +43,9 @@ class WorkerRequestHandler:
         on_queue_lost: Callable[[str, datetime], None],
     ) -> None:
         """Create the handler. `on_queue_lost` receives each dispatch queue that was missing, and when it was."""
-        self._broker, self._clock, self._config = broker, clock, config
+        self._broker = broker
+        self._clock = clock
+        self._config = config
         self._on_queue_lost = on_queue_lost
         # For each pool, the requested queues that may still exist, with their lifetimes in seconds.
         self._requested: dict[str, TLRUCache[str, float]] = {}
@@ -74,7 +76,8 @@ class WorkerRequestHandler:
         """Count queues against a pool's limit, which keeps the pool from filling the broker with them."""
         if pool not in self._requested:
             self._requested[pool] = TLRUCache(math.inf, lambda _, lifetime_s, now_s: now_s + lifetime_s, _get_loop_time)
-        requested, limit = self._requested[pool], 2 * self._config.max_workers + MAX_SHARED_QUEUES
+        requested = self._requested[pool]
+        limit = 2 * self._config.max_workers + MAX_SHARED_QUEUES
         if len(requested) + sum(queue.name not in requested for queue in queues) > limit:
             raise BrokerUnavailableError(
                 f"the pool has requested more than {limit:,} queues; revoke it if it is compromised, "
@@ -84,7 +87,8 @@ class WorkerRequestHandler:
             requested[queue.name] = math.inf if queue.expires is None else queue.expires.total_seconds()
 
     async def _reply(self, worker: str, body: MessageBody) -> None:
-        message_id, signer = new_token(self._config.rng), self._config.keys.signer
+        message_id = new_token(self._config.rng)
+        signer = self._config.keys.signer
         await self._broker.publish(build_inbox_message(f"worker.{worker}", body, message_id, signer=signer))
 
 

@@ -34,7 +34,10 @@ class WorkerTableWriter:
     """Keeps the `workers` table up to date for as long as this scheduler holds one epoch of `WORKER_TABLE_SHARD`."""
 
     def __init__(self, engine: SchedulerEngine, store: Store, clock: Clock, epoch: int) -> None:
-        self._engine, self._store, self._clock, self._epoch = engine, store, clock, epoch
+        self._engine = engine
+        self._store = store
+        self._clock = clock
+        self._epoch = epoch
         self._started_at = clock.now()
         self._purge_at = self._started_at
         self._written: dict[WorkerName, WorkerRow] = {}

@@ -29,8 +29,11 @@ class ScheduleEvaluator:
     """Performs one evaluation of a schedule during a tick."""
 
     def __init__(self, batch: ScheduleOccurrenceBatch, row: ScheduleRow, schedule: Schedule) -> None:
-        self._batch, self._row, self._schedule = batch, row, schedule
-        self._tick, self._now = batch.tick, batch.tick.now
+        self._batch = batch
+        self._row = row
+        self._schedule = schedule
+        self._tick = batch.tick
+        self._now = batch.tick.now
         self._active_runs = batch.slots.get_holders(row.name, SCHEDULE_ORIGIN)
         self._unread_count = row.waiting
         """The number of waiting occurrences that are not loaded yet. They are older than those in `_waiting`."""
@@ -43,7 +46,8 @@ class ScheduleEvaluator:
         if row.cursor < row.deployed.since:
             self._apply_schedule_change()
         if row.paused_at is not None:
-            row.next_at, row.waiting = self._schedule.timetable.seek(row.cursor), self._queued_count
+            row.next_at = self._schedule.timetable.seek(row.cursor)
+            row.waiting = self._queued_count
             return None
         due_at = self._advance_cursor()
         recheck_at = None if self._expects_newer(due_at) else self._start_waiting()
@@ -64,7 +68,8 @@ class ScheduleEvaluator:
 
     def _get_next_late_time(self) -> datetime | None:
         """Return the time at which the next occurrence, which has no row yet, becomes `misfire_after` overdue."""
-        logical_time, schedule = self._schedule.timetable.seek(self._row.cursor), self._schedule
+        logical_time = self._schedule.timetable.seek(self._row.cursor)
+        schedule = self._schedule
         return (
             None
             if logical_time is None
@@ -92,7 +97,8 @@ class ScheduleEvaluator:
         The next occurrence of the old timetable still runs if it was due by then and is not late. The others are
         skipped.
         """
-        row, schedule = self._row, self._schedule
+        row = self._row
+        schedule = self._schedule
         if (logical_time := _find_superseded_time(row)) is not None:
             is_in_time = schedule.classify_lateness(row.name, logical_time, self._now) is None
             previous = _load_previous_schedule(self._batch, row)
@@ -104,7 +110,9 @@ class ScheduleEvaluator:
 
     def _advance_cursor(self) -> datetime | None:
         """Queue or skip an occurrence for each scheduled time that is due, and return when the next one is due."""
-        row, schedule, remaining = self._row, self._schedule, MAX_PER_SCHEDULE
+        row = self._row
+        schedule = self._schedule
+        remaining = MAX_PER_SCHEDULE
         while True:
             logical_time, excluded = self._batch.get_next_entry(row, schedule)
             row.next_at = None if excluded else logical_time
@@ -120,11 +128,13 @@ class ScheduleEvaluator:
                 self._enqueue(self._build_occurrence(logical_time)._replace(reason=reason))
             else:
                 self._batch.skip(self._build_occurrence(logical_time), reason)
-            row.cursor, remaining = logical_time, remaining - 1
+            row.cursor = logical_time
+            remaining = remaining - 1
 
     def _enqueue(self, occurrence: ScheduleOccurrenceRow) -> None:
         """Queue an occurrence, skip it, or let it replace earlier ones, according to `overlap`."""
-        overlap, ahead = self._schedule.overlap, self._queued_count
+        overlap = self._schedule.overlap
+        ahead = self._queued_count
         keeps_all = occurrence.reason is OccurrenceSkipReason.CAUGHT_UP and self._schedule.misfire == "all"
         if overlap == "skip" and (self._active_runs or ahead) and not keeps_all:
             blocker = (
@@ -146,7 +156,8 @@ class ScheduleEvaluator:
     def _supersede(self, occurrence: ScheduleOccurrenceRow) -> None:
         for old in (*self._read_waiting(MAX_WAITING_OCCURRENCES), *self._waiting):
             self._batch.skip(old._replace(superseded_by=occurrence.logical_time), OccurrenceSkipReason.SUPERSEDED)
-        self._unread_count, self._waiting = 0, [self._batch.save(occurrence)]
+        self._unread_count = 0
+        self._waiting = [self._batch.save(occurrence)]
         if self._schedule.overlap == "cancel_running":
             active = self._tick.runs.read_many({*self._active_runs})
             by = f"by the occurrence at {format_timestamp(occurrence.logical_time)}"
@@ -181,7 +192,8 @@ class ScheduleEvaluator:
         return found
 
     def _start(self, occurrence: ScheduleOccurrenceRow) -> None:
-        row, logical_time = self._row, occurrence.logical_time
+        row = self._row
+        logical_time = occurrence.logical_time
         if (
             row.backfilled_until is not None
             and logical_time <= row.backfilled_until
@@ -212,7 +224,9 @@ def close_removed_schedule(batch: ScheduleOccurrenceBatch, row: ScheduleRow) -> 
         _skip_superseded_times(batch, row, previous.zone if previous else get_timezone("UTC"))
     if row.is_lagging:
         batch.tick.alert(_build_alert(row.deployed, "was removed", resolved=True))
-    row.waiting, row.next_at, row.is_lagging = 0, None, False
+    row.waiting = 0
+    row.next_at = None
+    row.is_lagging = False
 
 
 def _find_superseded_time(row: ScheduleRow) -> datetime | None:

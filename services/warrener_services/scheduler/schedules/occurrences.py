@@ -91,7 +91,8 @@ class ScheduleOccurrenceBatch:
         self, occurrence: ScheduleOccurrenceRow, deployed: WorkflowDeploymentRow, schedule: Schedule
     ) -> ScheduleOccurrenceRow:
         """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `rejected`."""
-        (text, plan), self._last_started = self._get_definition(deployed), deployed.schedule
+        (text, plan) = self._get_definition(deployed)
+        self._last_started = deployed.schedule
         if (key := (deployed.owner, deployed.project)) not in self._owner_rejections:
             self._owner_rejections[key] = get_owner_rejection(self.tick.tx, *key)
         if rejection := self._owner_rejections[key]:
@@ -150,7 +151,8 @@ class ScheduleOccurrenceBatch:
         assert deployed.digest is not None
         if self._unread:
             self.tick.state.history.preload(self.tick.tx, self._unread.values())
-            self._definitions, self._unread = self.tick.tx.runs.get_short_definitions(self._unread), {}
+            self._definitions = self.tick.tx.runs.get_short_definitions(self._unread)
+            self._unread = {}
         if deployed.digest not in self._definitions:
             text = self.tick.runs.get_definition(deployed.digest)
             assert text is not None, "the deployed workflow's definition is missing"

@@ -70,7 +70,8 @@ def process_due_schedules(tick: Tick, horizon: datetime) -> datetime | None:
 
 def _evaluate_schedules(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
     """Evaluate schedules, and return the names of those that must wait for the next tick."""
-    batch, postponed = ScheduleOccurrenceBatch(tick, rows), set()
+    batch = ScheduleOccurrenceBatch(tick, rows)
+    postponed = set()
     for row in rows:
         if batch.is_full or not tick.cpu.allows(row.deployed):
             postponed.add(row.name)
@@ -106,7 +107,8 @@ def process_run_timers(tick: Tick, horizon: datetime) -> datetime | None:
             run.not_before = run.blocked = None
             tick.state.schedule_poll(tick.now)
         if run.expires_at is not None and run.expires_at <= tick.now:
-            reason, run.expires_at = format_expiry_reason(run.expires_at), None
+            reason = format_expiry_reason(run.expires_at)
+            run.expires_at = None
             if not _has_started(tick, run):
                 _cancel_expired_run(tick, run, reason)
     return (

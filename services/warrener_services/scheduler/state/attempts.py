@@ -200,14 +200,16 @@ class InFlightAttempts:
             self.rates_updated_at = now
 
     def _count(self, row: TaskRow, sign: int) -> None:
-        key, worker = row.scheduling_key, row.worker
+        key = row.scheduling_key
+        worker = row.worker
         if worker is not None and any(key.need[1:]):
             taken = self.resources.pop(worker, NO_RESOURCES).minus(key.need._replace(slots=0), -sign)
             if any(taken):
                 self.resources[worker] = taken
         if row.state is TaskState.UNREACHABLE:
             return
-        load, slots = self.queue_loads[row.pool_queue], sign * row.slots
+        load = self.queue_loads[row.pool_queue]
+        slots = sign * row.slots
         load.in_flight += slots
         if key.task_class:
             load.classes[key.task_class] += slots

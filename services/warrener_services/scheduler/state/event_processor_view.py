@@ -45,7 +45,9 @@ class CircuitAndSubscriptionCache:
         """Reload the circuits and subscriptions if they are more than a second old."""
         if self.read_at is not None and self.read_at <= now < self.read_at + SECOND:
             return
-        self.read_at, self.has_wakeups, subscriptions = now, True, []
+        self.read_at = now
+        self.has_wakeups = True
+        subscriptions = []
         # Load the `external:` and `target:` circuits, and skip the `host:` circuits that sort between them. Sensors
         # can create any number of those.
         external_circuits = tx.events.circuits.find(_MAX_CIRCUITS, after="h", backwards=True)

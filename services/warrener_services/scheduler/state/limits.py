@@ -132,7 +132,8 @@ class SchedulerLimitShares:
     def set_maximums(self, maximums: Mapping[str, int]) -> None:
         """Apply the configured maximums. A lower maximum takes effect immediately."""
         if maximums != self.maximums:
-            self.maximums, self.needs_rebalance = maximums, bool(self.caps)
+            self.maximums = maximums
+            self.needs_rebalance = bool(self.caps)
             self.caps = {name: min(cap, get_limit_maximum(name, maximums) or 0) for name, cap in self.caps.items()}
 
     def set_caps(self, caps: dict[str, int]) -> bool:
@@ -225,7 +226,8 @@ class SchedulerLimitShares:
         self, row: TaskRow, ready_queue: SchedulingKey, tasks: int, condition: BlockCondition, now: datetime
     ) -> None:
         """Record that `tasks` tasks in a ready queue are waiting for the same limits as this task."""
-        before, uses = self.demands.get(ready_queue), self.list_needed(row)
+        before = self.demands.get(ready_queue)
+        uses = self.list_needed(row)
         since = now if before is None else before.since
         is_heavy = row.scheduling_key.need != ONE_SLOT
         self.demands[ready_queue] = ReadyQueueLimitWait(uses, tasks, condition, since, row.priority, is_heavy)
@@ -305,7 +307,8 @@ class SchedulerLimitShares:
 
         These are the inputs for dividing the limits among the schedulers.
         """
-        wanted, max_units = Counter[str](), Counter[str]()
+        wanted = Counter[str]()
+        max_units = Counter[str]()
         for demand in list(self.demands.values()):
             for name, units, _ in demand.uses:
                 # Skip tasks that exceed the maximum, or other schedulers would set capacity aside for them in vain.

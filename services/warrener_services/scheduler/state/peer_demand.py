@@ -140,7 +140,8 @@ class PeerSchedulerDemand:
     def get_used_slots(self, now: datetime) -> Mapping[str, int]:
         """Return how many slots of each worker the other schedulers are using or have reserved."""
         if now != self._used_at:  # Compute this only once per tick.
-            self._used_at, self._used = now, Counter()
+            self._used_at = now
+            self._used = Counter()
             for _, demand in self._iter_live_demands(now):
                 self._used.update(demand.used)
         return self._used

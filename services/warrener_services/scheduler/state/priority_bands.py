@@ -69,7 +69,8 @@ class InMemoryReadyTasks:
 
     def mark_stale(self) -> None:
         """Mark the tasks in memory for reloading, because their order has changed in the database."""
-        self._stale, self.shards = True, None
+        self._stale = True
+        self.shards = None
 
     def push(self, row: TaskRow) -> Sequence[TaskRow]:
         """Add a ready row or update its position, and return the rows that were evicted from memory."""
@@ -90,7 +91,8 @@ class InMemoryReadyTasks:
         """Replace the tasks in memory with the result of a query for `limit` rows, and return those dropped."""
         new = {row.ref for row in rows}
         evicted = [row for ref, (_, _, row) in self._rows.items() if ref not in new]
-        self._spilled, self._stale = len(rows) >= limit, False
+        self._spilled = len(rows) >= limit
+        self._stale = False
         self._spill_boundary = rows[-1].sort_key if self._spilled else None
         entries = sorted(map(self._build_entry, rows), key=lambda entry: entry[0].ready_at)
         self._rows = {entry[2].ref: entry for entry in entries}
@@ -141,7 +143,8 @@ class InMemoryReadyTasks:
 
     def _spill(self) -> Sequence[TaskRow]:
         live = sorted(self._rows.values())
-        retained, dropped = live[: self.capacity], live[self.capacity :]
+        retained = live[: self.capacity]
+        dropped = live[self.capacity :]
         self._heap = retained
         self._rows = {entry[2].ref: entry for entry in retained}
         self._spilled = True
@@ -265,7 +268,8 @@ class PriorityBand:
     __slots__ = ("_keys", "_queues", "_share_clock", "condition")
 
     def __init__(self, share_clock: FairShareClock, condition: tuple[str, str] | None = None) -> None:
-        self._share_clock, self.condition = share_clock, condition
+        self._share_clock = share_clock
+        self.condition = condition
         self._queues: dict[str, _IndexedHeap[ReadyQueue]] = {}
         self._keys: _IndexedHeap[str] = _IndexedHeap()
 
@@ -286,7 +290,8 @@ class PriorityBand:
         self.reposition(ready_queue.share_key)
 
     def remove(self, ready_queue: ReadyQueue) -> None:
-        entries, ready_queue.band = self._queues[ready_queue.share_key].entries, None
+        entries = self._queues[ready_queue.share_key].entries
+        ready_queue.band = None
         del entries[ready_queue]
         if not entries:
             del self._queues[ready_queue.share_key], self._keys.entries[ready_queue.share_key]

@@ -59,7 +59,8 @@ _SOLO_SAVE_INTERVAL = timedelta(seconds=10)
 _COMMIT_MARGIN = timedelta(seconds=2)
 _DECAY_INTERVAL = timedelta(seconds=30)
 
-_REMATCH_BATCH_SIZE, _REMATCH_DELAY_PER_BAND = 100, timedelta(milliseconds=5)
+_REMATCH_BATCH_SIZE = 100
+_REMATCH_DELAY_PER_BAND = timedelta(milliseconds=5)
 
 
 @dataclass(slots=True)
@@ -142,7 +143,8 @@ class FairShareUsage:
 
     def apply_decay(self, now: datetime) -> None:
         """Apply exponential decay to all usage. The ready queues must then be sorted again."""
-        factor, self.decayed_at = compute_decay((now - (self.decayed_at or now)).total_seconds(), self.half_life_s), now
+        factor = compute_decay((now - (self.decayed_at or now)).total_seconds(), self.half_life_s)
+        self.decayed_at = now
         for group in self.groups.values():
             group.share_clock.decay(factor, group.keys)
         self.known = {key: row for key, row in self.known.items() if self._get_decayed_s(key, now) > _EPSILON_S}
@@ -215,7 +217,8 @@ class ReadyQueues:
     def set_shares(self, shares: FairShareSpec | None) -> None:
         """Apply the fair-share settings of the scheduling policy."""
         if shares is not None:
-            self.share_usage.weights, self.share_usage.half_life_s = shares.weights, shares.half_life.total_seconds()
+            self.share_usage.weights = shares.weights
+            self.share_usage.half_life_s = shares.half_life.total_seconds()
         if (by := "" if shares is None else shares.by) != self.shared_by:
             self._sort_again(by)
 
@@ -256,7 +259,8 @@ class ReadyQueues:
         if peers.others or now - usage.saved_at >= _SOLO_SAVE_INTERVAL:
             since = usage.saved_at - _COMMIT_MARGIN
             usage.merge_peer_usage(tx.limits.list_share_usage(since, exclude_scheduler=peers.name))
-            changes.share_usage, usage.saved_at = usage.take_unsaved(peers.name, now), now
+            changes.share_usage = usage.take_unsaved(peers.name, now)
+            usage.saved_at = now
         if now - (usage.decayed_at or now) >= _DECAY_INTERVAL:
             usage.apply_decay(now)
             self._sort_again(self.shared_by)
@@ -293,8 +297,10 @@ class ReadyQueues:
         Queues with the same pools, priority, class and `block_key` are assumed to be blocked for the same reason.
         """
         self.restore_skipped(ready_queue)
-        task_queue, sort_key = ready_queue.key.task_queue, ready_queue.window.sort_key
-        group, bands = self.groups[task_queue], self._blocked.setdefault(condition, {})
+        task_queue = ready_queue.key.task_queue
+        sort_key = ready_queue.window.sort_key
+        group = self.groups[task_queue]
+        bands = self._blocked.setdefault(condition, {})
         key = ready_queue.pools, (task_queue, ready_queue.key.priority, ready_queue.key.task_class, block_key)
         if key not in bands:
             bands[key] = PriorityBand(group.share_clock, condition)
@@ -347,7 +353,8 @@ class ReadyQueues:
 
     def iter_waiting_for_slots(self, queue: PoolQueue) -> Iterator[ReadyQueue]:
         """Yield a limited number of a task queue's ready queues that are waiting only for a pool's slots."""
-        task_queue, pool = queue.task_queue, queue.pool
+        task_queue = queue.task_queue
+        pool = queue.pool
         bands = (
             *self.groups[task_queue].bands.items(),
             *self._blocked.get((BLOCKED_BY_CAPACITY, task_queue), {}).items(),
@@ -357,14 +364,16 @@ class ReadyQueues:
 
     def _sort_again(self, shared_by: str) -> None:
         """Re-sort all ready queues after their pools, share keys or fair-share tags have changed."""
-        self.shared_by, self._blocked = shared_by, {}
+        self.shared_by = shared_by
+        self._blocked = {}
         for group in self.groups.values():
             for ready_queue in group.queues.values():
                 ready_queue.share_key = self.get_share_key(ready_queue.key)
                 ready_queue.pools = self.get_pools(ready_queue.key)
                 ready_queue.band = None
                 ready_queue.woken_from = None
-            group.bands, group.dirty = {}, dict.fromkeys(group.queues.values())
+            group.bands = {}
+            group.dirty = dict.fromkeys(group.queues.values())
             group.keys = Counter(ready_queue.share_key for ready_queue in group.queues.values())
             group.pools = Counter(pool for ready_queue in group.queues.values() for pool in ready_queue.pools)
 

@@ -105,7 +105,8 @@ class RunTimeHistory:
 
         All runs of a definition have the same dependencies, so the result is cached until an expected run time changes.
         """
-        workflow, key = qualify_workflow(plan.run.project, plan.name), (plan.run.project, plan.digest)
+        workflow = qualify_workflow(plan.run.project, plan.name)
+        key = (plan.run.project, plan.digest)
         cached = self._paths.get(key)
         if cached is not None and cached.version in (None, self.get_version(workflow)):
             return cached.seconds

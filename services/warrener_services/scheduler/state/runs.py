@@ -167,13 +167,16 @@ class UnfinishedRuns:
 
     def load(self, tx: Transaction, shards: Collection[int]) -> None:
         """Load the pinned and the paused runs of these shards."""
-        self.sites, self.pinned_projects, self.paused = {}, {}, set(tx.runs.list_paused(shards))
+        self.sites = {}
+        self.pinned_projects = {}
+        self.paused = set(tx.runs.list_paused(shards))
         for run, (project, location) in tx.runs.get_sites(shards).items():
             self.pin(run, project, location)
 
     def pin(self, run: RunId, project: str, location: SiteLocation) -> None:
         """Record that a run is pinned to a location."""
-        self.sites[run], self.pinned_projects[run] = location, project
+        self.sites[run] = location
+        self.pinned_projects[run] = project
 
     def unpin(self, run: RunId) -> None:
         """Record that a run is not pinned to any location."""
@@ -230,7 +233,8 @@ class UnfinishedRuns:
         """
         if self._recheck_after is None or (self._rechecked_at and abs(now - self._rechecked_at) < _RECHECK_INTERVAL):
             return ()
-        page, self._rechecked_at = tx.runs.list_queued(shards, self._recheck_after, limit), now
+        page = tx.runs.list_queued(shards, self._recheck_after, limit)
+        self._rechecked_at = now
         if len(page) == limit:
             self._recheck_after = page[-1].id
         else:

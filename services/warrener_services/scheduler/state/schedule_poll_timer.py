@@ -15,7 +15,8 @@ A higher value means fewer ticks when there are many schedules, but later starts
 """
 LOOKAHEAD = IDLE_POLL_INTERVAL + 2 * _MAX_INTERVAL
 """How far ahead a poll reads due times. This is longer than the time until the next poll of an idle scheduler."""
-_MIN_PAGE_SIZE, _MAX_PAGE_SIZE = 20, 500
+_MIN_PAGE_SIZE = 20
+_MAX_PAGE_SIZE = 500
 
 
 @dataclass(slots=True)

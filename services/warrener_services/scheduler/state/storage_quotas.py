@@ -41,7 +41,8 @@ class StorageQuotas:
         """Return whether an item may be stored for a pool, and if so, count it `weight` times."""
         since, used = self._hourly.get((pool, item), (now, 0.0))
         if now - since >= timedelta(hours=1):
-            since, used = now, 0.0
+            since = now
+            used = 0.0
         if used >= HOURLY_QUOTAS[item]:
             return False
         self._hourly[pool, item] = since, used + weight

@@ -134,7 +134,8 @@ def build_run_end_alerts(run: RunRow) -> list[Alert]:
     outcome = "was cancelled" if run.state == RunState.CANCELLED else f"has {run.state}"
     tasks = f"; {run.failed:,} of {run.tasks:,} tasks failed" if run.failed else ""
     kind = AlertKind.RUN_FAILED if failed else AlertKind.RUN_ENDED
-    subject, text = f"{run.workflow} {run.id}", f"Run {run.id} of {run.workflow} {outcome}{tasks}."
+    subject = f"{run.workflow} {run.id}"
+    text = f"Run {run.id} of {run.workflow} {outcome}{tasks}."
     return [
         Alert(kind, subject, text, owner=run.owner, project=run.project, suggested_command=f"warrener status {run.id}")
     ]

@@ -61,6 +61,7 @@ class TickAttempts:
             self._log_chunks[key] = chunk
 
     def finalize(self, changes: AttemptChanges) -> None:
-        changes.logs, changes.usage = list(self._log_chunks.values()), list(self.usage.values())
+        changes.logs = list(self._log_chunks.values())
+        changes.usage = list(self.usage.values())
         changes.pilots = list(self._changed_pilots.values())
         changes.suggestions = sorted(self.suggestions)  # All schedulers must lock rows in the same order.

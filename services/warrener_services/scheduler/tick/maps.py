@@ -21,7 +21,9 @@ class TickMaps:
     """A tick's changes to maps, and the work on their items that the propagate phase still has to do."""
 
     def __init__(self, tx: Transaction, changes: MapTaskChanges, active: ActiveMaps) -> None:
-        self._tx, self._changes, self._active = tx, changes, active
+        self._tx = tx
+        self._changes = changes
+        self._active = active
         self._loaded: dict[TaskRef, MapTaskRow | None] = {}
         self.new: dict[TaskRef, MapTaskRow] = {}
         self.changed: dict[TaskRef, MapTaskRow] = {}
@@ -52,14 +54,12 @@ class TickMaps:
 
     def get_row(self, ref: TaskRef) -> MapTaskRow | None:
         """Return the row with a map's item counts, including this tick's changes, or None if the task has no items."""
-        row = (
-            active.row
-            if (active := self._active.get(ref))
-            else self.get_changed(ref) or self._active.recent_rows.get(ref)
-        )
+        active = self._active.get(ref)
+        row = active.row if active else self.get_changed(ref) or self._active.recent_rows.get(ref)
         if row is None and ref not in self._loaded:
             self._loaded[ref] = self._tx.maps.load([ref]).get(ref)
-        return row if (row := row or self._loaded[ref]) is not None and row.size else None
+        row = row or self._loaded[ref]
+        return row if row is not None and row.size else None
 
     def iter_items(self, ref: TaskRef) -> Iterator[MapItem]:
         """Return the items of a map. They are read now and parsed on demand, which may be after this tick."""
@@ -74,7 +74,8 @@ class TickMaps:
         return chunk.first, parse_item_chunk(chunk.items)
 
     def finalize(self) -> None:
-        self._changes.new, self._changes.updated = list(self.new.values()), list(self.changed.values())
+        self._changes.new = list(self.new.values())
+        self._changes.updated = list(self.changed.values())
         if len(self._active.recent_rows) > _MAX_RECENT_ROWS:
             self._active.recent_rows.clear()
         self._active.recent_rows |= self.changed | self.new

@@ -101,7 +101,9 @@ class TickOutbox:
         """Create an outbox. `get_heartbeat_seq` returns the sequence number of a worker's latest heartbeat."""
         self.reliable: list[tuple[int, Message]] = []
         self.best_effort: list[Message] = []
-        self._config, self._now, self._get_heartbeat_seq = config, now, get_heartbeat_seq
+        self._config = config
+        self._now = now
+        self._get_heartbeat_seq = get_heartbeat_seq
         self._replies: dict[tuple[str, str], _WorkerReplies] = defaultdict(_WorkerReplies)
         self._accepted: dict[str, list[SubmissionResult]] = defaultdict(list)
         self._shards_to_wake: set[int] = set()

@@ -19,7 +19,8 @@ class TickConfigFiles:
     """Gives a tick access to the administrators' targets file and scheduling policy file."""
 
     def __init__(self, state: SchedulerState, tx: Transaction) -> None:
-        self._state, self._tx = state, tx
+        self._state = state
+        self._tx = tx
         self._has_targets = False  # Whether the current targets file has been loaded in this tick.
         self._max_priorities: dict[tuple[str, str], int] = {}
 

@@ -43,7 +43,11 @@ class TickRuns:
         activity: TickActivity,
     ) -> None:
         self._activity = activity
-        self._state, self._tx, self._now, self._outbox, self._changes = state, tx, now, outbox, changes
+        self._state = state
+        self._tx = tx
+        self._now = now
+        self._outbox = outbox
+        self._changes = changes
         self.new: dict[RunId, RunRow] = {}
         self.changed: dict[RunId, RunRow] = {}
         self.definitions: dict[str, WorkflowDefinitionRow] = {}
@@ -216,5 +220,6 @@ class TickRuns:
         """Add the runs to the tick's changes, and cache the runs for later ticks."""
         runs = self._changes.runs
         runs.definitions = list(self.definitions.values())
-        runs.new, runs.updated = list(self.new.values()), list(self.changed.values())
+        runs.new = list(self.new.values())
+        runs.updated = list(self.changed.values())
         self._state.runs.cache([*runs.new, *runs.updated], self._state.epochs)

@@ -49,7 +49,8 @@ class TickTasks:
     """
 
     def __init__(self, state: SchedulerState, tx: Transaction) -> None:
-        self._state, self._tx = state, tx
+        self._state = state
+        self._tx = tx
         self.new: dict[TaskRef, TaskRow] = {}
         self.changed: dict[TaskRef, ConditionalTaskUpdate] = {}
         self.finished: list[TaskRow] = []
@@ -145,7 +146,8 @@ class TickTasks:
 
     def replace_spec(self, row: TaskRow, spec: str, *, templated: bool) -> None:
         """Replace a task's spec. `templated` says whether the new spec still has unrendered templates."""
-        row.spec, row.templated = spec, templated
+        row.spec = spec
+        row.templated = templated
         self.mark_dirty(row)
         if (change := self.changed.get(row.ref)) is not None:
             change.spec_changed = True
@@ -161,12 +163,14 @@ class TickTasks:
 
     def take_unpropagated(self) -> list[TaskRow]:
         """Return the tasks that finished since the last call, whose results must be applied to their successors."""
-        rows, self._propagated = self.finished[self._propagated :], len(self.finished)
+        rows = self.finished[self._propagated :]
+        self._propagated = len(self.finished)
         return rows
 
     def take_uncounted(self) -> list[TaskRow]:
         """Return the tasks that finished since the last call, which must be added to the counts of their runs."""
-        rows, self._counted = self.finished[self._counted :], len(self.finished)
+        rows = self.finished[self._counted :]
+        self._counted = len(self.finished)
         return rows
 
     def is_counted(self, row: TaskRow) -> bool:
@@ -174,4 +178,5 @@ class TickTasks:
         return not any(row is entry for entry in self.finished[self._counted :])
 
     def finalize(self, changes: TaskChanges) -> None:
-        changes.new, changes.updated = list(self.new.values()), list(self.changed.values())
+        changes.new = list(self.new.values())
+        changes.updated = list(self.changed.values())

@@ -19,7 +19,10 @@ class TickThrottles:
     """Enforces `max_parallel` during a tick, by counting each run's active tasks and noting those that must wait."""
 
     def __init__(self, state: SchedulerState, tx: Transaction, runs: TickRuns, tasks: TickTasks) -> None:
-        self._state, self._tx, self._runs, self._tasks = state, tx, runs, tasks
+        self._state = state
+        self._tx = tx
+        self._runs = runs
+        self._tasks = tasks
         self.freed_runs: set[RunId] = set()
         """The throttled runs whose number of active tasks has decreased."""
         self.held: dict[RunId, list[TaskRow]] = defaultdict(list)
@@ -50,5 +53,6 @@ class TickThrottles:
     def update_limits(self, run: RunRow) -> None:
         """Apply a run's changed limits, and let it start more tasks if they now allow that."""
         throttle = self.get(run.id)
-        throttle.limits, throttle.may_hold_tasks = run.group_limits, True
+        throttle.limits = run.group_limits
+        throttle.may_hold_tasks = True
         self.freed_runs.add(run.id)

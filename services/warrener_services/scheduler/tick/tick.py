@@ -89,7 +89,10 @@ class Tick:
     """
 
     def __init__(self, state: SchedulerState, config: SchedulerConfig, tx: Transaction, now: datetime) -> None:
-        self.state, self.config, self.tx, self.now = state, config, tx, now
+        self.state = state
+        self.config = config
+        self.tx = tx
+        self.now = now
         self.changes = ChangeSet()
         """The changes to write to the database. They are complete only in the result of `finalize`."""
         self.should_poll = False
@@ -130,7 +133,8 @@ class Tick:
         if fields.get("scheduling_key", row.scheduling_key) != row.scheduling_key:
             self.tasks.mark_key_changed(row)
         if new_state in _LAST_ATTEMPT_STATES and row.state in IN_FLIGHT_STATES:
-            started_at, worker = fields.get("started_at") or row.started_at, fields.get("worker") or row.worker
+            started_at = fields.get("started_at") or row.started_at
+            worker = fields.get("worker") or row.worker
             self.activity.add_attempt(row, transition, started_at, fields.get("cause"), worker, fields.get("exit_code"))
         row.state = new_state
         row.wait_type = None
@@ -139,7 +143,8 @@ class Tick:
         if throttle is not None and (change := is_active(row) - was_active):
             self.throttles.add_active(row, throttle, change)
         if new_state in FINAL_TASK_STATES:
-            row.due_at, row.finished_at = None, self.now
+            row.due_at = None
+            row.finished_at = self.now
             if row.has_failed and row.policy.allow_failure:
                 row.excused = True
             self.tasks.add_finished(row)
@@ -164,9 +169,11 @@ class Tick:
         # A task is requeued either immediately or after a backoff.
         is_requeued = transition is TaskTransition.REQUEUE or (row.requeues and row.due_at)
         if is_requeued and row.ready_at:
-            ready_at, queued_at = row.ready_at, row.queued_at or row.ready_at
+            ready_at = row.ready_at
+            queued_at = row.queued_at or row.ready_at
         else:
-            ready_at, queued_at = self.now, self._assign_queue_time(row)
+            ready_at = self.now
+            queued_at = self._assign_queue_time(row)
         level = get_aged_level(row.priority, self.now - ready_at)
         self.transition(
             row,
@@ -341,7 +348,8 @@ class Tick:
     ) -> None:
         """Store a command for a run when this tick commits, and have the leader of its shard poll for it at once."""
         self.changes.commands.new.append(NewRunCommand(run, action, self.now, reason, detail))
-        if self.state.owns(shard := get_run_shard(run)):
+        shard = get_run_shard(run)
+        if self.state.owns(shard):
             self.state.schedule_poll(self.now)
         else:
             self.outbox.wake(shard)
@@ -405,7 +413,8 @@ class Tick:
         changes.workers.quarantines = [entry for _, entry in sorted(self.quarantines.items()) if entry is not None]
         changes.workers.cleared_quarantines = sorted(host for host, entry in self.quarantines.items() if entry is None)
         self.outbox.finalize(self.runs.read_many(self.outbox.runs_with_events))
-        changes.messages.outgoing, changes.messages.sent_ids = self.outbox.reliable, sent
+        changes.messages.outgoing = self.outbox.reliable
+        changes.messages.sent_ids = sent
         return changes
 
     def _collect_epochs(self) -> dict[int, int]:

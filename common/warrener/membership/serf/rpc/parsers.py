@@ -32,7 +32,8 @@ def _parse_member(fields: object) -> GossipMember | None:
         raise SerfProtocolError("the Serf agent sent a member that is not a map")
     if (status := decode_text(fields.get(b"Status"))) not in _STATUSES:
         return None  # The status `none` marks a member that the agent knows only indirectly.
-    host, port = _parse_ip(fields.get(b"Addr")), _parse_int(fields.get(b"Port"))
+    host = _parse_ip(fields.get(b"Addr"))
+    port = _parse_int(fields.get(b"Port"))
     return GossipMember(
         name=decode_text(fields.get(b"Name")),
         status=MemberStatus(status),

@@ -289,7 +289,11 @@ class SftpUpload:
         *,
         staged: bool,
     ) -> None:
-        self._hosts, self._host, self._source, self._path, self._is_staged = hosts, host, source, path, staged
+        self._hosts = hosts
+        self._host = host
+        self._source = source
+        self._path = path
+        self._is_staged = staged
         self._direct = direct
 
     async def run(self, location: str) -> TransferredFile:
@@ -316,7 +320,8 @@ class SftpUpload:
         start = await self._get_resume_offset()
         checksum = await self._get_source_checksum() if start else None
         at = start if checksum else 0
-        file, digest = ResumableSftpFile(self._hosts, self._host, self._path, resume=start > 0), hashlib.sha256()
+        file = ResumableSftpFile(self._hosts, self._host, self._path, resume=start > 0)
+        digest = hashlib.sha256()
         try:
             async for chunk in self._source.read(at):
                 await run_in_thread(digest.update, chunk)
@@ -395,11 +400,13 @@ class SftpUpload:
 
         Return `None` if such a copy is not allowed or fails.
         """
-        source, size_bytes = self._source, self._source.size_bytes or 0
+        source = self._source
+        size_bytes = self._source.size_bytes or 0
         if self._direct is None or source.remote_location is None or not is_resumable(source):
             return None
         host, path = source.remote_location
-        old, new = SshLocation(*host, path), SshLocation(*self._host, self._path)
+        old = SshLocation(*host, path)
+        new = SshLocation(*self._host, self._path)
         if not self._direct.can_copy(old, new):
             return None
         if await self._get_resume_offset():
@@ -423,7 +430,8 @@ class SftpUpload:
         """Set the permissions and the modification time of the uploaded file, and check its size."""
         import asyncssh
 
-        session, mtime_s = await self._hosts.get_sftp(self._host), self._source.mtime_s
+        session = await self._hosts.get_sftp(self._host)
+        mtime_s = self._source.mtime_s
         attributes = asyncssh.SFTPAttrs(permissions=self._source.remote_mode, atime=mtime_s, mtime=mtime_s)
         await session.setstat(self._path, attributes)
         remote_bytes = await session.getsize(self._path)

@@ -176,7 +176,8 @@ class SftpTransfer(DirectoryCapableTransfer):
     async def commit_directory(self, staging_dir: str, directory: str, files: Sequence[TransferredFile]) -> None:
         old, root = resolve_location(self._roots, staging_dir + PLACEHOLDER_NAME, writing=True)
         new, _ = resolve_location(self._roots, directory + PLACEHOLDER_NAME, writing=True)
-        staging_path, remote = posixpath.dirname(old.path), posixpath.dirname(new.path)
+        staging_path = posixpath.dirname(old.path)
+        remote = posixpath.dirname(new.path)
         async with self._open_session(new, f"cannot stage to {directory}") as session:
             await self._make_directory(session, staging_path, root, staging_dir)
             self._created_dirs = {
@@ -286,7 +287,8 @@ async def _list_directory(session: asyncssh.SFTPClient, top: str, path: str, max
         async for entry in session.scandir(f"{top}/{path}".encode()):
             entries += 1
             assert isinstance(entry.filename, bytes)
-            name, attributes = entry.filename.decode(errors="surrogateescape"), entry.attrs
+            name = entry.filename.decode(errors="surrogateescape")
+            attributes = entry.attrs
             if name not in (".", ".."):
                 kind = get_entry_kind(attributes.permissions or 0)
                 found.append(DirectoryEntry(name, kind, attributes.size or 0, attributes.mtime or 0))

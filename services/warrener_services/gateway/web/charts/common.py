@@ -12,7 +12,8 @@ from warrener.core.durations import format_duration
 from warrener.core.redaction import redact_urls
 from warrener_services.gateway.web.rendering import render_template
 
-_NARROW, _WIDE = frozenset("fijlrtI1 .,:-()[]"), frozenset("mwMW…")
+_NARROW = frozenset("fijlrtI1 .,:-()[]")
+_WIDE = frozenset("mwMW…")
 
 
 def estimate_width(text: str, font_px: float) -> float:
@@ -24,7 +25,8 @@ def estimate_width(text: str, font_px: float) -> float:
 def shorten(text: str, width_px: float, font_px: float) -> str:
     """Replace the middle of a text by an ellipsis if that is needed to make it fit."""
     text = redact_urls(text)  # A URL without its middle would no longer be recognized.
-    shortened, length = text, min(len(text), int(width_px / font_px * 3))
+    shortened = text
+    length = min(len(text), int(width_px / font_px * 3))
     while length > 0 and estimate_width(shortened, font_px) > width_px:
         length -= 1
         tail = length // 3

@@ -24,12 +24,18 @@ from warrener_services.gateway.web.formatting import get_group_state
 
 MAX_WIDTH = 1_108
 """The maximum width of the drawing in pixels, without its margin."""
-_MIN_BOX_WIDTH, _MAX_BOX_WIDTH = 168, 216
-_TASK_HEIGHT, _GROUP_HEIGHT = 54, 84
+_MIN_BOX_WIDTH = 168
+_MAX_BOX_WIDTH = 216
+_TASK_HEIGHT = 54
+_GROUP_HEIGHT = 84
 _PADDING = 12
-_COLUMN_GAP, _MIN_LABELLED_GAP, _MAX_LABELLED_GAP = 38, 60, 92
+_COLUMN_GAP = 38
+_MIN_LABELLED_GAP = 60
+_MAX_LABELLED_GAP = 92
 _LABEL_MARGIN = 11
-_NAME_FONT, _SMALL_FONT, _LABEL_FONT = 13, 12, 11
+_NAME_FONT = 13
+_SMALL_FONT = 12
+_LABEL_FONT = 11
 _CORNER_RADIUS = 10
 _MIN_SEGMENT_WIDTH = 3
 
@@ -134,7 +140,8 @@ def render_graph(graph: RunGraphView, base_path: str | None) -> Markup:
         graph: The graph.
         base_path: The prefix of all links, or `None` for a self-contained file.
     """
-    layout, width = lay_out_graph(graph), _get_box_width(graph)
+    layout = lay_out_graph(graph)
+    width = _get_box_width(graph)
     boxes = [_build_box(graph, group, at, width) for group, at in zip(graph.groups, layout.boxes, strict=True)]
     return render_chart(
         "graph.html",
@@ -199,7 +206,8 @@ def _list_progress_texts(group: TaskGroupView) -> list[str]:
 def _iter_bar_segments(group: TaskGroupView, width: float) -> Iterator[tuple[str, float, float]]:
     """Yield the segments of a group's bar. Even a single failure among 100,000 tasks is wide enough to see."""
     counts = [(state, group.counts[state]) for state in _BAR_ORDER if state in group.counts]
-    left, scalable = 0.0, width - _MIN_SEGMENT_WIDTH * len(counts)
+    left = 0.0
+    scalable = width - _MIN_SEGMENT_WIDTH * len(counts)
     for state, number in counts:
         segment = _MIN_SEGMENT_WIDTH + scalable * number / max(group.size, number)
         yield state, round(left, 1), round(segment, 1)
@@ -229,7 +237,8 @@ def _describe(graph: RunGraphView, group: TaskGroupView, state_label: str) -> st
 def _iter_edges(edges: Sequence[GroupEdgeView], routes: Sequence[Sequence[Point]]) -> Iterator[_Edge]:
     labelled: set[tuple[str, str]] = set()
     for edge, route in zip(edges, routes, strict=True):
-        label, label_at = shorten(_get_label(edge), _MAX_LABELLED_GAP - _LABEL_MARGIN, _LABEL_FONT), None
+        label = shorten(_get_label(edge), _MAX_LABELLED_GAP - _LABEL_MARGIN, _LABEL_FONT)
+        label_at = None
         if label and (edge.downstream, label) not in labelled:  # Several edges into one box share their label.
             labelled.add((edge.downstream, label))
             # The label goes in the middle of the last step between two columns, or else of the longest straight line.
@@ -246,13 +255,15 @@ def format_outline(route: Sequence[Point]) -> str:
     commands = ["M{:g} {:g}".format(*points[0])]
     for index, ((x1, y1), (x2, y2)) in enumerate(pairwise(points)):
         if x1 == x2:
-            before, after = points[index - 1][0], points[index + 2][0]
+            before = points[index - 1][0]
+            after = points[index + 2][0]
             entry, leave = (x1 + math.copysign(_CORNER_RADIUS, other - x1) for other in (before, after))
             commands[-1] = f"H{entry:g}Q{x1:g} {y1:g} {x1:g} {y1 + _CORNER_RADIUS:g}"
             commands.append(f"V{y2 - _CORNER_RADIUS:g}Q{x2:g} {y2:g} {leave:g} {y2:g}")
         elif y1 == y2:
             commands.append(f"H{x2:g}")
         else:
-            middle, end = round((x1 + x2) / 2) - 3, x2 - 7  # The curve ends where an arrowhead would begin.
+            middle = round((x1 + x2) / 2) - 3
+            end = x2 - 7  # The curve ends where an arrowhead would begin.
             commands.append(f"C{middle:g} {y1:g} {middle:g} {y2:g} {end:g} {y2:g}H{x2:g}")
     return "".join(commands)

@@ -24,10 +24,13 @@ from typing import NamedTuple
 
 Point = tuple[float, float]
 
-_BOX_GAP, _WAYPOINT_GAP, _PART_GAP = 16, 12, 28
+_BOX_GAP = 16
+_WAYPOINT_GAP = 12
+_PART_GAP = 28
 """The vertical distances between boxes, next to waypoints, and between rows or unconnected parts, in pixels."""
 _MAX_COLUMN_GAP = 104
-_TRACK, _MAX_TRACKS_WIDTH = 7, 35
+_TRACK = 7
+_MAX_TRACKS_WIDTH = 35
 """The distance between the tracks that lead to the next row, and the space for all of them."""
 _STUB = 16
 """The horizontal distance between a box and the nearest track."""
@@ -104,10 +107,13 @@ def compute_layout(
             {box: heights[box] for box in sorted(members)}, own_edges, box_width, column_gap, max_width
         )
         if left and (left + part.width > max_width or (was_connected and not own_edges)):
-            left, top = 0, bottom + (_PART_GAP if was_connected else _BOX_GAP)
+            left = 0
+            top = bottom + (_PART_GAP if was_connected else _BOX_GAP)
         boxes |= {box: (left + x, top + y) for box, (x, y) in part.boxes.items()}
         routes |= {index: tuple((left + x, top + y) for x, y in route) for index, route in part.routes.items()}
-        width, bottom, was_connected = max(width, left + part.width), max(bottom, top + part.height), bool(own_edges)
+        width = max(width, left + part.width)
+        bottom = max(bottom, top + part.height)
+        was_connected = bool(own_edges)
         left += part.width + (2 * _PART_GAP if own_edges else _BOX_GAP)
     return GraphLayout(
         width, bottom, tuple(map(boxes.__getitem__, sorted(boxes))), tuple(map(routes.__getitem__, sorted(routes)))
@@ -124,7 +130,8 @@ def _find_connected_parts(count: int, edges: Sequence[LayoutEdge]) -> list[set[i
 
 def _assign_columns(boxes: Sequence[int], edges: Sequence[LayoutEdge]) -> dict[int, int]:
     """Put each box right of its dependencies, and as far right as possible if most of its edges lead that way."""
-    before, after = defaultdict[int, list[int]](list), defaultdict[int, list[int]](list)
+    before = defaultdict[int, list[int]](list)
+    after = defaultdict[int, list[int]](list)
     for upstream, downstream, _ in edges:
         before[downstream].append(upstream)
         after[upstream].append(downstream)
@@ -187,8 +194,11 @@ def _trace(chain: Sequence[_Node], layers: Sequence[Sequence[_Node]], margin: fl
             continue
         # The topmost edge takes the outermost track on the right and the innermost on the left, so that none cross.
         track = _get_track(layers[node.layer])
-        inner, outer = track * node.order, track * (len(layers[node.layer]) - 1 - node.order)
-        right, left, y = width - margin + _STUB + outer, margin - _STUB - inner, node.y + outer
+        inner = track * node.order
+        outer = track * (len(layers[node.layer]) - 1 - node.order)
+        right = width - margin + _STUB + outer
+        left = margin - _STUB - inner
+        y = node.y + outer
         route += [(right, route[-1][1]), (right, y), (left, y), (left, following.y)]
     return [*route, chain[-1].points[0]]
 
@@ -198,7 +208,9 @@ def _connect(nodes: dict[int, _Node], edges: dict[int, LayoutEdge]) -> dict[int,
     waypoints: dict[Hashable, _Node] = {}
     chains = {}
     for index, edge in edges.items():
-        first, last, owner = nodes[edge.upstream], nodes[edge.downstream], edge if edge.is_separate else edge.upstream
+        first = nodes[edge.upstream]
+        last = nodes[edge.downstream]
+        owner = edge if edge.is_separate else edge.upstream
         between = [waypoints.setdefault((owner, layer), _Node(layer)) for layer in range(first.layer + 1, last.layer)]
         chains[index] = [first, *between, last]
         for earlier, later in pairwise(chains[index]):
@@ -211,7 +223,8 @@ def _connect(nodes: dict[int, _Node], edges: dict[int, LayoutEdge]) -> dict[int,
 def _order_layers(boxes: Sequence[_Node]) -> list[list[_Node]]:
     """Return the nodes of each layer from top to bottom, and set their `order`."""
     layers: list[list[_Node]] = [[] for _ in range(max(box.layer for box in boxes) + 1)]
-    pending, seen = [*reversed(boxes)], set[_Node]()
+    pending = [*reversed(boxes)]
+    seen = set[_Node]()
     while pending:  # A depth-first search gives an order without crossings for trees.
         if (node := pending.pop()) not in seen:
             seen.add(node)
@@ -219,7 +232,8 @@ def _order_layers(boxes: Sequence[_Node]) -> list[list[_Node]]:
             pending += reversed(node.after)
     for layer in layers:
         _renumber(layer)
-    best, fewest = [[*layer] for layer in layers], _count_crossings(layers)
+    best = [[*layer] for layer in layers]
+    fewest = _count_crossings(layers)
     for sweep in range(_SWEEPS):
         if not fewest:
             break
@@ -228,7 +242,8 @@ def _order_layers(boxes: Sequence[_Node]) -> list[list[_Node]]:
             layer.sort(key=keys.__getitem__)
             _swap_neighbours(layer)
         if (crossings := _count_crossings(layers)) < fewest:
-            best, fewest = [[*layer] for layer in layers], crossings
+            best = [[*layer] for layer in layers]
+            fewest = crossings
     for layer in best:
         _renumber(layer)
     return best
@@ -297,11 +312,14 @@ def _place_layer(layer: Sequence[_Node], wanted: Sequence[float]) -> None:
     offsets = [0.0, *accumulate(_get_distance(upper, lower) for upper, lower in pairwise(layer))]
     pools: list[tuple[float, float, int]] = []  # The mean position, the weight and the size of each run of nodes.
     for node, y, offset in zip(layer, wanted, offsets, strict=True):
-        mean, weight, size = y - offset, 1.0 if node.height else _WAYPOINT_WEIGHT, 1
+        mean = y - offset
+        weight = 1.0 if node.height else _WAYPOINT_WEIGHT
+        size = 1
         while pools and pools[-1][0] > mean:
             other_mean, other_weight, other_size = pools.pop()
             mean = (mean * weight + other_mean * other_weight) / (weight + other_weight)
-            weight, size = weight + other_weight, size + other_size
+            weight = weight + other_weight
+            size = size + other_size
         pools.append((mean, weight, size))
     means = (mean for mean, _, size in pools for _ in range(size))
     for node, mean, offset in zip(layer, means, offsets, strict=True):
@@ -310,9 +328,12 @@ def _place_layer(layer: Sequence[_Node], wanted: Sequence[float]) -> None:
 
 def _straighten(layers: Sequence[Sequence[_Node]]) -> None:
     """Give consecutive waypoints of an edge the same height wherever there is room."""
-    first_layer, seen = layers[0][0].layer, set[_Node]()
+    first_layer = layers[0][0].layer
+    seen = set[_Node]()
     for start in (node for layer in layers for node in layer if not node.height and node not in seen):
-        chain, lowest, highest = [], float("-inf"), float("inf")
+        chain = []
+        lowest = float("-inf")
+        highest = float("inf")
         node: _Node | None = start
         while node is not None and node.layer < first_layer + len(layers):
             layer = layers[node.layer - first_layer]

@@ -14,8 +14,11 @@ from warrener_services.gateway.web.charts.layout import LayoutEdge, compute_layo
 
 MAX_RELATED = 8
 """The maximum number of upstream versions, of downstream versions, and of further runs that are drawn."""
-_BOX_WIDTH, _BOX_HEIGHT, _COLUMN_GAP = 188, 54, 38
-_NAME_WIDTH, _NAME_FONT = 146, 13
+_BOX_WIDTH = 188
+_BOX_HEIGHT = 54
+_COLUMN_GAP = 38
+_NAME_WIDTH = 146
+_NAME_FONT = 13
 
 
 class LineageNode(NamedTuple):

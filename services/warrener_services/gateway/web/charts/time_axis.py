@@ -12,7 +12,9 @@ GAP_PERCENT = 5.0
 """The width of a folded gap."""
 _MIN_TICK_DISTANCE = 11.0
 """The minimum distance between ticks in percent, which leaves room for their labels."""
-_MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
+_MINUTE = 60
+_HOUR = 3_600
+_DAY = 86_400
 _STEPS_S = (
     *(number / 1000 for number in (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 50, 100, 200, 500)),
     *(number * unit for unit in (1, _MINUTE) for number in (1, 2, 5, 10, 15, 30)),
@@ -52,7 +54,8 @@ class TimeAxis:
         )
         if is_growing and not (gaps and gaps[-1][1] == end_s):
             extension_s = math.ceil(end_s / self.step_s) * self.step_s - end_s
-            end_s, busy_s = end_s + extension_s, busy_s + extension_s
+            end_s = end_s + extension_s
+            busy_s = busy_s + extension_s
         self._times_s = [start_s, *chain.from_iterable(gaps), end_s]
         self._positions = [0.0]
         for index, (first_s, last_s) in enumerate(zip(self._times_s, self._times_s[1:], strict=False)):

@@ -27,7 +27,8 @@ from warrener_services.gateway.web.charts.common import build_tasks_path, format
 from warrener_services.gateway.web.charts.time_axis import TimeAxis
 
 _MIN_BAR_PERCENT = 0.25
-_RUNNING_HEIGHT, _QUEUED_HEIGHT = 24, 8
+_RUNNING_HEIGHT = 24
+_QUEUED_HEIGHT = 8
 """The heights of the two halves of a band in pixels. Each half is scaled to its own peak."""
 _MAX_CONTRIBUTIONS = 4
 _STOPPED_STATES = {TaskState.CANCELLED, TaskState.EXPIRED, TaskState.SKIPPED, TaskState.UPSTREAM_FAILED}
@@ -81,7 +82,8 @@ def render_timeline(timeline: RunTimelineView, base_path: str | None) -> Markup:
         timeline: The timeline.
         base_path: The prefix of all links, or `None` for a self-contained file.
     """
-    window, path = timeline.window, timeline.critical_path
+    window = timeline.window
+    path = timeline.critical_path
     is_growing = not timeline.is_finished and window.end_s >= timeline.duration_s
     axis = TimeAxis(
         window.start_s, window.end_s, [(gap.start_s, gap.end_s) for gap in timeline.gaps], is_growing=is_growing
@@ -156,9 +158,13 @@ def _describe_cause(timeline: RunTimelineView, part: CriticalGroupView, phase: s
 
 def _list_moves(timeline: RunTimelineView) -> list[tuple[str, str]]:
     """Return the label and the path of each link that moves or widens the window."""
-    run, group, duration_s = timeline.run, timeline.group, timeline.duration_s
-    start_s, end_s = timeline.window.start_s, timeline.window.end_s
-    length_s, moves = end_s - start_s, []
+    run = timeline.run
+    group = timeline.group
+    duration_s = timeline.duration_s
+    start_s = timeline.window.start_s
+    end_s = timeline.window.end_s
+    length_s = end_s - start_s
+    moves = []
     if start_s > 0:
         earlier_s = max(0, start_s - length_s)
         moves.append(("Earlier", _build_path(run, group, (earlier_s, earlier_s + length_s))))
@@ -172,7 +178,8 @@ def _list_moves(timeline: RunTimelineView) -> list[tuple[str, str]]:
 
 def _iter_sections(timeline: RunTimelineView, axis: TimeAxis) -> Iterator[tuple[_Shape, str]]:
     """Yield the sections of the axis between its ticks and gaps, each with the path that zooms into it."""
-    window, gaps = timeline.window, {(gap.start_s, gap.end_s) for gap in timeline.gaps}
+    window = timeline.window
+    gaps = {(gap.start_s, gap.end_s) for gap in timeline.gaps}
     ticks_s = (tick.time_s for tick in axis.list_ticks() if window.start_s < tick.time_s < window.end_s)
     for start_s, end_s in pairwise(sorted({window.start_s, window.end_s, *ticks_s, *(t for gap in gaps for t in gap)})):
         title = f"Zoom in on {axis.format_time(start_s)} to {axis.format_time(end_s)}"
@@ -190,7 +197,8 @@ def _build_shape(
 
 
 def _build_bar(axis: TimeAxis, bar: TimelineBarView, *, min_width: float, has_attempts: bool = False) -> _Shape:
-    appearance, title = str(bar.phase), f"{bar.phase.capitalize()}: {format_time(bar.end_s - bar.start_s)}"
+    appearance = str(bar.phase)
+    title = f"{bar.phase.capitalize()}: {format_time(bar.end_s - bar.start_s)}"
     if bar.state is not None:
         appearance = (
             "failed" if bar.state is TaskState.FAILED else "stopped" if bar.state in _STOPPED_STATES else appearance
@@ -202,7 +210,8 @@ def _build_bar(axis: TimeAxis, bar: TimelineBarView, *, min_width: float, has_at
 
 
 def _build_row(timeline: RunTimelineView, row: TimelineRowView, axis: TimeAxis) -> _Row:
-    attempts, window = max((bar.attempt or 0 for bar in row.bars), default=0), timeline.window
+    attempts = max((bar.attempt or 0 for bar in row.bars), default=0)
+    window = timeline.window
     if row.task is not None:
         path = build_task_path(timeline.run, row.task)
     elif row.name == timeline.group:
@@ -262,7 +271,9 @@ def _format_area(values: Sequence[float], edges: Sequence[int], peak_height: int
     """Return the SVG path of a step chart. Any value above zero is at least two pixels high."""
     peak = max([*values, 1.0])
     heights = [max(2, round(value / peak * abs(peak_height))) if value else 0 for value in values]
-    commands, index, previous = [f"M{edges[0]} 0"], 0, 0
+    commands = [f"M{edges[0]} 0"]
+    index = 0
+    previous = 0
     for height, same in groupby(heights):
         first, index = index, index + len([*same])
         commands.append(f"v{(height - previous) * (1 if peak_height > 0 else -1)}h{edges[index] - edges[first]}")

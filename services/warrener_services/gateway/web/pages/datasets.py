@@ -56,7 +56,8 @@ async def show_dataset(
     except NotFoundError:  # A task can wait for a dataset that nothing has mentioned yet.
         return render(request, "dataset.html", project=project, path=path, name=name, dataset=None)
     dataset = await datasets.get_dataset(path, project, gateway, version=version, lineage="upstream", limit=1)
-    selected, lineage = next(iter(dataset.newest), None), None
+    selected = next(iter(dataset.newest), None)
+    lineage = None
     if selected is not None:
         derived = await datasets.get_dataset(
             selected.dataset, project, gateway, version=selected.version, lineage="downstream", limit=1

@@ -21,7 +21,8 @@ router = APIRouter()
 async def show_queues(request: Request, gateway: GatewayDep, search: str = "") -> Response:
     """Show the queues, limits, fair shares and targets whose names contain `search`, the most contended first."""
     text = search.strip().lower()
-    policy, targets = await limits.get_policy(KindRequest(gateway)), await list_targets(KindRequest(gateway))
+    policy = await limits.get_policy(KindRequest(gateway))
+    targets = await list_targets(KindRequest(gateway))
     may_see_circuits = is_allowed(current_access.get().caller, "GET /api/v1/circuits")
     all_circuits = await circuits.list_circuits(KindRequest(gateway)) if may_see_circuits else []
     found_limits = [limit for limit in await limits.list_limits(KindRequest(gateway)) if text in limit.name.lower()]

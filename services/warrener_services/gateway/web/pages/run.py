@@ -112,7 +112,8 @@ async def show_run(
         lambda tx: (tx.tasks.load([TaskRef(RunId(run), 0)]), list_pilots(tx, RunId(run)))
     )
     driver = next((row for row in first.values() if row.policy.is_driver), None)
-    function_task, view = driver.name if driver else None, selection.view
+    function_task = driver.name if driver else None
+    view = selection.view
     if is_live_render(request) and view in ("files", "source", "details"):
         context: dict[str, Any] = {}  # What these views load is outside the live regions.
     elif view == "source":
@@ -242,7 +243,8 @@ async def _load_view(  # noqa: PLR0911 - one case for each view
     request: Request, gateway: GatewayContext, detail: RunDetailView, graph: RunGraphView, selection: ViewQuery
 ) -> dict[str, Any]:
     """Return the template variables of a view."""
-    run, base_path = RunId(graph.run), get_base_path(request)
+    run = RunId(graph.run)
+    base_path = get_base_path(request)
     match selection.view:
         case "graph":
             # The published files stand for the task that has copied them.

@@ -79,7 +79,8 @@ class RunFilters:
 async def show_runs(request: Request, gateway: GatewayDep, before: str = "") -> Response:
     """Show a page of runs. If a filter is invalid, show the problem next to what was typed."""
     filters = RunFilters.read(request)
-    page, problems = None, tuple[str, ...]()
+    page = None
+    problems = tuple[str, ...]()
     try:
         query = filters.build_request(gateway.clock.now(), before=before or None, progress=True, wait_reason=True)
     except MalformedRequestError as error:
@@ -114,13 +115,16 @@ async def preview_rerun(request: Request, gateway: GatewayDep) -> Response:
 
 
 async def _show_preview(request: Request, gateway: GatewayContext, action: Literal["cancel", "rerun"]) -> Response:
-    filters, ids, has_more = RunFilters.read(request), request.query_params.getlist("run"), False
+    filters = RunFilters.read(request)
+    ids = request.query_params.getlist("run")
+    has_more = False
     is_selection = bool(ids)
     chosen_states = filters.values.get("state", _BULK_STATES[action])
     if not is_selection and (states := [state for state in _BULK_STATES[action] if state in chosen_states]):
         query = filters.build_request(gateway.clock.now(), state=states, limit=_MAX_BULK_RUNS)
         page = await runs.list_runs(query, gateway)
-        ids, has_more = [run.id for run in page.runs], page.next is not None
+        ids = [run.id for run in page.runs]
+        has_more = page.next is not None
     results: list[BulkCommandResult] = []
     if ids:
         submit = runs.cancel_many if action == "cancel" else runs.rerun_many

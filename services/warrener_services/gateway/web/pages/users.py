@@ -45,10 +45,8 @@ async def show_tokens(
     request: Request, caller: CallerDep, gateway: GatewayDep, user: UserName | Literal[""] = ""
 ) -> Response:
     """Show the caller's API tokens or, to an administrator, those of `user`. No page contains a token's secret."""
-    tokens, projects = (
-        await users.list_tokens(caller, gateway, user or None),
-        await users.list_projects(caller, gateway),
-    )
+    tokens = await users.list_tokens(caller, gateway, user or None)
+    projects = await users.list_projects(caller, gateway)
     return render(request, "tokens.html", user=user, tokens=tokens, projects=projects, now=gateway.clock.now())
 
 

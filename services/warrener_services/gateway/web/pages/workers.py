@@ -42,7 +42,8 @@ async def show_workers(
     offset: Annotated[int, Query(ge=0)] = 0,
 ) -> Response:
     """Show a summary of all workers, and a page of one tab. `search` is part of a name, a host, a queue or a label."""
-    workers, text = await cluster_status.list_workers(gateway), search.strip().lower()
+    workers = await cluster_status.list_workers(gateway)
+    text = search.strip().lower()
     forbidden = {name for name, route in _RESTRICTED_VIEWS.items() if not is_allowed(caller, route)}
     if view in forbidden:
         raise ForbiddenError("this view needs the role admin; ask an administrator")

@@ -49,7 +49,9 @@ def check_events(
     Raises:
         TaskFailedError: With the cause `TEMPLATE`, if `match` cannot be evaluated.
     """
-    journal, progress, found = check_context.journal, condition.progress, condition.progress.found
+    journal = check_context.journal
+    progress = condition.progress
+    found = condition.progress.found
     topics = {format_topic("event", wait.project, name): name for name in condition.names}
     needed = condition.first or len(topics)
     if progress.start_offset is None:
@@ -95,7 +97,9 @@ def _read_next_entries(
 
     Entries after `start_offset` arrived during the wait, so they are included regardless of their timestamps.
     """
-    rows, after, key = check_context.journal.rows, condition.progress.after, condition.key
+    rows = check_context.journal.rows
+    after = condition.progress.after
+    key = condition.key
     since = wait.at - condition.lookback
     pages = []
     for name in (format_topic("event", wait.project, item) for item in condition.names):
@@ -156,8 +160,10 @@ def _evaluate_partitions(
 ) -> WaitConditionResult:
     if not condition.paths:
         return WaitConditionResult(TaskWakeReason.MET, "an empty list of times", [])
-    journal, partitions = check_context.journal, {path: split_data_path(project, path) for path in condition.paths}
-    newest, name = journal.rows.get_latest_versions(partitions.values()), partitions[condition.paths[0]][0]
+    journal = check_context.journal
+    partitions = {path: split_data_path(project, path) for path in condition.paths}
+    newest = journal.rows.get_latest_versions(partitions.values())
+    name = partitions[condition.paths[0]][0]
     blockers = {
         path: blocker
         for path, partition in partitions.items()

@@ -30,7 +30,8 @@ from warrener.events.wait_conditions import (
 from warrener.scheduling.wait_state import CacheOutcome
 from warrener_services.scheduler.events.conditions.base import WaitCheckContext, WaitConditionResult
 
-_MIN_IDLE, _MAX_IDLE = timedelta(seconds=5), timedelta(minutes=5)
+_MIN_IDLE = timedelta(seconds=5)
+_MAX_IDLE = timedelta(minutes=5)
 """How long a task waits for another that should compute its cached result but is not running, before it takes over.
 
 The time starts at the minimum, and doubles each time that this task has itself had to hand the computation over.
@@ -39,7 +40,9 @@ The time starts at the minimum, and doubles each time that this task has itself 
 
 def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: CacheCondition) -> WaitConditionResult:
     """Make a task wait for another that computes its result, or let it compute that, or have it look it up again."""
-    journal, key, counted = check_context.journal, condition.key, condition.progress.counted or condition.counted
+    journal = check_context.journal
+    key = condition.key
+    counted = condition.progress.counted or condition.counted
     result = check_context.get_or_compute((CACHE_TOPIC, key), partial(journal.rows.results.get_one, key))
     if result is not None and result.output is None:
         return _follow_leader(check_context, wait, condition, result)

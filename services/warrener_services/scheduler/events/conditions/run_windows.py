@@ -116,7 +116,8 @@ def _evaluate_window(
 
     The second value is None if those must be determined again at the next check.
     """
-    name, members = build_schedule_name(project, condition.workflow), condition.progress.members
+    name = build_schedule_name(project, condition.workflow)
+    members = condition.progress.members
     row = journal.tx.schedules.load([name]).get(name)
     if members is None or members.is_pending:
         members = _resolve_members(journal, name, row, condition, has_waited=members is not None)
@@ -174,7 +175,8 @@ def _was_rescheduled(row: ScheduleRow, texts: Sequence[str]) -> bool:
 def _resolve_members(
     journal: EventJournal, name: str, row: ScheduleRow | None, condition: RunWindowCondition, *, has_waited: bool
 ) -> RunWindowMembers:
-    window, (start, end) = parse_window(condition.runs), condition.interval
+    window = parse_window(condition.runs)
+    (start, end) = condition.interval
     is_scheduled = row is not None and row.deployed.rule is not None
     if window.counts_runs:
         return _resolve_last_runs(journal, name, window, end, is_scheduled=is_scheduled)
@@ -191,10 +193,12 @@ def _resolve_members(
                 missing=1,
                 missing_state=RunWindowMemberState.SKIPPED if earlier_runs else RunWindowMemberState.BEFORE_FIRST,
             )
-        members, count = RunWindowMembers(runs=found), len(found)
+        members = RunWindowMembers(runs=found)
+        count = len(found)
     else:
         times = _list_logical_times(journal, row, start, end)
-        members, count = RunWindowMembers(times=tuple(times)), len(times)
+        members = RunWindowMembers(times=tuple(times))
+        count = len(times)
         if not times and condition.is_own:
             return RunWindowMembers(missing=1, missing_state=RunWindowMemberState.BEFORE_FIRST)
     if not (condition.at_least or 1) <= count <= MAX_WINDOW_MEMBERS:
@@ -212,7 +216,8 @@ def _resolve_last_runs(
     journal: EventJournal, name: str, window: RelativeTimeWindow, before: datetime, *, is_scheduled: bool
 ) -> RunWindowMembers:
     """Return the runs that a `LAST_RUN` or `LAST_SUCCESS` window refers to. Runs with one scheduled time count once."""
-    states, count = FINAL_RUN_STATES if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}, 1 - window.first
+    states = FINAL_RUN_STATES if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}
+    count = 1 - window.first
     found: dict[object, RunWithLogicalTime] = {}
     while len(found) < count:
         page = journal.rows.list_latest_runs(name, before, states, count)
@@ -278,7 +283,8 @@ def _get_time_states(journal: EventJournal, row: ScheduleRow, texts: Sequence[st
     """
     times = [*map(datetime.fromisoformat, texts)]
     span = row.name, times[0], times[-1] + EPSILON, _MAX_ROWS
-    occurrence_states, history = defaultdict[datetime, set[str]](set), journal.tx.occurrences.list_between(*span)
+    occurrence_states = defaultdict[datetime, set[str]](set)
+    history = journal.tx.occurrences.list_between(*span)
     for time, state in (
         *((item.logical_time, item.state) for item in history),
         *journal.tx.occurrences.list_compacted_between(*span).items(),

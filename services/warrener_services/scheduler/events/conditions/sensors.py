@@ -56,7 +56,9 @@ def poll_sensor(
         The result, or None if the wait has already seen it, and the condition result to use if the task keeps waiting.
     """
     request = _assign_to_project(check_context, request, wait.project)
-    journal, now, name = check_context.journal, check_context.journal.now, compute_short_digest(repr(request))
+    journal = check_context.journal
+    now = check_context.journal.now
+    name = compute_short_digest(repr(request))
     last = progress.seen_at
     pending = WaitConditionResult(
         None,
@@ -67,7 +69,8 @@ def poll_sensor(
     if result is not None and checked_at != last and checked_at >= min(wait.at, now):
         state = "unreachable" if result.state == "down" else result.state
         message = f"{state} at {format_timestamp(checked_at)}{': ' * bool(result.message)}{result.message}"
-        progress.seen_at, progress.message = checked_at, message
+        progress.seen_at = checked_at
+        progress.message = message
         progress.failures = progress.failures + 1 if result.state == "down" else 0
         return result, pending._replace(message=message, recheck_at=checked_at + interval)
     if last is not None and last <= now < last + interval:
@@ -125,7 +128,8 @@ def check_sensor(check_context: WaitCheckContext, wait: TaskWaitRow, condition: 
             result.state,
             result.fingerprint,
         ):
-            progress.state, progress.fingerprint = result.state, result.fingerprint
+            progress.state = result.state
+            progress.fingerprint = result.fingerprint
             progress.stable_since = progress.seen_at
         is_complete = condition.done or progress.seen_at - progress.stable_since >= condition.stable
         if result.state == "present" and is_complete:
@@ -141,14 +145,16 @@ def _get_host_circuit(location: str) -> str | None:
     return None
 
 
-_CANCEL_POLL_INTERVAL, _CANCEL_TIMEOUT = timedelta(seconds=2), timedelta(hours=1)
+_CANCEL_POLL_INTERVAL = timedelta(seconds=2)
+_CANCEL_TIMEOUT = timedelta(hours=1)
 
 
 def check_deferred_result(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: CallbackCondition
 ) -> WaitConditionResult:
     """Check for the result of a deferred task, which is `{"output": …}` or `{"error": …}`."""
-    rows, subjects = check_context.journal.rows, [(format_deferred_topic(TaskRef(wait.run, wait.n)), condition.key)]
+    rows = check_context.journal.rows
+    subjects = [(format_deferred_topic(TaskRef(wait.run, wait.n)), condition.key)]
     if condition.job is not None:
         subjects.append((format_topic("jobs", wait.project, condition.job.system), condition.job.id))
     found = (
@@ -173,7 +179,8 @@ def check_deferred_result(
 def _check_external_job(
     check_context: WaitCheckContext, wait: TaskWaitRow, condition: CallbackCondition, job: ExternalJob
 ) -> WaitConditionResult:
-    now, task_queue = check_context.journal.now, task_queues.get_app_queue(job.system)
+    now = check_context.journal.now
+    task_queue = task_queues.get_app_queue(job.system)
     subject = f"the job {job.id} of {job.system}"
     if condition.progress.cancellation is None and job.timeout and now >= wait.at + job.timeout:
         reason = f"exceeded its timeout of {format_duration(job.timeout.total_seconds())}"

@@ -114,18 +114,21 @@ class DuplicateWorkerName:
 
     def record_heartbeat(self, heartbeat: Heartbeat, now: datetime) -> None:
         """Record a heartbeat that comes from a different worker process than the previous heartbeat with this name."""
-        self.changed_at, self.hosts[heartbeat.instance_id] = now, heartbeat.host
+        self.changed_at = now
+        self.hosts[heartbeat.instance_id] = heartbeat.host
         before = self._sequences.get(heartbeat.instance_id)
         if (
             before is not None
             and heartbeat.seq > before
             and (self._alternated_at is None or now - self._alternated_at >= MIN_ALTERNATION_INTERVAL)
         ):
-            self.alternations, self._alternated_at = self.alternations + 1, now
+            self.alternations = self.alternations + 1
+            self._alternated_at = now
 
     def record_previous(self, known: WorkerRecord) -> None:
         """Remember the host and heartbeat number of the worker process whose name another process has just used."""
-        self._sequences[known.instance_id], self.hosts[known.instance_id] = known.seq, known.host
+        self._sequences[known.instance_id] = known.seq
+        self.hosts[known.instance_id] = known.host
 
     def trim(self) -> None:
         """Drop the oldest instances if there are more than `MAX_INSTANCES`."""
@@ -193,7 +196,9 @@ class DuplicateWorkerDetector:
             self._requested_at is not None and now - self._requested_at < MIN_ALTERNATION_INTERVAL
         ):
             return []
-        names, self._pending_requests, self._requested_at = sorted(self._pending_requests), set(), now
+        names = sorted(self._pending_requests)
+        self._pending_requests = set()
+        self._requested_at = now
         return names
 
     def take_resolved(self, now: datetime, *, trusts_silence: bool) -> Iterator[tuple[WorkerName, DuplicateWorkerName]]:

@@ -36,7 +36,8 @@ WORKER_EXPIRY = timedelta(minutes=10)
 """A worker is removed from the registry after it has been silent for this long."""
 
 
-_REQUEST_INTERVAL, _REQUEST_BATCH_SIZE = timedelta(seconds=5), 500
+_REQUEST_INTERVAL = timedelta(seconds=5)
+_REQUEST_BATCH_SIZE = 500
 _get_capabilities = attrgetter(
     "instance_id",
     "site",
@@ -180,7 +181,8 @@ class WorkerRegistry:
 
     def record_disconnection(self, heartbeat: Heartbeat, now: datetime) -> bool:
         """Remember a `disconnected` heartbeat, and return whether it counts. That of a standby does not."""
-        name, known = heartbeat.worker, self._workers.get(heartbeat.worker)
+        name = heartbeat.worker
+        known = self._workers.get(heartbeat.worker)
         if known is not None and known.host != get_qualified_host(heartbeat) and self.is_alive(name, now):
             return False
         if name not in self._disconnected and self._find_oldest_if_full(self._disconnected, name):
@@ -267,13 +269,15 @@ class WorkerRegistry:
     def list_rows(self) -> list[WorkerRow]:
         """Return the rows of the registered workers, and of those that have recently shut down."""
         # A tick may be changing the registry in another thread. Copying a dict is atomic, and iterating over it is not.
-        workers, left = self._workers.copy(), self._left.copy()
+        workers = self._workers.copy()
+        left = self._left.copy()
         disconnected = {name: row for name, row in self._disconnected.copy().items() if row.target_error}
         return list((left | {name: worker.row for name, worker in workers.items()} | disconnected).values())
 
     def _update_locations(self, pool: PoolObservations, site: str) -> None:
         for name in pool.workers:
-            if (worker := self._workers[name]).site == site:
+            worker = self._workers[name]
+            if worker.site == site:
                 worker.location = pool.site_directories.get_location(site, worker.row.site_dir_id)
 
     def _has_capacity(self, pool: PoolObservations, now: datetime) -> bool:
@@ -342,7 +346,8 @@ class WorkerRegistry:
     def _is_only_host(self, worker: WorkerRecord, now: datetime) -> bool:
         """Return whether no other host can run this worker's tasks."""
         if self._open_hosts_at is None or now - self._open_hosts_at >= _OPEN_HOSTS_TTL:
-            self._open_hosts_at, self._open_hosts = now, self._find_open_hosts(now)
+            self._open_hosts = self._find_open_hosts(now)
+            self._open_hosts_at = now
         return all(self._open_hosts.get(queue, set()) <= {worker.host} for queue in worker.pool_queues)
 
     def _find_open_hosts(self, now: datetime) -> dict[PoolQueue, set[str]]:
@@ -384,7 +389,8 @@ class WorkerRegistry:
             if member.status != "failed":
                 self._failed_at.pop(member.name, None)
             elif member.name not in self._failed_at:
-                self._failed_at[member.name], has_new_failure = now, True
+                self._failed_at[member.name] = now
+                has_new_failure = True
         if returned := {name: (at, now) for name, at in before.items() if name not in self._failed_at}:
             self._returned |= returned
             self._requested_at |= {
