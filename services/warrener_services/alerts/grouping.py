@@ -102,7 +102,7 @@ class IncidentDigest:
 
     @property
     def is_empty(self) -> bool:
-        return not self.counts and not self.code
+        return not self.counts
 
     def to_json(self) -> str:
         reports = {str(number): asdict(report) for number, report in self.reports.items()}

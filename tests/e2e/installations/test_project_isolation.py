@@ -9,7 +9,6 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from secrets import token_hex
 from typing import Any
@@ -71,7 +70,7 @@ class SharedServer:
 async def create_maintainers(state: Path) -> dict[str, str]:
     async with open_store(Settings.read(state=state).store_url) as store:
         # A failed task is emailed to the owner of its run.
-        address = EmailAddressRow("ocean-user", "ocean@example.org", None, None, datetime.now(UTC))
+        address = EmailAddressRow("ocean-user", "ocean@example.org")
         await store.transact(lambda tx: tx.email_addresses.put(address))
         return {project: await create_user(store, f"{project}-user", {project: "maintainer"}) for project in PROJECTS}
 
