@@ -265,7 +265,8 @@ class LogPage(ResponseModel):
         description="Whether the attempt has printed so much that further output arrives only when it ends."
     )
     cached_from: LongString | None = Field(
-        default=None, description="If the task got a cached result, the run that computed it and printed this log."
+        default=None,
+        description="If the task got a cached result or kept an earlier failure, the run that printed this log.",
     )
 
 

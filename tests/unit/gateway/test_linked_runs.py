@@ -6,9 +6,10 @@ import pytest
 
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
-from warrener.core.ids import RunId
+from warrener.core.ids import AttemptRef, RunId
 from warrener_services.gateway.queries.monitoring import build_stats
 from warrener_services.gateway.queries.overview import build_overview
+from warrener_services.gateway.queries.runs import find_log_source, find_task
 
 TASKS = {"a": call(produces="table/1"), "b": call(needs=["a"], retries=0)}
 
@@ -83,3 +84,15 @@ def test_approval_applies_to_the_latest_run(harness: EventsHarness) -> None:
         harness.client.approve(first, "ask", {"n": 2})
     harness.advance_and_settle()
     assert harness.client.get_task(linked, "ask").output == {"n": 2}
+
+
+def test_failure_that_was_not_repeated_has_the_earlier_log(harness: EventsHarness) -> None:
+    first = harness.start_run(TASKS)
+    harness.finish_attempts()
+    harness.finish_attempts(cause="exit")
+    harness.advance_and_settle(seconds=1)
+    linked = harness.rerun(first, "a", only=True)
+    harness.finish_attempts()
+    harness.advance_and_settle(seconds=1)
+    task = harness.transact(lambda tx: find_task(tx, linked, "b")[1])
+    assert find_log_source(task, None).ref == AttemptRef(first, 1, 1)

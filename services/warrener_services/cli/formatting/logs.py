@@ -62,7 +62,7 @@ def print_logs(
             break
         page = read(attempt=page.attempt, stdout_start=page.next_stdout, stderr_start=page.next_stderr)
     if (producer := page.cached_from) is not None:
-        print_stderr(f"{format_one_line(task)} was cached. Its log is from run {producer}, which computed the result.")
+        print_stderr(f"{format_one_line(task)} did not run again. Its result and its log are from run {producer}.")
     elif is_empty:
         print_stderr(_explain_empty_log(client.get_task(run, task), attempt))
 

@@ -274,7 +274,7 @@ def _suggest_retry(run: RunDetailView) -> list[str]:
         return []
     if run.latest_run is not None:
         return [f"A linked run continues this one: warrener status {run.latest_run}"]
-    start = "Run it again" if run.is_finished else "When the run has ended, run it again"
+    start = "Run it again" if run.state in FINAL_RUN_STATES else "When the run has ended, run it again"
     lines = [f"{start}: warrener rerun {run.id}", "If you have edited the workflow, add --with FILE."]
     if any(task.kind == "stage" and task.state == TaskState.SUCCEEDED for task in run.tasks):
         lines.append("Files from HTTP and SSH hosts are not staged again. If one has changed, submit a new run.")

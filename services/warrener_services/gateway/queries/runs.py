@@ -527,7 +527,7 @@ class LogSource(NamedTuple):
 
 
 def find_log_source(task: TaskRow, attempt: int | None) -> LogSource:
-    """Return the attempt that has a task's log. For a cached result, this is the attempt that computed it.
+    """Return the attempt that has a task's log. For a cached result or an inherited failure, that is an earlier one.
 
     Args:
         task: The task.
@@ -536,7 +536,7 @@ def find_log_source(task: TaskRow, attempt: int | None) -> LogSource:
     Raises:
         NotFoundError: If the task has no such attempt.
     """
-    hit = task.wait_state.cache_hit if TaskFlag.CACHE_HIT in task.flags else None
+    hit = task.wait_state.cache_hit if task.flags & (TaskFlag.CACHE_HIT | TaskFlag.NOT_REPEATED) else None
     latest = max(task.visible_attempt + (hit is not None), 1)
     if (number := attempt or latest) > latest:
         tried = f"its latest attempt is number {latest}" if task.attempt else "it has not been attempted yet"

@@ -14,6 +14,7 @@ from warrener.core.task_states import TaskState
 from warrener.sdk.serialization import Encoder
 from warrener.sdk.storage import ConstantStore
 from warrener_services.cli.formatting.runs import format_task_note, print_graph, print_run, print_task
+from warrener_services.cli.run_reader import JsonView
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 TASK = TaskView(
@@ -48,7 +49,9 @@ def test_suggested_retry_command_is_valid_for_run_state(
     state: str, description: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     task = TASK.model_copy(update={"name": "plot[1]"})
-    print_run(RUN.model_copy(update={"state": state, "tasks": [task]}))
+    run = RUN.model_copy(update={"state": state, "tasks": [task]})
+    view: Any = JsonView(run.model_dump(mode="json"))  # This is what `warrener status` passes.
+    print_run(view)
     assert description in capsys.readouterr().out
 
 

@@ -181,7 +181,7 @@ function fitToWindow() {
 
 function showStatus() {
   const sentences = [];
-  if (page.cached_from) sentences.push(`The result was cached. This log is from run ${page.cached_from}.`);
+  if (page.cached_from) sentences.push(`The task did not run again. This log is from run ${page.cached_from}.`);
   if (page.live_limit_reached) sentences.push("The log is too long to follow. Its end appears when the attempt ends.");
   else if (page.open) sentences.push(log.lines.length ? "More output may follow." : "No output yet.");
   else sentences.push(log.lines.length ? "End of the log." : "Nothing was printed.");
