@@ -140,6 +140,8 @@ class TaskWaitState:
         project_outputs: Their `project_outputs`.
         input_change: Their `change`, if a task of a linked run has asked what has changed since its predecessor ran.
         checkpoint_owner: The task of an earlier run from whose checkpoint the job continues.
+        inherited_approval_at: For a map that has kept the approval of an earlier run, the time from which a change to
+            a file makes an item ask again.
         is_uncacheable: Whether the inputs could not be hashed or have changed since, so that no result is stored.
         cache_key: The key that the task has looked up.
         first_lookup_at: When the task began to check the cache.
@@ -172,6 +174,7 @@ class TaskWaitState:
     project_outputs: str | None = None
     input_change: str | None = None
     checkpoint_owner: TaskRef | None = None
+    inherited_approval_at: datetime | None = None
     is_uncacheable: bool = False
     cache_key: str | None = None
     first_lookup_at: datetime | None = None

@@ -39,7 +39,7 @@ from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
 from warrener_services.scheduler.lifecycle.drivers import find_driver, handle_drive
 from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
-from warrener_services.scheduler.lifecycle.helper_tasks import load_task
+from warrener_services.scheduler.lifecycle.helper_tasks import load_task, load_tasks
 from warrener_services.scheduler.lifecycle.linked_runs import override_result
 from warrener_services.scheduler.lifecycle.pausing import (
     end_pause,
@@ -167,6 +167,11 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     if run.state in FINAL_RUN_STATES:
         raise InvalidStateError(f"the run is {run.state}")
     row = _get_named_task(tick, run, command)
+    if command.action == "approve" and (items := _list_items_awaiting_approval(tick, row)):
+        tick.update_wait_state(row, inherited_approval_at=None)  # The new approval covers the further items too.
+        for item in items:
+            approve_task(tick, item)
+        return True
     if row.wait_type is not DeferredWaitType.APPROVAL:
         raise InvalidStateError(f"{row.name} is {row.state}, and is not waiting for approval")
     if command.action == "approve" and row.kind == TaskKind.APPROVE:
@@ -185,6 +190,15 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
             message=f"{command.actor or 'a user'} rejected it: {command.reason or 'no reason given'}",
         )
     return True
+
+
+def _list_items_awaiting_approval(tick: Tick, row: TaskRow) -> list[TaskRow]:
+    """Return the items of a map that ask for approval, because their work has changed since an earlier run."""
+    if row.wait_state.inherited_approval_at is None or (map_row := tick.maps.get_row(row.ref)) is None:
+        return []
+    stored = tick.tx.tasks.list_open_items(row.ref, map_row.created + 1)
+    items = load_tasks(tick, row.run, [item.n for item in stored])
+    return [item for item in items if item.wait_type is DeferredWaitType.APPROVAL]
 
 
 def _handle_change(tick: Tick, run: RunRow, command: RunCommand) -> bool:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
@@ -162,12 +162,18 @@ def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
 
 
 def request_input_digests(
-    tick: Tick, row: TaskRow, job: Mapping[str, Json], *, is_fast: bool, earlier: TaskRow | None = None
+    tick: Tick,
+    row: TaskRow,
+    job: Mapping[str, Json],
+    *,
+    is_fast: bool,
+    earlier: TaskRow | None = None,
+    changed_since: datetime | None = None,
 ) -> None:
     """Defer a cached job until a worker has examined its inputs. `send_input_queries` must follow in this tick.
 
-    `earlier` is the same job in an earlier run of the chain. What that has written itself is not a change. If it has
-    not succeeded, the worker only says whether a source has changed since it started.
+    `earlier` is the same job in an earlier run of the chain, where it has succeeded. What that has written itself is
+    not a change. With `changed_since`, the worker only says whether a source has changed since that time.
     """
     if (layers := _provide_layers(tick, row)) is None:
         return
@@ -175,8 +181,8 @@ def request_input_digests(
         _postpone(tick, row, None)
         return
     fields = {"n": row.n, "job": job, "layers": layers, "is_fast": is_fast}
-    if earlier is not None and earlier.state is not TaskState.SUCCEEDED:
-        fields["time_s"] = (earlier.dispatched_at or tick.runs.read(earlier.run).accepted_at).timestamp()
+    if changed_since is not None:
+        fields["time_s"] = changed_since.timestamp()
     elif earlier is not None and earlier.finished_at is not None and row.kind == TaskKind.JOB:
         fields |= {
             "recorded": parse_task_files(earlier.files),

@@ -44,7 +44,9 @@ from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import hides_shared_files
 from warrener.workflows.planning.default_cache import is_incoming_stage
+from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
+from warrener.workflows.source_digests import list_sources
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
@@ -174,19 +176,94 @@ def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
     return True
 
 
-def inherit_start_gate(tick: Tick, row: TaskRow) -> None:
-    """Keep a task from waiting again for an approval or a delay that the same work has passed in an earlier run."""
-    if not row.policy.has_start_gate or TaskFlag.FORCED in row.flags or (history := _find_history(tick, row)) is None:
-        return
-    for earlier in history.rows:
+def inherit_start_gate(tick: Tick, row: TaskRow) -> bool:
+    """Keep a task from waiting again for an approval or a delay that the same work has passed in an earlier run.
+
+    Returns:
+        Whether the task may go on to its gate. Otherwise it waits for a check of its files.
+    """
+    if row.flags & (TaskFlag.FORCED | TaskFlag.PASSED_GATE) or (earlier := _find_passed_gate(tick, row)) is None:
+        return True
+    if tick.runs.read(row.run).rerun_mode != RerunMode.ONLY and not _is_same_work(tick, row, earlier):
+        return True
+    if row.policy.approve is not None and row.for_each:  # Its items have the files. See `check_item_approval`.
+        since = earlier.wait_state.inherited_approval_at or _get_start_time(tick, earlier)
+        tick.update_wait_state(row, inherited_approval_at=since)
+    elif row.policy.approve is not None:
+        change = _find_source_change(tick, row, earlier, _get_start_time(tick, earlier))
+        if change is None:
+            return False
+        if change:
+            _record_difference(tick, row, change)
+            return True
+    tick.tasks.set_flag(row, TaskFlag.PASSED_GATE)
+    return True
+
+
+def _find_passed_gate(tick: Tick, row: TaskRow) -> TaskRow | None:
+    """Return the latest earlier row of a task that has passed the same gate, and has not used that up."""
+    history = _find_history(tick, row)
+    for earlier in history.rows if history else ():
         if TaskFlag.FORCED not in earlier.flags and tick.runs.read(earlier.run).rerun_mode == RerunMode.ONLY:
             continue  # It has passed the gate unchecked, so an older row says what was approved.
         is_used_up = earlier.state is TaskState.SUCCEEDED and not row.for_each and row.kind != TaskKind.SWITCH
         has_same_gate = (earlier.policy.approve, earlier.policy.delay_s) == (row.policy.approve, row.policy.delay_s)
         if TaskFlag.PASSED_GATE in earlier.flags and not is_used_up and has_same_gate:
-            if tick.runs.read(row.run).rerun_mode == RerunMode.ONLY or _is_same_work(tick, row, earlier):
-                tick.tasks.set_flag(row, TaskFlag.PASSED_GATE)
-            return
+            return earlier
+    return None
+
+
+def check_item_approval(tick: Tick, row: TaskRow) -> bool:
+    """Make an item need an approval of its own, if its map has kept one that was given for other work.
+
+    Returns:
+        Whether the task may go on to its gate. Otherwise it waits for a check of its files.
+    """
+    if row.parent is None or row.policy.approve is not None or tick.runs.read(row.run).continues is None:
+        return True
+    map_task = load_task(tick, row.run, row.parent)
+    if map_task is None or (approved_at := map_task.wait_state.inherited_approval_at) is None:
+        return True
+    if (history := _find_history(tick, row)) is None:
+        return True
+    earlier = history.predecessor
+    change: str | None
+    if earlier is not None and (earlier.state is TaskState.SUCCEEDED or not _is_same_work(tick, row, earlier)):
+        change = row.cache_miss or "it differs from the work that was approved"
+    elif not history.rows and has_reader(map_task.for_each):
+        change = "it may have been added since the map was approved"
+    else:
+        since = max([approved_at, *(other.dispatched_at for other in history.rows if other.dispatched_at)])
+        change = _find_source_change(tick, row, earlier or row, since)
+    if change:
+        row.policy = row.policy.model_copy(update={"approve": map_task.policy.approve})
+        tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The policy is written with it.
+        _record_difference(tick, row, change)
+    return change is not None
+
+
+def _find_source_change(tick: Tick, row: TaskRow, earlier: TaskRow, since: datetime) -> str | None:
+    """Say which source file of a task has changed since a time, if any. Return None if the task must wait for that."""
+    state = row.wait_state
+    if state.input_change or state.is_uncacheable:
+        return state.input_change or "its inputs could not be examined"
+    if state.input_change is not None or row.kind not in (TaskKind.JOB, TaskKind.STAGE):
+        return ""
+    try:
+        body = _render(tick, row)
+    except TaskFailedError:
+        return ""  # The task reports the error in its templates when it starts.
+    if row.kind == TaskKind.STAGE:  # Only a stage task that has succeeded records what it has read.
+        return "its source files may have changed" if list_sources(body) else ""
+    if earlier.attempt:  # The check of the inputs would otherwise pin the run to any site.
+        pin_like_run(tick, row, tick.runs.read(earlier.run))
+    request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), changed_since=since)
+    return None
+
+
+def _get_start_time(tick: Tick, row: TaskRow) -> datetime:
+    """Return a time at which a task had not read any of its files yet."""
+    return row.dispatched_at or tick.runs.read(row.run).accepted_at
 
 
 def inherit_awaited_values(tick: Tick, row: TaskRow) -> None:
@@ -218,14 +295,13 @@ def _check_predecessor(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         return False
     body = _render(tick, row)
     if (is_final or body.get("checkpoint") is not None) and _is_same_work(tick, row, earlier):
-        # The check of the inputs would otherwise pin the run to any site.
         is_at_same_site = earlier.attempt > 0 and pin_like_run(tick, row, tick.runs.read(earlier.run))
-        state = row.wait_state
-        if row.kind == TaskKind.JOB and earlier.attempt and state.input_change is None and not state.is_uncacheable:
-            request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
+        has_read_files = row.kind == TaskKind.JOB and earlier.attempt > 0
+        change = _find_source_change(tick, row, earlier, _get_start_time(tick, earlier)) if has_read_files else ""
+        if change is None:
             return False
-        if state.input_change or state.is_uncacheable:
-            _record_difference(tick, row, state.input_change or "its inputs could not be examined")
+        if change:
+            _record_difference(tick, row, change)
         elif is_final:
             _inherit_failure(tick, row, earlier)
             return False

@@ -52,6 +52,7 @@ from warrener_services.scheduler.lifecycle.linked_items import gather_inputs
 from warrener_services.scheduler.lifecycle.linked_runs import (
     apply_selection,
     check_earlier_result,
+    check_item_approval,
     check_selected,
     inherit_awaited_values,
     inherit_start_gate,
@@ -348,6 +349,7 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
             return
     if (
         check_earlier_result(tick, row)
+        and check_item_approval(tick, row)
         and check_delay_and_approval(tick, row)
         and (not row.templated or check_cache(tick, row))
         and check_upstream_files(tick, row)
@@ -440,7 +442,8 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
     policy = row.policy
     if not policy.has_start_gate:
         return True
-    inherit_start_gate(tick, row)
+    if not inherit_start_gate(tick, row):
+        return False
     if TaskFlag.PASSED_GATE in row.flags or row.attempt:
         return True
     if policy.delay_s and not _check_delay(tick, row, policy.delay_s):

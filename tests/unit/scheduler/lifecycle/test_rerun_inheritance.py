@@ -10,11 +10,13 @@ from typing import Any
 
 import pytest
 
+from tests.support import scheduler_harness
 from tests.support.events_harness import EventsHarness
 from tests.support.run_driver import RunDriver
 from tests.support.scheduler_harness import call, job
 from warrener.core.ids import TaskRef
 from warrener.core.task_kinds import TaskKind
+from warrener.messages.files import InputQuery
 
 pytestmark = pytest.mark.expensive
 
@@ -108,6 +110,42 @@ def test_approval_holds_only_to_continue_the_same_work(fields: Any, name: str, c
     assert driver.running == [name] * continues
     driver.command("approve", tasks=["work"])
     assert driver.finish() == [name]
+
+
+def edit_script(driver: RunDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the worker report that a file has changed now."""
+    edited_s = driver.harness.now.timestamp()
+
+    def answer(query: InputQuery) -> dict[str, Any]:
+        return {"n": query.n, "change": "ship.sh changed" if (query.time_s or 0) < edited_s else ""}
+
+    monkeypatch.setattr(scheduler_harness, "_answer_query", answer)
+    driver.settle()
+
+
+@pytest.mark.parametrize(("fields", "names"), [({}, ["ship"]), ({"for_each": [0, 1]}, ["ship[0]", "ship[1]"])])
+def test_approval_does_not_cover_a_changed_file(fields: Any, names: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    driver = RunDriver({"ship": job(approve=True, **fields)}, kind=TaskKind.JOB)
+
+    def fail_and_rerun() -> None:
+        for name in names:
+            driver.fail(name)
+        driver.rerun()
+
+    driver.command("approve", tasks=["ship"])
+    fail_and_rerun()
+    assert driver.running == names
+    edit_script(driver, monkeypatch)
+    fail_and_rerun()
+    assert driver.running == []
+    driver.cancel()
+    driver.rerun()
+    driver.harness.crash()
+    driver.settle()
+    assert driver.running == []
+    driver.command("approve", tasks=["ship"])
+    fail_and_rerun()
+    assert driver.finish() == names
 
 
 @pytest.mark.parametrize("action", ["cancel", "reject"])
