@@ -357,6 +357,12 @@ def _build_hit(earlier: TaskRow) -> CacheHit:
     return replace(hit, output=earlier.output or "null", files=earlier.files, message=f"reused from run {earlier.run}")
 
 
+def resolve_earlier_alerts(tick: Tick, row: TaskRow) -> None:
+    """Resolve the alerts of a task's earlier failures, if it goes on without `check_earlier_result`."""
+    if TaskFlag.FORCED not in row.flags and (history := _find_history(tick, row)) is not None:
+        _resolve_failure_alert(tick, history)
+
+
 def _resolve_failure_alert(tick: Tick, history: _History) -> None:
     for earlier in history.rows:
         has_alerted = earlier.has_failed and not earlier.excused and TaskFlag.NOT_REPEATED not in earlier.flags

@@ -56,6 +56,7 @@ from warrener_services.scheduler.lifecycle.linked_runs import (
     check_selected,
     inherit_awaited_values,
     inherit_start_gate,
+    resolve_earlier_alerts,
 )
 from warrener_services.scheduler.lifecycle.maps import (
     advance_maps,
@@ -203,6 +204,8 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         record_item_end(tick, row)
     if row.state is TaskState.SUCCEEDED and row.policy.handles_failure:
         _excuse_handled_failures(tick, row)
+    if row.state is TaskState.SKIPPED:
+        resolve_earlier_alerts(tick, row)
     close_map(tick, row.ref)
     if row.wait_state.call is not None and (driver := record_call_end(tick, row)) is not None:
         start_task(tick, driver)
@@ -411,6 +414,7 @@ def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
+    resolve_earlier_alerts(tick, row)
     if row.kind == TaskKind.SWITCH:
         tick.transition(
             row,

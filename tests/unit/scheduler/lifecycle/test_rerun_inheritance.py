@@ -229,3 +229,14 @@ def test_failure_alert_stays_open_until_a_run_repeats_the_task() -> None:
     assert list_alerts() == [(f"{first}/a", False)]
     driver.rerun()
     assert list_alerts() == [(f"{first}/a", False), (f"{first}/a", True)]
+
+
+@pytest.mark.parametrize("runs", [True, False])
+def test_failure_alert_of_a_map_is_resolved_when_it_is_repeated_or_skipped(runs: bool) -> None:
+    driver = RunDriver({"m": call(for_each=[0], when="params.runs")}, params={"runs": True})
+    first = driver.run
+    driver.fail("m[0]")
+    driver.rerun(params={"runs": runs})
+    driver.finish()
+    alerts = [(alert.subject, alert.resolved) for alert in driver.harness.alerts if alert.kind == "task-failed"]
+    assert alerts == [(f"{first}/m", False), (f"{first}/m", True)]
