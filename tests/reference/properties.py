@@ -171,13 +171,11 @@ class FinallyMonitor:
         self._since_last_work.add(task)
 
     def handle_end(self) -> None:
-        succeeded = self._since_last_work
-        self._since_last_work = set()
         self._successes.clear()
         for task in self.run.workflow.get("finally", ()):
             if task in self.run.failed_tasks or self.run.is_forced:
                 return  # The next `finally` task depends on this one.
-            if task not in succeeded:
+            if task not in self._since_last_work:
                 raise ViolationError("termination/finally-missing", f"the run ended without {self.run.name}/{task}")
 
 

@@ -58,9 +58,10 @@ class DependencyGraph:
         for upstream, n, condition in sorted(edges, key=lambda edge: edge[:2]):
             if n in tasks and upstream in tasks:
                 self.needs[n][upstream] = condition in (ON_EACH, ON_FINISHED) and upstream in self.links.get(n, ())
-        self._final_tasks = set(final_tasks)
+        self.final_tasks = set(final_tasks)
+        """The tasks that start after all others."""
         self.maps = {n for n, fields in tasks.items() if fields}
-        order = sorted(TopologicalSorter(self.needs).static_order(), key=self._final_tasks.__contains__)
+        order = sorted(TopologicalSorter(self.needs).static_order(), key=self.final_tasks.__contains__)
         self.positions = {n: position for position, n in enumerate(order)}
 
     @classmethod
@@ -78,8 +79,8 @@ class DependencyGraph:
         direct = self.needs.get(task, {})
         is_whole: dict[int, bool] = {}
         pending = [(need, not is_each) for need, is_each in direct.items()]
-        if task in self._final_tasks:
-            pending += ((n, True) for n in self.positions if n not in self._final_tasks)
+        if task in self.final_tasks:
+            pending += ((n, True) for n in self.positions if n not in self.final_tasks)
         while pending:
             n, whole = pending.pop()
             if n not in is_whole or whole > is_whole[n]:

@@ -148,7 +148,7 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
     for n in sorted(rows.keys() & tx.tasks.get_all_numbers(run.id).values()):
         row = rows[n]
         name = row.name
-        if row.policy.is_finally:  # It runs again in any case.
+        if row.policy.is_finally:  # A change to its inputs alone is no reason for a rerun.
             continue
         if row.kind == TaskKind.JOB and row.state in (*_STARTED_STATES, *WORK_STATES) and row.wait_state.awaited:
             users = [row, *(item for item in rows.values() if item.parent == n)] if row.for_each else [row]

@@ -371,6 +371,21 @@ class TaskQueries(BaseQueries):
         """Return the numbers of all stored tasks of a run."""
         return frozenset(self._connection.scalars(select(tasks.c.n).where(tasks.c.run == run)))
 
+    def has_attempts(self, run: RunId, ignored: Collection[int]) -> bool:
+        """Return whether a task or a map item of a run has had an attempt.
+
+        The `ignored` tasks and their items do not count. Neither do helpers, builds and the readers of maps.
+        """
+        query = select(tasks.c.n).where(
+            tasks.c.run == run,
+            tasks.c.attempt > 0,
+            tasks.c.kind != TaskKind.ENV,
+            tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) == 0,
+            ~tasks.c.name.endswith("[]"),
+            func.coalesce(tasks.c.parent, tasks.c.n).not_in(sorted(ignored)),
+        )
+        return self._connection.scalar(query.limit(1)) is not None
+
     def filter_runs_with_success(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
         """Return those of the runs in which a task of one of these kinds has succeeded, other than a helper."""
         if not runs:

@@ -11,7 +11,8 @@ upstream result. A worker then checks that the files which the predecessor has r
     has failed, and that was allowed or handled          gets its failure
     has failed otherwise, or was cancelled               runs, with its checkpoint and its approval
 
-Any other task goes on to the result cache as usual.
+Any other task goes on to the result cache as usual. A `finally` task gets only a success, and only if no regular task
+has run since.
 
 A user can select tasks (`RerunMode`). They are *forced*: they neither reuse anything nor take a cached result. Unless
 the mode is `only`, so are the tasks downstream. The other tasks keep their results, and do not run if they have none.
@@ -33,7 +34,7 @@ from typing import NamedTuple
 from warrener.cache.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
 from warrener.cache.result_cache import CHANGED_OUTPUTS_REASON
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.ids import TaskRef
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RerunMode, RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
@@ -168,7 +169,7 @@ def check_earlier_result(tick: Tick, row: TaskRow) -> bool:
     if row.kind == TaskKind.ENV and earlier is not None:
         pin_environment(tick, row, earlier)
     try:
-        if _is_reusable(row) and earlier is not None and not _check_predecessor(tick, row, earlier):
+        if earlier is not None and _can_stand_for(tick, row, earlier) and not _check_predecessor(tick, row, earlier):
             return False
     except TaskFailedError:
         return True  # The task reports the error in its templates when it starts.
@@ -374,6 +375,26 @@ def _is_reusable(row: TaskRow) -> bool:
     """Return whether an earlier result can stand for a task. The others are cheap, or belong to each run."""
     is_per_run = row.policy.is_finally or row.policy.is_driver or row.name == PUBLISH_TASK_NAME
     return row.kind not in (TaskKind.ENV, TaskKind.SWITCH) and not is_per_run
+
+
+def _can_stand_for(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
+    """Return whether a task may take anything over. A `finally` task keeps a success until a regular task runs."""
+    if not row.policy.is_finally:
+        return _is_reusable(row)
+    if earlier.state is not TaskState.SUCCEEDED or row.kind in (TaskKind.ENV, TaskKind.SWITCH):
+        return False
+    chain = [row.run, *(other.run.id for other in _list_earlier_runs(tick, tick.runs.read(row.run)))]
+    return not any(_has_run_regular_task(tick, run) for run in chain[: chain.index(earlier.run)])
+
+
+def _has_run_regular_task(tick: Tick, run: RunId) -> bool:
+    """Return whether a run has executed anything that `finally` tasks may have to clean up after."""
+    known = tick.tasks.has_run_regular_task
+    if run not in known:
+        graph = get_dependency_graph(tick, run)
+        ignored = {*graph.final_tasks, *(n for name, n in graph.numbers.items() if name == PUBLISH_TASK_NAME)}
+        known[run] = tick.tx.tasks.has_attempts(run, ignored)
+    return known[run]
 
 
 def _is_final_failure(tick: Tick, row: TaskRow) -> bool:

@@ -70,6 +70,8 @@ class TickTasks:
         """The upstream manifests of the maps whose items have needed them in this tick."""
         self.results: dict[tuple[TaskRef, datetime | None], DependencyResult] = {}
         """The results of the dependencies that tasks of linked runs have compared in this tick."""
+        self.has_run_regular_task: dict[RunId, bool] = {}
+        """What the `finally` tasks of linked runs have found out in this tick about the runs of their chains."""
         self.await_tickets: dict[tuple[RunId, LastAwaitRecord], str] = {}
         """The tickets of the waits for `awaits` conditions that began in this tick. Equal waits share a ticket."""
         self._loaded: dict[TaskRef, TaskRow] = {}

@@ -207,11 +207,15 @@ CHAINS: dict[str, tuple[dict[str, Any], list[Step]]] = {
     ),
     "finally after skip": (
         FINALLY,
-        [Step("run", "a mail tidy[0] tidy[1]", "failed", failing="a mail"), Step("skip a", "mail tidy[0] tidy[1]")],
+        [Step("run", "a mail tidy[0] tidy[1]", "failed", failing="a mail"), Step("skip a", "mail")],
     ),
-    "finally tasks run even if no other task does": (
+    "only failed finally tasks run if no other task does": (
         FINALLY,
-        [ALL_OF_FINALLY._replace(state="failed", failing="tidy[1]"), Step("rerun", "mail tidy[0] tidy[1]")],
+        [
+            ALL_OF_FINALLY._replace(state="failed", failing="tidy[1]"),
+            Step("rerun", "tidy[1]"),
+            Step("from mail", "mail"),
+        ],
     ),
     "allowed failure": (
         ALLOWED,
@@ -265,6 +269,17 @@ def fail_at_b() -> RunDriver:
     driver.succeed("a", "d", output=7)
     driver.fail("b")
     return driver
+
+
+def test_finally_task_is_not_reused_if_a_run_in_between_has_worked_without_it() -> None:
+    driver = RunDriver({"a": call(), "tidy": call(delay="5s")}, **{"finally": ["tidy"]})
+    driver.finish()
+    driver.rerun("a")
+    driver.succeed("a")
+    driver.cancel()
+    driver.cancel()
+    driver.rerun()
+    assert driver.finish() == ["tidy"]
 
 
 def test_earlier_run_stays_as_it_has_ended() -> None:
