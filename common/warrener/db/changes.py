@@ -114,7 +114,6 @@ class WorkerFailureChanges:
     crashes: list[WorkerCrashRow] = field(default_factory=list)
     revived: list[tuple[WorkerName, InstanceId]] = field(default_factory=list)
     """Worker instances that were presumed dead but have responded again. Their crash records are deleted."""
-    """Runs that a user is retrying. The crash records of their tasks are deleted."""
     progressed: list[TaskRef] = field(default_factory=list)
     """Drivers that have completed a turn. Their crash records are deleted."""
     quarantines: Sequence[HostQuarantine] = ()  # New or updated host quarantines.

@@ -59,4 +59,3 @@ async def test_worker_crashes_are_listed_only_for_unfinished_tasks(store: Store)
     assert await store.read(lambda tx: tx.workers.list_crashes([2])) == []
     revived = [(WorkerName("w"), InstanceId("b2")), (WorkerName("lab.w"), InstanceId("b3"))]
     assert await left(ChangeSet(workers=WorkerFailureChanges(revived=revived))) == [(1, 1), (1, 3)]
-    assert await left(ChangeSet(workers=WorkerFailureChanges(cleared_crash_counts=[RUN]))) == []

@@ -31,7 +31,6 @@ from warrener.files.transfers.confined_paths import open_source
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.messages.files import Layer
 from warrener.messages.sensors import SensorCheck, SensorResult
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.data_staging.executor import StageExecutor
@@ -506,15 +505,6 @@ async def test_download_with_checksum_is_repeated_only_if_its_project_lacks_it(
     (stored := open_store(site, "default").get_path(digest)).chmod(0o600)
     stored.write_bytes(b"damage")
     assert await download() == {"b": "remote"}
-
-
-async def test_iterations_add_to_the_files_of_their_task(site: SiteLayout, directory: Path) -> None:
-    executor, layers = StageExecutor(open_transfers(site, stage_roots=(directory,))), []
-    for name in "ab":
-        (directory / name).write_text(name)
-        await executor.execute(task := assignment(site, [{"from": f"file:{name}", "to": name}], [], layers=layers))
-        layers = [Layer(0, task.files.outputs)]
-    assert read_outputs(site, task.files) == {"a": "a", "b": "b"}
 
 
 async def test_outgoing_file_must_be_an_output_with_content(site: SiteLayout, directory: Path) -> None:

@@ -56,12 +56,12 @@ class Jobs:
         queries = [InputQuery(n=0, job={"directory": str(self.project), **body}) for body in bodies]
         return await self._files.answer(Dispatch.model_construct(), queries, {"PATH": f"{self.project}/bin"}, print)
 
-    async def run(self, script: str, layers: Sequence[Layer] = (), n: int = 0, **fields: Any) -> list[Layer]:
+    async def run(self, script: str, layers: Sequence[Layer] = (), **fields: Any) -> list[Layer]:
         """Run a job, and return the layer with its outputs, if it has any."""
         self._count += 1
         body = {"argv": ["bash", "-c", script], "directory": str(self.project), **fields}
         dispatch = Dispatch(
-            run="0" * 16, n=n or self._count, attempt=self._count, task_name="t", workflow="w", task_kind=TaskKind.JOB,
+            run="0" * 16, n=self._count, attempt=self._count, task_name="t", workflow="w", task_kind=TaskKind.JOB,
             body=body, layers=[*layers],
         )  # fmt: skip
         assignment = AssignedAttempt(dispatch, self._site, "0" * 32, InstanceId("b1"), None, discard_log)
@@ -129,12 +129,6 @@ async def test_file_with_independent_writers_is_never_an_input(
         await jobs.run("wc -l log", layers)
     await jobs.run("ls done; ls -I 'pad*' -I 'don?'", layers)
     assert jobs.stdout.split() == ["done", "a", "b"]
-
-
-async def test_iteration_with_declared_inputs_gets_its_earlier_outputs(jobs: Jobs) -> None:
-    script, fields = "n=$(cat count || echo 0); echo $((n + 1)) | tee count", {**NOTES, "outputs": ["count"]}
-    await jobs.run(script, await jobs.run(script, n=7, **fields), n=7, **fields)
-    assert jobs.stdout == "2\n"
 
 
 async def test_inline_file_hides_an_upstream_output(jobs: Jobs) -> None:

@@ -38,9 +38,8 @@ def test_state_survives_a_round_trip() -> None:
     assert parse_wait_state(STATE.text or "") == STATE
 
 
-def test_history_keeps_only_the_awaited_values_and_the_last_wait() -> None:
+def test_templates_see_the_awaited_values_and_the_defer_token() -> None:
     assert STATE.template_values == {"awaited": [{"n": 1}], "defer_token": "new"}
-    assert STATE.history == TaskWaitState(last_await=STATE.last_await, awaited=STATE.awaited)
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"handovers": "many"}'])

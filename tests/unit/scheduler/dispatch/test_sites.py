@@ -136,5 +136,5 @@ def test_demand_lists_only_sites_with_most_work(harness: SchedulerHarness) -> No
     for part in "ab":
         harness.submit({f"t{n}": job(site=f"{part}{n}") for n in range(600)} | {"real": job(site="west")})
     tick = SimpleNamespace(state=harness.engine.state, now=harness.now)
-    sites = _add_scaling_details(tick, PoolQueue("job"), QueueDemand(in_flight=0, ready=0), 1).sites
+    sites = _add_scaling_details(tick, PoolQueue("job"), QueueDemand(in_flight=0, ready=0)).sites
     assert (len(sites), sites["west"]) == (1_000, 2)
