@@ -147,7 +147,7 @@ def grows(history: str) -> WorkflowDict:
     tasks = {
         "t1": _make_plain_call(1),
         "each": {
-            "for_each": "{{ [tasks.t1.output, 2] }}",
+            "for_each": "{{ [tasks.t1.output, 3] }}",
             "call": {"function": "load.plain", "args": {"n": "{{ item }}"}},
         },
         "last": {"needs": ["each"], **_make_last_job(history)},

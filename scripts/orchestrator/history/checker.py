@@ -28,6 +28,9 @@ from scripts.orchestrator.history.report import CampaignReport
 _POISON_ATTEMPTS = 3
 """The number of attempts that a task must have had before it may be quarantined as a poison task."""
 
+_ITEM_RESULTS = {"each[0]": 4, "each[1]": 6}
+"""The results of the calls in the map `each` of the workflow `grows`. The map's own row has no result."""
+
 FINAL = frozenset({"succeeded", "failed", "cancelled", "expired", "upstream_failed", "skipped"})
 
 
@@ -188,9 +191,10 @@ class _HistoryChecker:
         self._check_end(key, run, row["state"], [*expected, "failed"] if poisoned else expected)
         for task in row["tasks"]:
             self._check_task(run, task, row["n"])
-        outputs = {task[0]: task[4] for task in row["tasks"]}
-        if outputs.get("adds") and (missing := outputs["adds"]["tasks"].keys() - outputs.keys()):
-            found["lost"].append(f"{key}: run {run} does not have the added task {min(missing)}")
+        succeeded = {name: kind for name, kind, state, *_ in row["tasks"] if state == "succeeded"}
+        missing = _ITEM_RESULTS.keys() - succeeded.keys()
+        if succeeded.get("each") == "call" and missing:
+            found["lost"].append(f"{key}: the map of run {run} has succeeded without its item {min(missing)}")
 
     def _check_task(self, run: str, task: list[Any], n: int) -> None:
         found = self.report.violations
@@ -209,7 +213,7 @@ class _HistoryChecker:
             return
         if kind == "job" and output != attempt:
             found["duplicated"].append(f"{run}/{name}: attempt {attempt} has the result of attempt {output}")
-        if kind == "call" and name != "adds" and output != _get_expected_result(name, n):
+        if kind == "call" and name != "each" and output != _get_expected_result(name, n):
             found["unexpected"].append(
                 f"{run}/{name} has the result {output}; {_get_expected_result(name, n)} is right"
             )
@@ -224,4 +228,6 @@ def _get_expected_result(name: str, n: int) -> int:
         return 2 * n
     if name == "fourfold":
         return 4 * n
+    if name in _ITEM_RESULTS:
+        return _ITEM_RESULTS[name]
     return 2 if name == "after" else 2 * int(name.removeprefix("t"))

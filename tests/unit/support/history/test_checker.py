@@ -90,6 +90,15 @@ def test_second_attempt_does_not_count_as_duplicate(tmp_path: Path) -> None:
     assert (count_violations(report), report.requeued, report.overlapped) == ({}, 1, 0)
 
 
+@pytest.mark.parametrize(
+    ("results", "wrong"), [([4, 6], {}), ([4], {"lost": 1}), ([6, 4], {"unexpected": 2})], ids=["all", "one", "swapped"]
+)
+def test_map_of_calls_needs_each_result(tmp_path: Path, results: list[int], wrong: dict[str, int]) -> None:
+    items = [[f"each[{index}]", "call", "succeeded", 1, result] for index, result in enumerate(results)]
+    tasks = [["each", "call", "succeeded", 0, None], *items]
+    assert count_violations(check_events(tmp_path, stored(tasks=tasks))) == wrong
+
+
 def test_overlapping_attempts_are_counted(tmp_path: Path) -> None:
     tasks = [["first", "job", "succeeded", 2, 2]]
     report = check_events(tmp_path, start(), start(attempt=2), start(what="end"), stored(tasks=tasks))
