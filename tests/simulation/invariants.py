@@ -149,7 +149,7 @@ class InvariantChecker:
         if previous is not None and task.attempt < previous.attempt:
             self._violate(f"the task {name} went back from attempt {previous.attempt} to {task.attempt}")
         stopped = self._runs.get(task.run, run).state in ("cancelling", "cancelled")
-        if previous is not None and stopped and task.attempt > previous.attempt and not task.is_finally:
+        if previous is not None and stopped and task.attempt > previous.attempt and not task.is_teardown:
             self._violate(f"the task {name} of a cancelled run got the attempt {task.attempt}")
         self._check_result(name, task)
 

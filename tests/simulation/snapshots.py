@@ -70,6 +70,11 @@ class TaskSnapshot:
         return '"is_finally"' in self.policy
 
     @property
+    def is_teardown(self) -> bool:
+        """Whether this is a `finally` task or a helper of one. These still run after their run was cancelled."""
+        return self.is_finally or '"survives_cancel"' in self.policy
+
+    @property
     def is_internal(self) -> bool:
         """Whether this task reads the item file of a map, or works on the files of other tasks."""
         return self.name.endswith(("[]", RECREATE_SUFFIX))
