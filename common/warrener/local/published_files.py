@@ -39,6 +39,14 @@ class PublishedFiles(NamedTuple):
     warnings: Sequence[str] = ()
 
 
+def has_published(client: Client, run: str) -> bool:
+    """Return whether a run has delivered its results, or has offered them to its client."""
+    try:
+        return client.get_task(run, PUBLISH_TASK_NAME).state == TaskState.SUCCEEDED
+    except NotFoundError:
+        return False
+
+
 def list_published_files(
     client: Client, run: str, download: Callable[[], PublishedFiles] | None = None
 ) -> PublishedFiles | None:

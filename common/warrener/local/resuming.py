@@ -38,17 +38,18 @@ from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.client.sync_client import Client, Run
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import ConflictError, WarrenerError
-from warrener.core.ids import WORK_TAG_PREFIX
+from warrener.core.ids import WORK_TAG_PREFIX, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.fs.safe_io import close_on_fork
-from warrener.local.published_files import list_published_files
+from warrener.local.published_files import has_published, list_published_files
 from warrener.local.run_progress import RunFollower
 from warrener.messages.base import MAX_PARALLEL
 from warrener.workflows.sources import find_publish_url
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
+_MAX_COMPARED_RUNS = 1_000
 
 
 def submit_workflow(client: Client, workflow: LoadedWorkflow, notify: Callable[[str], None], **options: Any) -> Run:
@@ -323,7 +324,19 @@ class RunStarter:
                 return f"run {later[0].id} may have replaced the results that it had published"
             if run.is_finished and not is_url(published.directory) and not all(map(os.path.exists, published.paths)):
                 return "some of the results that it had published are gone"
+        elif (newer := self._find_newer_publisher(run)) is not None:
+            return f"the newer run {newer.id} has published results, which it could not replace"
         return ""
+
+    def _find_newer_publisher(self, run: RunView) -> RunView | None:
+        """Return a run in this directory that has published, and whose results rank above those of a run's chain."""
+        if not self._workflow.definition.definition.get("publish"):
+            return None
+        rank = get_creation_key(run.first_run or run.id)
+        for other in self._list_runs(f"dir:{self._place}", limit=_MAX_COMPARED_RUNS):
+            if get_creation_key(other.first_run or other.id) > rank and has_published(self._client, other.id):
+                return other
+        return None
 
     def _find_changed_uploads(self, run: RunDetailView) -> str:
         """Name the source files that differ from those that were uploaded for a run, which its workers cannot tell."""

@@ -176,6 +176,21 @@ def test_changed_source_of_running_task_is_noticed(client: Client, project: Proj
 
 
 @pytest.mark.slow
+def test_run_is_not_resumed_after_a_newer_run_has_published(client: Client, project: Project, server: Path) -> None:
+    wait = f"until [ -e {project.root}/gate ]; do sleep 0.05; done"
+    task = f"{{outputs: out, shell: '{wait}; echo {{{{ params.x }}}} > out'}}"
+    workflow = project.load_text(f"params: {{x: 0}}\npublish: [out]\ntasks:\n  write: {task}\n")
+    with RunStarter(RunFollower(client), replace(workflow, params={"x": 1}), server, {}) as interrupted:
+        interrupted.start()
+        interrupted.stop(print)
+    project.open_gate()
+    for x in (2, 1):
+        with RunStarter(RunFollower(client), replace(workflow, params={"x": x}), server, {}) as starter:
+            client.get_run(starter.start().id).wait()
+        assert (project.directory / "results/out").read_text() == f"{x}\n"
+
+
+@pytest.mark.slow
 def test_paused_run_whose_source_changed_must_be_rerun(client: Client, project: Project, start: Any) -> None:
     run = start().run.id
     client.pause(run)
