@@ -411,6 +411,7 @@ class RunCommandResponse(RunView):
     pending: LongString = Field(default="", description="Why the command has not been executed yet. Empty if it has.")
     ticket: LongString = Field(default="", description="The ID of the command in the run's audit log.")
     changes: LongString = Field(default="", description="For a rerun, why finished tasks run again.")
+    warning: LongString = Field(default="", description="For a rerun, why a reused result may no longer hold.")
 
 
 class RunDetailView(RunView):

@@ -401,6 +401,8 @@ class RunStarter:
         self._follower.notify(f"It continues as run {resumed.id}.")
         if resumed.changes:
             self._follower.notify(f"Finished work is repeated, because {resumed.changes}.")
+        if resumed.warning:
+            self._follower.notify(f"warning: {resumed.warning}")
         return resumed
 
     def _submit(self, key: str, jobs: int | None, *, force: bool, detach: bool) -> Run:

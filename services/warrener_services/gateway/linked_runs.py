@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
@@ -17,6 +18,7 @@ from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundEr
 from warrener.core.ids import WORK_TAG_PREFIX, RunId, TaskRef, new_run_id
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RerunMode, RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.base import Transaction
@@ -28,6 +30,7 @@ from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener_services.gateway.changed_inputs import check_definition, check_requested_files, describe_changed_inputs
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_run_view, check_task_names, find_run, get_task
 from warrener_services.gateway.run_commands import format_actor
@@ -75,8 +78,9 @@ async def rerun_in_linked_run(
     mode = RerunMode.ONLY if request.skip_downstream else RerunMode.FROM
     detail: dict[str, Json] = {"tasks": request.tasks, "skip_downstream": request.skip_downstream}
     selection = _Selection(mode if request.tasks else None, detail)
+    warning = "" if request.tasks else await gateway.read(lambda tx: _describe_finally_tasks(tx, old))
     response = await _start_linked_run(gateway, old, request, selection, keep_files)
-    return response.model_copy(update={"changes": changes})
+    return response.model_copy(update={"changes": changes, "warning": warning})
 
 
 async def skip_in_linked_run(
@@ -228,6 +232,28 @@ def _describe_cleanup(driver: TaskRow | None) -> str:
     return (
         f"the cleanup call {state.cleanup} may have undone it. To keep the calls before TASK instead, stop the new run "
         f"and use `warrener rerun {driver.run} --from TASK`"
+    )
+
+
+def _describe_finally_tasks(tx: Transaction, run: RunRow) -> str:
+    """Warn if `finally` tasks may have undone the work of tasks that a linked run reuses, and a new run would repeat.
+
+    A workflow does not say what a `finally` task undoes, so only the user can decide.
+    """
+    latest = next((member for member in reversed(tx.runs.list_chain(run)) if member.tasks), run)
+    rows = tx.tasks.list_top_level(latest.id)
+    commands = [row for row in rows if row.kind in (TaskKind.JOB, TaskKind.CALL)]
+    cleanups = [row.name for row in commands if row.policy.is_finally and (row.has_executed or row.has_failed)]
+    if not cleanups:
+        return ""
+    succeeded = [row for row in commands if row.state is TaskState.SUCCEEDED and not row.policy.is_finally]
+    reused = [row.name for row in succeeded if "cache" not in row.parse_spec().get("data", ())]
+    if not reused:
+        return ""
+    first = shlex.quote(reused[0]) if len(reused) == 1 else "TASK"
+    return (
+        f"`finally` has already run {format_list(cleanups)}. If that has undone the work of {format_list(reused)}, "
+        f"which is not repeated, cancel the new run and use `warrener rerun {run.id} --from {first}`"
     )
 
 

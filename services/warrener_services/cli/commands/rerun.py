@@ -110,6 +110,7 @@ def rerun(
         with open_client() as client:
             run = send(client, runs[0])
             print_stderr(describe(run))
+            _print_warning(run)
             raise typer.Exit(watch_run(client, run.id, as_json=as_json))
     accepted, problems = _send_concurrently(send, runs)
     for problem in problems:
@@ -119,7 +120,13 @@ def rerun(
     else:
         for run in accepted:
             print_line(f"{describe(run)} To follow it: warrener status {run.id} --watch")
+            _print_warning(run)
     raise typer.Exit(2 if problems else 0)
+
+
+def _print_warning(run: RunCommandResponse) -> None:
+    if run.warning:
+        print_stderr(f"warning: {run.warning}")
 
 
 def _get_latest_run(client: Client, name: str) -> RunDetailView:
