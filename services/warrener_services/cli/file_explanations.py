@@ -81,9 +81,13 @@ def explain_file(client: Client, name: str) -> FileExplanation:
     """
     file = Path(os.path.abspath(name))  # noqa: PTH100 - a published link must not be followed
     in_view = _RUN_DIRECTORY_PATTERN.search(os.path.realpath(file))
-    place = find_publisher(file, {*file.parents, Path.cwd(), *Path.cwd().parents}) or (in_view and in_view.groups())
+    published = find_publisher(file, {*file.parents, Path.cwd(), *Path.cwd().parents})
+    place = published or (in_view and in_view.groups())
     run: RunView
-    if place:
+    if published:
+        path = published[1]
+        run, origin = _find_in_chain(client, published[0], path, _hash_file(file))
+    elif place:
         run = client.get_status(place[0], max_tasks=0)
         path = place[1]
         origin = client.get_file_origin(run.id, path)
@@ -109,6 +113,22 @@ def explain_file(client: Client, name: str) -> FileExplanation:
     except WarrenerError as error:
         found.unchecked.append(str(error))
     return found
+
+
+def _find_in_chain(client: Client, first_run: str, path: str, digest: str | None) -> tuple[RunView, FileOriginView]:
+    """Return the latest run of a chain that has a file with this digest, or else the latest that has the file at all.
+
+    The record of a published file names only the first run of the chain.
+    """
+    first = client.get_status(first_run, max_tasks=0)
+    found: list[tuple[RunView, FileOriginView]] = []
+    for run in reversed(first.chain):
+        with suppress(NotFoundError):
+            origin = client.get_file_origin(run.id, path)
+            if origin.digest == digest:
+                return run, origin
+            found.append((run, origin))
+    return found[0] if found else (first, client.get_file_origin(first.id, path))
 
 
 def _find_newest(client: Client, path: str, workflow: str | None = None) -> tuple[RunView, FileOriginView] | None:

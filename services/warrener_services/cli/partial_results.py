@@ -49,7 +49,8 @@ class PartialResults:
             )
         self._settings = load_worker_settings(session)
         self._destination = Path(spec.directory or "", spec.publish.destination)
-        self._publication = describe_publication(spec, summary.run.workflow, summary.run.id)._replace(is_partial=True)
+        chain_id = summary.run.first_run or summary.run.id
+        self._publication = describe_publication(spec, summary.run.workflow, chain_id)._replace(is_partial=True)
 
     async def count_new(self) -> int:
         """Return the number of the files that are not at their destination yet."""

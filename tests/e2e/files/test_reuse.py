@@ -249,3 +249,8 @@ def test_rerun_of_mondays_run_keeps_its_id_and_leaves_tuesdays_results(project: 
     assert published.read_text() == "tuesday\n"
     explanation = explain_file(project.client, str(published))
     assert (explanation.run, explanation.changes) == (tuesday.id, [])
+
+    changed = project.client.rerun(tuesday.id, params={"day": "wednesday"}).id
+    project.finish(changed)
+    explanation = explain_file(project.client, str(published))
+    assert (explanation.run, explanation.is_edited) == (changed, False)
