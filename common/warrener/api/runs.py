@@ -382,7 +382,11 @@ class BulkCommandResult(ResponseModel):
 
     run: LongString
     problem: LongString = Field(default="", description="Why the request has no effect on this run.")
-    linked_run: LongString | None = Field(default=None, description="For a rerun, the run that has been started.")
+    linked_run: LongString | None = Field(
+        default=None,
+        description="For a rerun, the run that has been started. "
+        "For a cancellation, the later run of the chain to which it applies, if there is one.",
+    )
     summary: RunView | None = Field(
         default=None, description="In a dry run, the run as lists show it, unless it does not exist."
     )

@@ -161,6 +161,14 @@ def test_cancel_wait_handles_several_runs(terminal: Terminal) -> None:
     assert (done.returncode, "there is no run zzzzzz" in done.stderr) == (2, True)
 
 
+def test_first_id_of_a_chain_leads_to_its_latest_run(terminal: Terminal) -> None:
+    first = terminal.submit("nobody.yaml")
+    terminal.check_output("cancel", "--wait", first)
+    (linked,) = [run["id"] for run in json.loads(terminal.check_output("rerun", first, "--json"))]
+    assert terminal.check_output("cancel", "--wait", first) == f"{linked} has ended: cancelled.\n"
+    assert f"To see all tasks: warrener status {linked}" in terminal.run("status", first, "--watch").stdout
+
+
 def test_same_idempotency_key_returns_same_run(terminal: Terminal) -> None:
     first = terminal.submit("hello.yaml", "--key", "once")
     again = terminal.submit("hello.yaml", "--key", "once")

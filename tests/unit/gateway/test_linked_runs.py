@@ -109,3 +109,10 @@ def test_rerun_warns_that_finally_tasks_may_have_undone_reused_work(harness: Eve
         "`finally` has already run tidy. If that has undone the work of load, which is not repeated, "
         f"cancel the new run and use `warrener rerun {first} --from load`"
     )
+
+
+def test_explanation_of_a_failed_task_points_to_the_latest_run(
+    harness: EventsHarness, chain: tuple[RunId, RunId]
+) -> None:
+    first, linked = chain
+    assert harness.client.explain_task(first, "b").explanation.endswith(f"see `warrener why {linked}/b`.")

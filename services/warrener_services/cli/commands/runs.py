@@ -312,7 +312,10 @@ def _watch(run: str, *, as_json: bool) -> int:
     from warrener_services.cli.formatting.live_view import watch_run
 
     with open_client() as client:
-        return watch_run(client, client.get_status(run, max_tasks=0).id, as_json=as_json, output_since=now())
+        named = client.get_status(run, max_tasks=0)
+        if named.latest_run is not None:
+            print_stderr(f"Watching run {named.latest_run}, which continues {named.id}.")
+        return watch_run(client, named.latest_run or named.id, as_json=as_json, output_since=now())
 
 
 @command(_CANCEL_EPILOG)
@@ -403,7 +406,8 @@ def _cancel_runs(client: Client, runs: Sequence[str], reason: str) -> tuple[list
     problems += [item.problem for item in results if item.problem]
     for problem in problems:
         print_stderr(f"warrener: {problem}")
-    return [item.run for item in results if not item.problem], 2 if problems else 0
+    cancelled = dict.fromkeys(item.linked_run or item.run for item in results if not item.problem)
+    return [*cancelled], 2 if problems else 0
 
 
 def _fetch_run_views(client: Client, runs: Sequence[str]) -> list[RunView]:

@@ -313,6 +313,8 @@ def print_summary(
 
 
 def _format_retry_hint(run: RunDetailView) -> str:
+    if run.latest_run is not None:
+        return f"A linked run continues this one: warrener status {run.latest_run}"
     if run.tasks and run.tasks[0].kind == TaskKind.DRIVER:
         return f"To retry, start {run.tasks[0].name} again."
     return f"To retry: warrener rerun {run.id} (add --with FILE if you have edited the workflow)"

@@ -267,7 +267,9 @@ def explain_task_state(  # noqa: PLR0911, PLR0917 - one branch for each state
             return Explanation("Being cancelled", _explain_cancelling(task, now))
         case _:
             driver = explainer.tx.tasks.find_driver(run.id) if explainer and not is_brief else None
-            return Explanation("Finished", _explain_finished(task, now, driver) + context.describe_past_waits(task))
+            return Explanation(
+                "Finished", _explain_finished(task, run, now, driver) + context.describe_past_waits(task)
+            )
 
 
 def explain_run_state(
@@ -719,23 +721,29 @@ def _explain_cancelling(task: TaskRow, now: datetime) -> str:
 # Finished tasks
 
 
-def _explain_finished(task: TaskRow, now: datetime, driver: TaskRow | None) -> str:
-    how = f"by starting {driver.name} again" if driver else f"with `warrener rerun {task.run}`"
+def _explain_finished(task: TaskRow, run: RunRow, now: datetime, driver: TaskRow | None) -> str:
+    def advise(subject: str) -> str:
+        if run.latest_run is not None:
+            later = shlex.quote(f"{run.latest_run}/{task.name}")
+            return f"a linked run continues this one, so see `warrener why {later}`"
+        how = f"by starting {driver.name} again" if driver else f"with `warrener rerun {task.run}`"
+        return f"retry {subject} {how}"
+
     at = f" at {format_time(task.finished_at, now)}" if task.finished_at else ""
     match task.state:
         case TaskState.SUCCEEDED:
             parts = f" ({format_one_line(task.message)})" if task.message else ""
             return f"It succeeded{at}{parts}; it is not waiting for anything."
         case TaskState.FAILED:
-            return f"It failed{at}{_format_reason(task)}; retry it {how}."
+            return f"It failed{at}{_format_reason(task)}; {advise('it')}."
         case TaskState.UPSTREAM_FAILED:
             cause = f", because {task.message}" if task.message else ""
-            return f"It was never started{cause}; retry the run {how}."
+            return f"It was never started{cause}; {advise('the run')}."
         case TaskState.EXPIRED:
             reason = task.message or "no worker could start it within its start timeout"
-            return f"It expired{at}, because {reason}; retry it {how}."
+            return f"It expired{at}, because {reason}; {advise('it')}."
         case TaskState.CANCELLED:
-            return f"It was cancelled{at}; retry it {how}."
+            return f"It was cancelled{at}; {advise('it')}."
         case _:
             return f"It was skipped{at}{_format_reason(task)}; it is not waiting for anything."
 

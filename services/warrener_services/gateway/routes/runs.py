@@ -353,7 +353,10 @@ async def cancel_many(
         await gateway.write(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=commands))))
         if runs:
             gateway.wake({run.shard for run in runs})
-    return [result for _, result in checked]
+    return [
+        result if run is None or run.id == result.run else result.model_copy(update={"linked_run": run.id})
+        for run, result in checked
+    ]
 
 
 @router.post("/runs/rerun", status_code=202, summary="Rerun the failed and cancelled tasks of several runs")
