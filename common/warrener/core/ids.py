@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from datetime import datetime
+from datetime import UTC, datetime
 from random import Random
 from typing import NamedTuple, NewType
 
@@ -106,6 +106,14 @@ def new_run_id(now: datetime, shard: int, rng: Random) -> RunId:
 def get_creation_key(run: str) -> str:
     """Return a unique key by which runs sort from oldest to newest. `build_creation_key` is the same in SQL."""
     return run[RANDOM_PREFIX_LENGTH:] + run[:RANDOM_PREFIX_LENGTH]
+
+
+def get_creation_time(run: str) -> datetime:
+    """Return the time that is encoded in a run ID, to the millisecond."""
+    number = 0
+    for digit in run[RANDOM_PREFIX_LENGTH:]:
+        number = number << 5 | _DIGIT_VALUES[digit]
+    return datetime.fromtimestamp((number >> 13) / 1000, UTC)
 
 
 def new_instance_id(now: datetime, rng: Random) -> InstanceId:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
-from warrener.core.ids import get_creation_key
+from warrener.core.ids import get_creation_key, get_creation_time, is_run_id
 from warrener.files.manifest import Entry, PathPatterns, is_inner_path, is_selected
 
 
@@ -46,10 +46,26 @@ class Publication(NamedTuple):
         return f"{self.workflow} {suffix}"
 
     def is_older(self, run: str, logical_time: str) -> bool:
-        """Return whether this run is older than another. Logical times decide if both have one and they differ."""
-        if logical_time and self.logical_time and logical_time != self.logical_time:
-            return self.logical_time < logical_time
+        """Return whether this run is older than another.
+
+        Logical times decide if both runs have one and they differ. If only one run has one, that run is older if its
+        logical time precedes the creation of the other. In all other cases, the run that was created first is older.
+        """
+        if logical_time and self.logical_time:
+            if logical_time != self.logical_time:
+                return self.logical_time < logical_time
+        elif _precedes_creation(self.logical_time, run):
+            return True
+        elif _precedes_creation(logical_time, self.run):
+            return False
         return get_creation_key(self.run) < get_creation_key(run)
+
+
+def _precedes_creation(logical_time: str, run: str) -> bool:
+    """Return whether a logical time is in a second before the one in which a run was created."""
+    if not logical_time or not is_run_id(run):
+        return False
+    return logical_time < f"{get_creation_time(run):%Y-%m-%dT%H:%M:%S}"
 
 
 class DeliveryPlan(NamedTuple):

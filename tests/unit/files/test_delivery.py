@@ -197,6 +197,20 @@ def test_backfill_adds_its_own_day_and_leaves_the_latest_result(project: Project
     assert read(project.results) == {"out/1": "1", "out/2": "2", "out/3": "3", "latest": "3"}
 
 
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    ("logical_time", "second", "expected"),
+    [("00:00:10", 30, "manual"), ("00:00:20", 20.5, "timed"), ("00:00:25", 30, "timed"), ("00:00:25", 10, "manual")],
+)
+def test_run_with_a_logical_time_is_compared_with_the_start_of_a_manual_run(
+    project: Project, logical_time: str, second: int, expected: str, order: int
+) -> None:
+    runs = [("manual", 20, ""), ("timed", second, f"1970-01-01T{logical_time}Z")]
+    for text, created, time in runs[::order]:
+        project.publish({"out/a": text}, created, logical_time=time)
+    assert read(project.results) == {"out/a": expected}
+
+
 def test_workflows_keep_each_others_files(project: Project) -> None:
     project.publish({"out/one": "1", "out/both": "b", "out/old": "o"}, 1, "one")
     project.publish({"out/two": "2", "out/both": "b"}, 2, "two")
