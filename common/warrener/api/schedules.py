@@ -139,6 +139,9 @@ class BackfillResponse(ResponseModel):
     tag: LongString = Field(description="The tag of the runs. Repeating the request gives the same tag.")
     total: Int64 = Field(description="The number of logical times in the range.")
     new: Int64 = Field(description="The number of logical times that get a run from this request.")
+    left_failed: Int64 = Field(
+        default=0, description="The number of the other logical times whose latest run has failed or was cancelled."
+    )
     times: list[UtcDatetime] = Field(
         default=[], max_length=MAX_PAGE_SIZE, description="The first of the logical times that get a run."
     )

@@ -81,6 +81,7 @@ async def submit_backfill(gateway: GatewayContext, name: str, request: BackfillR
         times = [] if unfinished else all_times
     else:
         times = await gateway.read(lambda tx: _filter_times_to_run(tx, name, all_times, only_failed=request.failed))
+    failed = await gateway.read(lambda tx: tx.occurrences.filter_failed(name, all_times))
     response = partial(
         BackfillResponse,
         workflow=deployed.workflow,
@@ -90,6 +91,7 @@ async def submit_backfill(gateway: GatewayContext, name: str, request: BackfillR
         tag=tag,
         total=len(all_times),
         new=len(times),
+        left_failed=len(failed.difference(times)),
         times=times[:MAX_PAGE_SIZE],
         runs=unfinished,
     )
@@ -214,7 +216,8 @@ def _limit_concurrency(gateway: GatewayContext, runs: Sequence[RunRow], tag: str
         run.max_runs = min(parallel, run.max_runs or parallel)
         run.when_full = None
         run.accepted_at = now + timedelta(microseconds=n)
-        run.id = new_run_id(run.accepted_at, run.shard, gateway.rng)  # The ID contains the shard.
+        # The ID contains the shard. Lists are sorted by its time, which counts only milliseconds.
+        run.id = new_run_id(now - timedelta(milliseconds=len(runs) - 1 - n), run.shard, gateway.rng)
 
 
 def _parse_range(schedule: Schedule, request: BackfillRequest, now: datetime) -> tuple[datetime, datetime]:

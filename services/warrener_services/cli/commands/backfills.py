@@ -30,8 +30,8 @@ _EPILOG = """
       --failed --parallel 4
 
 Dates are in the schedule's time zone. The runs start oldest first, and share a tag for `warrener runs --tag` and \
-`warrener cancel --tag`. The exit code is 1 unless all runs succeed. Ctrl-C only stops watching, and the same command \
-watches again.
+`warrener cancel --tag`. The exit code is 1 unless all runs in the range have succeeded, including earlier ones. \
+Ctrl-C only stops watching, and the same command watches again.
 """
 _MAX_LISTED_RUNS = 10
 
@@ -92,7 +92,9 @@ def create_backfill(
         unsuccessful = _watch_runs(client, backfill, is_quiet=as_json)
     if as_json:
         print_json(backfill)
-    if unsuccessful:
+    if backfill.left_failed:
+        print_stderr(f"For {backfill.left_failed:,} of the logical times, an earlier run has failed or was cancelled.")
+    if unsuccessful or backfill.left_failed:
         print_stderr(f"To repeat the runs that did not succeed, add --failed. See: warrener runs --tag {backfill.tag}")
         raise typer.Exit(1)
 

@@ -104,7 +104,10 @@ def print_run(run: RunDetailView, display_names: Mapping[str, str] = {}) -> None
     if run.note:
         print_line(f"note     {format_one_line(run.note, 1000)}")
     if not run.tasks:
-        print_line("No scheduler has picked up this run yet.")
+        if run.state in FINAL_RUN_STATES:
+            print_line("This run has ended before it had any tasks.")
+        else:
+            print_line(f"This run has not started yet. To see what it is waiting for: warrener why {run.id}")
         return
     print_line()
     # A workflow function's reads of the time and the state matter only while they wait.

@@ -55,6 +55,11 @@ def test_suggested_retry_command_is_valid_for_run_state(
     assert description in capsys.readouterr().out
 
 
+def test_run_without_tasks_points_to_its_explanation(capsys: pytest.CaptureFixture[str]) -> None:
+    print_run(RUN.model_copy(update={"state": "accepted", "tasks": []}))
+    assert capsys.readouterr().out.endswith("To see what it is waiting for: warrener why 01h8xk2m01h8xk2m\n")
+
+
 def test_no_retry_is_suggested_for_run_that_recovered_from_failure(capsys: pytest.CaptureFixture[str]) -> None:
     print_run(RUN.model_copy(update={"state": "succeeded"}))
     assert capsys.readouterr().out.endswith("Show the log: warrener logs 01h8xk2m01h8xk2m plot\n")

@@ -60,15 +60,23 @@ def test_failed_only_backfill_repeats_each_failure_once() -> None:
         events_harness.finish_attempts(run, cause="exit")
     events_harness.advance_and_settle()
     assert [instant.day for instant in events_harness.backfill(*days, failed=True, dry_run=True).times] == [2, 3]
+    assert events_harness.backfill(*days, dry_run=True).left_failed == 2
     both = [events_harness.backfill(*days, failed=True, parallel=5) for _ in range(2)]
     events_harness.advance_and_settle()
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
     assert [occurrence.logical_time.day for occurrence in events_harness.list_occurrences()] == [1, 2, 2, 3, 3, 4]
-    assert [(item.total, item.new) for item in both] == [(5, 2), (5, 0)]
+    assert [(item.total, item.new, item.left_failed) for item in both] == [(5, 2, 0), (5, 0, 0)]
     assert events_harness.backfill(*days, failed=True, dry_run=True).times == []
     with pytest.raises(InvalidWorkflowError, match="cannot be combined"):
         events_harness.backfill(*days, failed=True, force=True)
+
+
+def test_runs_are_listed_in_the_order_of_their_logical_times() -> None:
+    harness = EventsHarness()
+    harness.deploy_workflow("w", {"a": call()}, schedule="@daily")
+    harness.backfill("2026-01-01", "2026-01-08")
+    assert [run.logical_time.day for run in harness.client.list_runs().runs] == [8, 7, 6, 5, 4, 3, 2, 1]
 
 
 def test_runs_start_oldest_first_although_the_schedule_is_paused(schedules_harness: SchedulesHarness) -> None:
