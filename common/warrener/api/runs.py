@@ -418,6 +418,15 @@ class RunCommandResponse(RunView):
     warning: LongString = Field(default="", description="For a rerun, why a reused result may no longer hold.")
 
 
+class ChainMemberView(RunView):
+    """A run in the list of its chain."""
+
+    started_by: LongString = Field(
+        default="",
+        description="How a linked run was requested, such as `rerun`, `from a`, `only a`, `skip a` or `edited`.",
+    )
+
+
 class RunDetailView(RunView):
     """A run with its parameters and tasks. `etag` is a version tag that a client sends back to wait for a change."""
 
@@ -437,7 +446,7 @@ class RunDetailView(RunView):
     audit_log: ResponseList[AuditEntryView] = Field(
         default=[], description="The user commands for the run and the earlier runs of its chain, oldest first."
     )
-    chain: ResponseList[RunView] = Field(
+    chain: ResponseList[ChainMemberView] = Field(
         default=[], description="If the run is linked to others, the latest runs of their chain, oldest first."
     )
     interruption: LongString = Field(

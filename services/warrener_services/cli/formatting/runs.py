@@ -224,7 +224,8 @@ def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None
     for n, member in enumerate(run.chain):
         label = "" if n else "chain"
         mark = "  (shown here)" if member.id == run.id else ""
-        print_line(f"{label:9}{member.id}  {member.state}, accepted {format_age(member.accepted_at)}{mark}")
+        how = f", {format_one_line(member.started_by)}" if member.started_by else ""
+        print_line(f"{label:9}{member.id}  {member.state}, accepted {format_age(member.accepted_at)}{how}{mark}")
 
 
 def format_state_counts(view: RunDetailView | RunGraphView | TaskGroupView) -> str:

@@ -21,6 +21,7 @@ from warrener.api.runs import (
     MAX_LISTED_CHAIN,
     MAX_OUTPUT_ITEMS,
     AuditEntryView,
+    ChainMemberView,
     DeletedRunView,
     RunDetailView,
     RunFailureView,
@@ -58,6 +59,7 @@ from warrener.scheduling.alerts import summarize_params
 from warrener.scheduling.wait_state import CHECKING_CACHE
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params
+from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
 
 R = TypeVar("R")
@@ -287,7 +289,8 @@ def build_run_detail(
     view's `etag` field is a digest that changes whenever the view does. `has_scheduler` is that of the gateway.
     """
     annotations = tx.runs.list_annotations(run.id)
-    chain = tx.runs.list_chain(run)[-MAX_LISTED_CHAIN:]
+    members = {member.id: member for member in tx.runs.list_chain(run)}
+    chain = [*members.values()][-MAX_LISTED_CHAIN:]
     earlier = takewhile(lambda other: other.id != run.id, chain if run.id in {other.id for other in chain} else ())
     audit_entries = [entry for other in (*earlier, run) for entry in tx.commands.list_audit_entries(other.id)]
     progress = tx.monitoring.count_progress([run], _MAX_COUNTED_TASKS)[run.id] if with_progress else None
@@ -299,13 +302,26 @@ def build_run_detail(
         params=_parse_stored_json(run.params),
         tags=[annotation.text for annotation in annotations if annotation.n],
         note="".join(annotation.text for annotation in annotations if not annotation.n),
-        chain=build_views(chain if len(chain) > 1 else (), build_run_view),
+        chain=build_views(chain if len(chain) > 1 else (), lambda member: _build_chain_member_view(member, members)),
         audit_log=build_views(audit_entries, _build_audit_entry_view),
         interruption=_describe_interruption(run, audit_entries, has_scheduler=has_scheduler),
     )
     # Exclude due times, because they change with every lease renewal.
     content = detail.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
     return detail.model_copy(update={"etag": hashlib.blake2b(content.encode(), digest_size=8).hexdigest()})
+
+
+def _build_chain_member_view(run: RunRow, members: Mapping[RunId, RunRow]) -> ChainMemberView:
+    reasons = []
+    if run.rerun_mode is not None:
+        reasons.append(f"{run.rerun_mode} {format_list(sorted(run.selected_names))}")
+    earlier = members.get(run.continues) if run.continues else None
+    if earlier is not None and earlier.digest != run.digest:
+        reasons.append("edited")
+    elif earlier is not None and _parse_stored_json(earlier.params) != _parse_stored_json(run.params):
+        reasons.append("other parameters")
+    started_by = ", ".join(reasons) or ("rerun" if run.continues else "")
+    return ChainMemberView(**dict(build_run_view(run)), started_by=started_by)
 
 
 def _read_task_fields(tx: Transaction, run: RunRow, max_tasks: int | None) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 import traceback
+from collections.abc import Awaitable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from tests.support.sample_data.enormous import write_large_run
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
 from warrener.api.links import build_task_path
+from warrener.api.runs import RunCommandResponse
 from warrener.db.changes import AttemptChanges, ChangeSet
 from warrener.db.queries.run_graphs import RunGraphQueries
 from warrener.db.rows.tasks import PilotRow
@@ -278,6 +280,36 @@ async def test_rerun_is_explained_on_the_page_and_in_the_report(ui_server: UiSer
     assert "Fixed the data." in get_text(report, ".notice")
     assert "check[b]" in get_text(report, ".report-failure h3")
     assert get_text(report, ".report-failure p") == error
+
+
+@pytest.mark.slow
+async def test_page_of_a_linked_run_says_why_it_was_started_and_what_still_applies(ui_server: UiServer, tmp_path: Path):
+    client = ui_server.client
+    tasks = {
+        "a": {"outputs": "out", "shell": "echo {{ params.x }} > out"},
+        "b": {"needs": ["a"], "shell": f"test -e {tmp_path}/fixed"},
+    }
+    (tmp_path / "project").mkdir()
+    directory = str(tmp_path / "project")
+    workflow = {"workflow": "w", "directory": directory, "params": {"x": 1}, "publish": ["out"], "tasks": tasks}
+    first = (await client.submit(workflow)).id
+    await wait_for_run(client, first, "failed")
+    (tmp_path / "fixed").touch()
+    await wait_for_run(client, (await client.submit(workflow, {"x": 2})).id, "succeeded")
+
+    async def show(command: Awaitable[RunCommandResponse]) -> BeautifulSoup:
+        run = (await command).id
+        await wait_for_run(client, run, "succeeded")
+        return await ui_server.fetch(f"/runs/{run}")
+
+    await show(client.skip(first, "b"))
+    page = await show(client.rerun(first, ["a"], skip_downstream=True))
+    assert "Skip b" in get_text(page, "#run-notices")
+    assert "Rerun a without downstream tasks" in get_text(page, "#run-notices")
+    page = await show(client.rerun(first, params={"x": 3}))
+    assert list_texts(page, "#run-chain .started-by") == ["skip b", "only a", "other parameters"]
+    assert "overridden" not in get_text(page, "#run-notices")
+    assert get_text(page, "#publish-warning").startswith("Did not publish out, because the newer run")
 
 
 @pytest.mark.slow

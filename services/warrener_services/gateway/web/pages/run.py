@@ -27,7 +27,8 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import DeferredWaitType, TaskState
+from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
+from warrener.db.base import Transaction
 from warrener.messages.run_files import MAX_PATH_LENGTH, MAX_PREVIEW_BYTES
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import list_pilots
@@ -37,7 +38,7 @@ from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
-from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated
+from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated, list_reruns
 from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import load_log_tail
@@ -135,7 +136,8 @@ async def show_run(
         root_tasks=[function_task] if function_task else _list_root_tasks(graph),
         failure=await _load_failure(request, gateway, detail, graph),
         approvals=await _list_approvals(gateway, graph),
-        overrides=list_overrides(detail),
+        overrides=await load_overrides(gateway, detail),
+        publish_warning=await _load_publish_warning(gateway, detail) if view == "graph" else "",
         pilots=pilots,
         pilot_totals=format_pilot_totals(pilots),
         **context,
@@ -182,21 +184,52 @@ async def show_deleted_run(request: Request, gateway: GatewayContext, run: str) 
     return render(request, "deleted_run.html", run=await runs.get_deleted_run(run, gateway))
 
 
+async def load_overrides(gateway: GatewayContext, run: RunDetailView) -> list[AuditEntryView]:
+    """Return the result of `list_overrides`, without the skips of earlier runs whose tasks this run has not kept."""
+    overrides = list_overrides(run)
+    inherited = [entry for entry in overrides if entry.action == "skip" and entry.run != run.id]
+    names = {name for entry in inherited for name in entry.detail["tasks"]}
+
+    def list_repeated(tx: Transaction) -> set[str]:
+        numbers = tx.tasks.get_numbers_by_name(RunId(run.id), names)
+        rows = tx.tasks.load([TaskRef(RunId(run.id), n) for n in numbers.values()]).values()
+        return {
+            row.name for row in rows if (row.has_executed or row.has_failed) and TaskFlag.OVERRIDDEN not in row.flags
+        }
+
+    repeated = await gateway.read(list_repeated) if names else set()
+    return [entry for entry in overrides if entry not in inherited or not repeated.issuperset(entry.detail["tasks"])]
+
+
 def list_overrides(run: RunDetailView) -> list[AuditEntryView]:
     """Return the actions because of which a run's results may differ from those of a fresh run.
 
-    These are skips, and reruns without the downstream tasks, unless the same tasks were rerun in full afterwards.
+    These are skips, and reruns without the downstream tasks, unless the same tasks were rerun in full afterwards. The
+    results that such a rerun has kept also hold only until another kind of linked run compares them again.
     """
     overrides: list[AuditEntryView] = []
+    first_entries = list_reruns(run)
     for entry in run.audit_log:
         if entry.problem:
             continue
-        if entry.action == "skip" or (entry.action == "rerun" and entry.detail.get("skip_downstream")):
+        is_only = entry.action == "rerun" and entry.detail.get("skip_downstream")
+        if entry in first_entries and not is_only:
+            overrides = [earlier for earlier in overrides if earlier.action == "skip"]
+        if entry.action == "skip" or is_only:
             overrides.append(entry)
         elif entry.action == "rerun":
             rerun = {*entry.detail.get("tasks", ())}
             overrides = [earlier for earlier in overrides if not {*earlier.detail["tasks"]} <= rerun]
     return overrides
+
+
+async def _load_publish_warning(gateway: GatewayContext, run: RunDetailView) -> str:
+    """Return the warning with which a run has published, such as that a newer run's results were left in place."""
+    if run.is_finished:
+        with suppress(NotFoundError):
+            task = await tasks.get_task(run.id, PUBLISH_TASK_NAME, gateway, item_outputs=False)
+            return (task.message or "") if task.has_note else ""
+    return ""
 
 
 def _list_root_tasks(graph: RunGraphView) -> list[str]:
