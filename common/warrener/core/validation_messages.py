@@ -218,6 +218,9 @@ _EXPECTED_TYPES = {
 }
 
 _FOREIGN_FIELD_HINTS = {
+    "abort_on": "to end a run at its first failure, write on_failure: fail_fast at the top level",
+    "until": "to try until a command succeeds, write retries; to wait for something, write awaits; for any other loop, "
+    "use a Python workflow",
     **dict.fromkeys(
         ("depends_on", "depends", "dependencies", "after", "upstream", "wait_for"), "write needs: [TASK, …]"
     ),

@@ -167,6 +167,7 @@ def test_first_id_of_a_chain_leads_to_its_latest_run(terminal: Terminal) -> None
     (linked,) = [run["id"] for run in json.loads(terminal.check_output("rerun", first, "--json"))]
     assert terminal.check_output("cancel", "--wait", first) == f"{linked} has ended: cancelled.\n"
     assert f"To see all tasks: warrener status {linked}" in terminal.run("status", first, "--watch").stdout
+    assert f"Deleted the linked runs {first}, {linked}" in terminal.check_output("runs", "delete", linked, "--yes")
 
 
 def test_same_idempotency_key_returns_same_run(terminal: Terminal) -> None:

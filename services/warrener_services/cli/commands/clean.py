@@ -77,18 +77,20 @@ def delete(
     as_json: JsonOption = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Delete a finished run with its logs, files and code."""
+    """Delete a finished run and its linked runs, with their logs, files and code."""
     if not yes and (as_json or not sys.stdin.isatty()):
         raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete")
     with open_client() as client:
         found = client.get_status(run, max_tasks=0)
+        chain = ", ".join(member.id for member in found.chain)
+        subject = f"the linked runs {chain}" if chain else f"run {found.id}"
         if not yes:
-            typer.confirm(f"Delete run {found.id} of {found.workflow} permanently?", abort=True)
+            typer.confirm(f"Delete {subject} of {found.workflow} permanently?", abort=True)
         done = client.delete_run(found.id)
     if as_json:
         print_json(done)
     else:
-        print_line(f"Deleted run {found.id} and {format_size(sum(item.size_bytes for item in done.items))} of files.")
+        print_line(f"Deleted {subject} and {format_size(sum(item.size_bytes for item in done.items))} of files.")
         for problem in (*done.warnings, *(f"{error}; run `warrener clean` later" for error in done.errors)):
             print_stderr(f"warrener: {problem}")
     if done.errors:

@@ -226,7 +226,8 @@ def skip(
 ) -> None:
     """Skip a waiting or failed task, or mark it as succeeded.
 
-    A failed task is skipped after its run has finished. A new, linked run then continues without it.
+    A failed task is skipped after its run has finished. A new, linked run then continues without it. The tasks that
+    need a skipped task are skipped too, unless you use --as succeeded.
     """
     name, task = require_run_and_task(run, task)
     succeeded = outcome is SkippedTaskState.SUCCEEDED
@@ -238,7 +239,7 @@ def skip(
         raise InvalidRequestError(
             f"--output {output}: invalid JSON ({error}); a string needs quotes: '\"done\"'"
         ) from error
-    effect = "as if the task had succeeded" if succeeded else "without the task"
+    effect = "as if the task had succeeded" if succeeded else "without the task, and also skips the tasks that need it"
     send_run_command(
         lambda client: client.skip(name, task, succeeded=succeeded, output=value, reason=reason),
         f"{{}} continues {effect}. To follow it: warrener status {{}} --watch", as_json=as_json,

@@ -829,6 +829,11 @@ def test_removed_field_is_rejected_with_its_replacement(task, top, location, rep
     assert replacement in problem
 
 
+def test_loop_and_abort_in_other_places_get_a_hint():
+    assert "write retries" in only_problem({"t": JOB | {"until": "done"}})
+    assert "write on_failure: fail_fast" in only_problem({"t": JOB}, abort_on=[3])
+
+
 @pytest.mark.parametrize(
     ("fields", "description"),
     [
