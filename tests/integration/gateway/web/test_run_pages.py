@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 import traceback
-from collections.abc import Awaitable
+from collections.abc import AsyncIterator, Awaitable
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -29,7 +29,7 @@ from tests.support.page_scenarios import (
 )
 from tests.support.sample_data.enormous import write_large_run
 from tests.support.waiting import wait_until
-from tests.support.web_ui import UiServer
+from tests.support.web_ui import UiServer, start_ui_server
 from warrener.api.links import build_task_path
 from warrener.api.runs import RunCommandResponse
 from warrener.db.changes import AttemptChanges, ChangeSet
@@ -282,9 +282,16 @@ async def test_rerun_is_explained_on_the_page_and_in_the_report(ui_server: UiSer
     assert get_text(report, ".report-failure p") == error
 
 
+@pytest.fixture
+async def trusting_server(tmp_path: Path) -> AsyncIterator[UiServer]:
+    """Provide an installation whose workers publish into the directories of workflows."""
+    async with start_ui_server(tmp_path / "state", trust_workflow_directories=True) as server:
+        yield server
+
+
 @pytest.mark.slow
-async def test_page_of_a_linked_run_says_why_it_was_started_and_what_still_applies(ui_server: UiServer, tmp_path: Path):
-    client = ui_server.client
+async def test_page_of_a_linked_run_says_why_it_was_started(trusting_server: UiServer, tmp_path: Path):
+    client = trusting_server.client
     tasks = {
         "a": {"outputs": "out", "shell": "echo {{ params.x }} > out"},
         "b": {"needs": ["a"], "shell": f"test -e {tmp_path}/fixed"},
@@ -300,7 +307,7 @@ async def test_page_of_a_linked_run_says_why_it_was_started_and_what_still_appli
     async def show(command: Awaitable[RunCommandResponse]) -> BeautifulSoup:
         run = (await command).id
         await wait_for_run(client, run, "succeeded")
-        return await ui_server.fetch(f"/runs/{run}")
+        return await trusting_server.fetch(f"/runs/{run}")
 
     await show(client.skip(first, "b"))
     page = await show(client.rerun(first, ["a"], skip_downstream=True))
@@ -309,7 +316,7 @@ async def test_page_of_a_linked_run_says_why_it_was_started_and_what_still_appli
     page = await show(client.rerun(first, params={"x": 3}))
     assert list_texts(page, "#run-chain .started-by") == ["skip b", "only a", "other parameters"]
     assert "overridden" not in get_text(page, "#run-notices")
-    assert get_text(page, "#publish-warning").startswith("Did not publish out, because the newer run")
+    assert get_text(page, "#publish-warning").startswith("Warning: did not publish out, because the newer run")
 
 
 @pytest.mark.slow
