@@ -224,8 +224,20 @@ class SimClient:
     async def deploy(self, seed: int) -> None:
         await self._write(lambda tx: schedules.deploy(seed, self._shards, tx))
 
-    async def complete(self, tokens: list[str]) -> None:
-        await producers.complete_deferred_tasks(self._gateway, self._rng, tokens)
+    async def complete(self, tokens: list[str], corrupted_runs: set[str]) -> None:
+        """Send the callbacks of deferred tasks, sometimes before their reports."""
+        while True:
+            await asyncio.sleep(self._rng.uniform(0, 4))
+            while tokens:
+                token = tokens.pop(0)
+                try:
+                    await producers.complete_deferred_task(self._gateway, token)
+                except ValueError:
+                    run = token.partition(".")[0]
+                    if run not in corrupted_runs:
+                        raise
+                    # The gateway cannot read the task, and no scheduler would read it before its timeout.
+                    await self.send_command(run, "cancel", None)
 
     async def feed(self) -> None:
         await producers.send_events(self._gateway, self._rng)

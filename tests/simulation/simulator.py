@@ -190,7 +190,7 @@ class Simulator:
         client = self._admin = self._make_client()
         client_tasks = [asyncio.ensure_future(client.listen()), asyncio.ensure_future(client.answer_approvals())]
         if self.checks.events:
-            client_tasks.append(asyncio.ensure_future(client.complete(self.executions.tokens)))
+            client_tasks.append(asyncio.ensure_future(client.complete(self.executions.tokens, self.corruption.runs)))
         self._plan_work(client)
         gossip = asyncio.ensure_future(self._run_gossip())
         self.loop.on_step = self._maybe_inject_fault

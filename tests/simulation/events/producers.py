@@ -102,16 +102,12 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
     )
 
 
-async def complete_deferred_tasks(gateway: GatewayContext, rng: Random, tokens: list[str]) -> None:
-    """Complete each deferred task twice by callback, sometimes before its report. Only the first callback may count."""
-    while True:
-        await asyncio.sleep(rng.uniform(0, 4))
-        while tokens:
-            token = tokens.pop(0)
-            for output in (token, "a second answer"):
-                await _retry_until_available(
-                    partial(deferred_task_callbacks.handle_callback, gateway, token, TaskCallbackRequest(output=output))
-                )
+async def complete_deferred_task(gateway: GatewayContext, token: str) -> None:
+    """Complete a deferred task twice by callback. Only the first callback may count."""
+    for output in (token, "a second answer"):
+        await _retry_until_available(
+            partial(deferred_task_callbacks.handle_callback, gateway, token, TaskCallbackRequest(output=output))
+        )
 
 
 async def _retry_until_available(request: Callable[[], Awaitable[object]]) -> None:
