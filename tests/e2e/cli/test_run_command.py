@@ -254,7 +254,7 @@ def test_other_work_stops_only_abandoned_runs(client: Client, project: Project, 
     start(project.load(label="d")).interrupt()
     states = [client.get_status(command.run.id).state for command in (live, detached, killed)]
     assert states == ["running", "running", "cancelled"]
-    assert start(project.load(label="c")).run.id == killed.run.id
+    assert client.get_status(start(project.load(label="c")).run.id).continues == killed.run.id
 
 
 @pytest.mark.slow
