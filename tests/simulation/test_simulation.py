@@ -77,16 +77,8 @@ def test_mutation_is_detected(mutation):
     assert "replay" in done.stdout, done.stderr
 
 
-_REGRESSION_SEEDS = {
-    "a damaged map follows another": 51249,
-    "a map opens with the last part of its run": 51261,
-    "a damaged task is cancelled": 51163,
-    "runs queue behind damaged ones": 50974,
-    "a program crashes while another one is blocked": 51918,
-    "the tick of a thawed scheduler fails before it is fenced": 51638,
-    "a window waits for a damaged run": 51739,
-    "a map follows one that is not reached again": 51856,
-}
+_REGRESSION_SEEDS = {"a task is corrupted while it waits for its callback": 59}
+"""Seeds that have found a fault. Delete one when a change to the generators gives it another scenario."""
 
 
 @pytest.mark.slow
