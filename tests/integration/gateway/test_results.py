@@ -113,7 +113,7 @@ async def test_result_of_corrupt_run_agrees_with_its_status(
     client: AsyncClient, raw: httpx.AsyncClient, store: Store
 ) -> None:
     run = await client.get_run(await insert_succeeded_run(store, 1))
-    for state, finished_at, failed in product(("corrupt", "running", "succeeded"), (NOW, None), (0, 1)):
+    for state, finished_at, failed in product(("failed", "running", "succeeded"), (NOW, None), (0, 1)):
         change = update(tables.runs).values(state=state, finished_at=finished_at, failed=failed)
         await store.transact(lambda tx, change=change: tx.runs._connection.execute(change))  # type: ignore[misc]
         status = await run.status()
