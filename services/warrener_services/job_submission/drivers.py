@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import shutil
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -22,13 +21,10 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.json_utils import Json
 from warrener.files.delivery import open_delivery
-from warrener.files.digests import read_chunks
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import NO_TASK, Entry, Manifest, PathPatterns, overlay
 from warrener.files.run_files import RunFiles
-from warrener.files.uploads import place_files
 from warrener.files.workspace import get_job_dir
-from warrener.fs.safe_io import open_resolved_fd
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer, TaskFiles
 from warrener.messages.turns import HistoryPage
@@ -37,7 +33,7 @@ from warrener.sdk.encoding import VALUES_DIR, SerializationError, iter_reference
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobOutputReader
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.worker.executor import AssignedAttempt
-from warrener.workflows.job_inputs import SourceReader
+from warrener.worker.stored_values import place_values, select_values, store_values
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
@@ -258,10 +254,9 @@ class DriverProcesses:
                 )
             }
         if "fetch" in request:
-            entries = await self._functions.select_values([*iter_references(request["fetch"])], view, files)
-            await files.fetch(entries)
+            entries = await select_values([*iter_references(request["fetch"])], view, files)
             directory = Path(self._functions.get_support_dir(process.assignment.dispatch))
-            await run_in_thread(_place_values, entries, directory, files)
+            await place_values(entries, directory, files)
             return {}
         paths = PathPatterns(request["deliver"])
         outputs = PathPatterns(request["outputs"])
@@ -313,23 +308,10 @@ class DriverProcesses:
         directory = self._functions.get_values_dir(process.assignment.dispatch)
         if not directory.exists():
             return
-        reader = SourceReader(self._files.access, files.local.digests)
-
-        def store_values() -> list[Entry]:
-            root = directory.parent.resolve() / VALUES_DIR
-            entries = [*map(reader.add_digest, reader.list_entries(VALUES_DIR, root, root=root))][1:]
-            sources = {e.key: e.source for e in entries if e.kind == "file"}
-            for key, path in sources.items():
-                with open_resolved_fd(path) as file:  # The process may have replaced a directory with a link.
-                    files.local.receive(key, read_chunks(file))
-            files.local.sync(sources)
-            return entries
-
         stored: dict[str, list[Entry]] = {}
-        for entry in await files.share(await run_in_thread(store_values)):
-            stored.setdefault(entry.path.split("/")[1], []).append(entry._replace(mtime_ns=0))
+        for entry in await store_values(directory, files, self._files.access):
+            stored.setdefault(entry.path.split("/")[1], []).append(entry)
         process.values |= stored
-        await run_in_thread(partial(shutil.rmtree, directory, ignore_errors=True))
 
 
 async def _read_log(process: _Process) -> None:
@@ -352,10 +334,3 @@ async def _combine(
     """Return one manifest with the outputs of some tasks, and with some values that a process has stored."""
     own = Manifest(entry._replace(task=NO_TASK) for digest in values for entry in process.values.get(digest, ()))
     return overlay([(await files.load(_to_layers(sources))).combine(), own]) if sources else own
-
-
-def _place_values(entries: Sequence[Entry], directory: Path, files: RunFiles) -> None:
-    for entry in (entry for entry in entries if entry.kind == "directory"):
-        (directory / entry.path).mkdir(parents=True, exist_ok=True)
-    if lacking := place_files([entry for entry in entries if entry.kind == "file"], directory, files.local):
-        raise OSError(f"{lacking[0].path} has disappeared from the store")

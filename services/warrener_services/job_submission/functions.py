@@ -32,7 +32,7 @@ from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import dump_json
 from warrener.core.shell_and_paths import is_url
-from warrener.files.base import MissingContentError, WaitReporter
+from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.manifest import Entry, FileView, Manifest, PathPatterns, is_inner_path
 from warrener.files.run_files import RunFiles
@@ -42,9 +42,10 @@ from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
-from warrener.sdk.storage import ValueStore, find_nested_references
+from warrener.sdk.storage import ValueStore
 from warrener.targets.base import ContainerMount, Job
 from warrener.worker.executor import AssignedAttempt
+from warrener.worker.stored_values import select_values
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
@@ -185,26 +186,7 @@ class FunctionJobs:
             for reference in references
             if "parameter" in reference
         }
-        return await self.select_values(references, upstream, files, constants, found)
-
-    async def select_values(
-        self, references: Sequence[Mapping[str, Any]], upstream: FileView, files: RunFiles,
-        constants: ValueStore | None = None, downloaded: Mapping[str, list[Entry]] | None = None,
-    ) -> list[Entry]:  # fmt: skip
-        """Return the files of some stored values, and of those to which they refer in turn.
-
-        Raises:
-            SerializationError: If neither `upstream` nor `constants` nor `downloaded` has one.
-        """
-        found = dict(downloaded or {})
-        seen = set[str]()
-        while pending := {digest: one for one in references if (digest := get_digest(one)) not in seen}:
-            seen.update(pending)
-            found |= await run_in_thread(_select_values, pending.keys() - found.keys(), upstream, constants)
-            nested = [e for digest, one in pending.items() if one.get("nested") for e in found[digest] if e.digest]
-            await files.fetch(nested)
-            references = await run_in_thread(_read_references, nested, files.local) if nested else []
-        return [entry for entries in found.values() for entry in entries]
+        return await select_values(references, upstream, files, constants, found)
 
     async def _download(
         self, dispatch: Dispatch, reference: Mapping[str, Any], store: DirectoryStore, report_wait: WaitReporter
@@ -297,30 +279,6 @@ def _lacks_project(spec: JobSpec, project_dir: Path | None) -> bool:
     # A Python workflow always has a project, but no directory if its files have been uploaded.
     has_project = spec.directory is not None or spec.is_driver or spec.gets_upstream
     return project_dir is None and spec.workdir is None and has_project
-
-
-def _select_values(digests: Iterable[str], upstream: FileView, constants: ValueStore | None) -> dict[str, list[Entry]]:
-    """Return the files of stored values. A constant needs none, because it is in the code package."""
-    found = {digest: upstream.select(f"{VALUES_DIR}/{digest}") for digest in digests}
-    if absent := [
-        digest for digest, entries in found.items() if not (entries or (constants and constants.contains(digest)))
-    ]:
-        raise SerializationError(
-            f"no upstream task has stored the value {absent[0][:12]}; rerun the one that returned it"
-        )
-    return found
-
-
-def _read_references(values: Iterable[Entry], store: DirectoryStore) -> list[dict[str, Any]]:
-    references = []
-    for entry in values:
-        try:
-            with store.open(entry.key) as descriptor, os.fdopen(descriptor, "rb", closefd=False) as file:
-                file.seek(0)
-                references += find_nested_references(file)
-        except FileNotFoundError:
-            raise MissingContentError(entry.path, [entry.task]) from None
-    return references
 
 
 def _list_code(reader: SourceReader, directories: Mapping[str, Path]) -> list[Entry]:
