@@ -4,6 +4,7 @@
     <site>/work/<attempt>/support/    what a Python function needs besides its inputs, such as its arguments
     <site>/work/<attempt>/support/inputs   the paths of its inputs, from which it can tell what else it reads
     <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
+    <site>/work/<attempt>/results/failure/   the large values of the exception that it raises
     <site>/work/<attempt>/linked/     a second link to each linked input, to check it even if the job has removed it
     <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
     <site>/work/<attempt>/inputs      the paths of the inputs, which the runner checks before it starts the job
@@ -56,6 +57,7 @@ from warrener.fs.safe_io import (
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import raise_if_cancelled
 from warrener.fs.tree_removal import remove_tree
+from warrener.sdk.encoding import FAILURE_DIR
 
 InputMode = Literal["link", "copy", "symlink"]
 
@@ -137,6 +139,7 @@ class FailedOutputs(NamedTuple):
         tails: The last lines of the requested files, by name.
         linked: The first few of the inputs that were hard links.
         host: The host that has `directory`, unless that is the job's.
+        values: The stored values of a function's exception, whose contents are now in the store of the job's host.
     """
 
     directory: str = ""
@@ -144,6 +147,7 @@ class FailedOutputs(NamedTuple):
     tails: dict[str, str] = {}  # noqa: RUF012 - it is never modified
     linked: Sequence[str] = ()
     host: str = ""
+    values: Sequence[Entry] = ()
 
 
 class _Placed(NamedTuple):
@@ -343,9 +347,12 @@ class Workspace:
                 raise TaskFailedError(FailureCause.LOST, message) from None
 
     def keep_failed(self, tails: Collection[str] = ()) -> FailedOutputs:
-        """Keep what a failed job has written in a private directory, and read the ends of the files in `tails`."""
-        if (placed := self._read_plan()) is None or placed.plan.project_dir:
+        """Keep a failed job's exception and its files in a private directory, and read the ends of `tails`."""
+        if (placed := self._read_plan()) is None:
             return FailedOutputs()
+        values = self._store_exception_values()
+        if placed.plan.project_dir:
+            return FailedOutputs(values=values)
         job_dir = Path(self._get_job_dir(placed.plan))
         kept_dir = self._site.get_failed_dir(self._ref)
         sizes = {
@@ -372,7 +379,25 @@ class Workspace:
             sorted(sizes)[:_MAX_LISTED_NAMES],
             ends,
             linked[:_MAX_LISTED_NAMES],
+            values=values,
         )
+
+    def _store_exception_values(self) -> list[Entry]:
+        """Copy the stored values of a function's exception into the store. After an error, there are none."""
+        directory = f"{self._real_dir}/results/{FAILURE_DIR}"
+        entries = []
+        with suppress(OSError, TaskFailedError):
+            for name, stats in _walk(directory) if os.path.isdir(directory) else ():
+                if stat.S_ISDIR(stats.st_mode):
+                    entries.append(Entry(name, "directory", 0o755))
+                    continue
+                with open_resolved_fd(f"{directory}/{name}") as file:
+                    digest = self._store.digests.get_digest(file, is_final=True)
+                entries.append(Entry(name, "file", 0o444, stats.st_mtime_ns, stats.st_size, digest))
+                self._store_output(entries[-1], f"{directory}/{name}", is_own=False)
+            self._store.sync({entry.key for entry in entries if entry.kind == "file"})
+            return entries
+        return []
 
     def remove(self) -> None:
         """Remove the directory, which may hold millions of files."""

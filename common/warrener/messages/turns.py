@@ -54,6 +54,8 @@ class CallEnd(MessageModel):
     exit_code: int | None = None
     exception: Json = None
     """See `warrener.sdk.exceptions`."""
+    exception_manifest: str = ""
+    """The digest of the manifest of the exception's stored values."""
 
 
 class NewCall(MessageModel):

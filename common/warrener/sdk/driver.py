@@ -37,7 +37,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 
 from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost, to_relative
 from warrener.sdk.encoding import SerializationError
-from warrener.sdk.exceptions import build_exception
+from warrener.sdk.exceptions import add_note, build_exception
 from warrener.sdk.file_access import is_declared
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
 from warrener.sdk.job import FUNCTION_ARGUMENT
@@ -450,7 +450,9 @@ class Driver:
             call.error = CancelledError(f"{call.name} was cancelled")
         elif call.error is None and not call.has_succeeded and not (call.n and "approve" in call.fields):
             command = call.request.subject if call.kind == "shell" else ""
-            call.error = build_exception(call.end, command, self._values.pickle_key)
+            manifest = call.end.get("exception_manifest")
+            source = (call.n, manifest) if call.n is not None and manifest else None
+            call.error = build_exception(call.end, command, partial(self._values.decode, source=source, restore=False))
         return call.error
 
     def cancel(self, call: Call) -> None:
@@ -760,8 +762,7 @@ class Driver:
         for call in failed:
             call.failed_with = failed
         if failed and (error := self.get_error(failed[0])) is not None:
-            note = f"{failed[0].location}: the workflow has not asked for the result of {failed[0].name}"
-            vars(error)["__notes__"] = [*getattr(error, "__notes__", ()), note]
+            add_note(error, f"{failed[0].location}: the workflow has not asked for the result of {failed[0].name}")
             raise error
         return result
 

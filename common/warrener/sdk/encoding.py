@@ -10,6 +10,7 @@ These tags do not name a Python type:
     data      plain JSON from an untrusted source, such as a parameter; nothing inside it is interpreted
     parameter a reference to such data, if it is too large for a dispatch message
     result    a value that is in this form, such as a template for the output of a function job
+    optional  a part of an exception, as a list with one value; the list is empty if that value cannot be decoded
     escaped   the JSON text of a string that a definition or a database cannot hold as it is
 
 The scheduler and the gateway use only this module. They never create objects or import anything.
@@ -20,6 +21,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 TAG = "$type"
@@ -31,6 +33,11 @@ CONTENT_FILE = "value"
 """The name of the file in a stored value's directory, unless the value is a file that has its own name."""
 DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
 PREVIEWED_TAGS = frozenset({"stored", "pickle", "npy", "pandas", "polars", "pyarrow"})
+FAILURE_DIR = "failure"
+"""The directory of a job's results whose `VALUES_DIR` has the stored values of its exception."""
+SECRET_MASK = "***"  # noqa: S105
+MIN_SECRET_PART_CHARS = 8
+"""The minimum length of a part of a secret that is redacted. Shorter parts would also match harmless text."""
 
 _MAX_READABLE_HEX_DIGITS = 3_000
 """Python refuses to format integers with more than 4,300 decimal digits."""
@@ -175,3 +182,23 @@ def wrap_templates(node: Any) -> Any:
     if isinstance(node, dict) and get_tag(node) not in ("data", "result"):
         return {key: wrap_templates(item) for key, item in node.items()}
     return node
+
+
+def iter_secret_variants(value: str) -> Iterator[str]:
+    """Yield a secret, its lines, the strings in it if it is JSON, and the escaped forms of all of these."""
+    found = [value, *(line.strip() for line in value.splitlines())]
+    with suppress(ValueError, RecursionError):
+        found += _collect_strings(json.loads(value))
+    for part in found:
+        if part == value or len(part) >= MIN_SECRET_PART_CHARS:
+            yield part
+            yield json.dumps(part)[1:-1]
+            yield repr(part)[1:-1]
+
+
+def _collect_strings(value: Any) -> list[str]:
+    """Return all strings in a JSON value, together with their individual lines."""
+    if isinstance(value, str):
+        return [value, *(line.strip() for line in value.splitlines())]
+    inner = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    return [text for item in inner for text in _collect_strings(item)]

@@ -17,6 +17,7 @@ variable is limited to 128 KiB:
     outputs     the declared outputs
     task        the run and the name of the task
     pickle_key  see `warrener.sdk.pickling`
+    secrets     the names of the variables that have secrets
     is_driver   whether the function is a workflow; see `warrener.sdk.driver_process`
 
 The job answers in `WARRENER_OUTPUT`, with `{"result": …, "files": …}` and exit code 0, or with
@@ -35,7 +36,7 @@ from contextlib import suppress
 from typing import Any
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
-from warrener.sdk.encoding import TAG, VALUE, VALUES_DIR, SerializationError, get_tag
+from warrener.sdk.encoding import FAILURE_DIR, TAG, VALUE, VALUES_DIR, SerializationError, get_tag
 from warrener.sdk.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
 from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
@@ -119,6 +120,7 @@ class FunctionCall:
         self._location = request["task" if request["function"].startswith(PICKLED_MODULE) else "function"]
         self._origins: dict[str, str] = {}
         self.is_retryable = True
+        self._secrets = [os.environ.get(name, "") for name in request["secrets"]]
         self._returned: list[str] = []
         self.notebook_classes: dict[str, Any] = {}
 
@@ -201,6 +203,13 @@ class FunctionCall:
         """Return an exception's message, in which the paths of a private directory are relative."""
         message = _describe_error(error)
         return message.replace(f"{self._directory}/", "") if self._is_private else message
+
+    def encode_exception(self, error: BaseException, traceback_text: str, store: ValueStore) -> dict[str, Any]:
+        """Return the JSON form of an exception, without the job's secrets. Its large parts go to `store`."""
+        from warrener.sdk.exceptions import encode_exception
+
+        encoder = Encoder(store, pickle_key=self._request["pickle_key"])
+        return encode_exception(error, traceback_text, encoder, secrets=self._secrets)
 
     def _prepare_imports(self) -> None:
         if not self._is_private:
@@ -417,8 +426,8 @@ def main() -> None:
         message = call.describe_error(error)
         answer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": call.is_retryable}
         details = call.format_traceback(error) if call.is_retryable else f"{message}\n"
-        encode_exception = importlib.import_module("warrener.sdk.exceptions").encode_exception
-        answer["exception"] = encode_exception(error, details, request["pickle_key"])
+        directory = os.path.join(os.path.dirname(request["values"]), FAILURE_DIR, VALUES_DIR)
+        answer["exception"] = call.encode_exception(error, details, ValueStore(directory))
     if os.getpid() == process:
         with open(output, "wb") as file:
             file.write(json.dumps(answer, separators=(",", ":")).encode())

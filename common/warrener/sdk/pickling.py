@@ -35,6 +35,8 @@ def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) ->
         def reducer_override(self, item: Any) -> Any:
             if item is os.environ or item is os.environb:  # A copy would store the user's secrets.
                 return getattr, (os, "environ" if item is os.environ else "environb")
+            if isinstance(item, BaseException) and not has_own_format(item):
+                return create_exception, item.__reduce__()[:2], vars(item)
             reduced = reduce(item)
             if isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
                 return find_object, (f"{script}:{item.__qualname__}",)
@@ -45,6 +47,21 @@ def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) ->
     buffer = io.BytesIO()
     Pickler(buffer, protocol=5).dump(value)
     return buffer.getvalue()
+
+
+def has_own_format(error: BaseException) -> bool:
+    """Return whether the class of an exception defines how it is pickled."""
+    own = (base for base in type(error).__mro__ if base.__module__ != "builtins")
+    return any(name in vars(base) for base in own for name in ("__reduce__", "__reduce_ex__"))
+
+
+def create_exception(cls: Any, args: tuple[Any, ...]) -> BaseException:
+    """Create an exception without its own constructor, whose parameters often differ from its `args`."""
+    builtin = next(base for base in cls.__mro__ if base.__module__ == "builtins")
+    error: BaseException = builtin.__new__(cls, *args)
+    if args:  # The built-in constructor of `UnicodeError` needs some.
+        builtin.__init__(error, *args)
+    return error
 
 
 def _get_source(code: CodeType) -> tuple[str, int, list[str]]:

@@ -468,7 +468,7 @@ class Decoder:
                 return convert(json.load(file), node.get("as"))
         return self._build(tag, self.decode_definition(node[VALUE]), node)
 
-    def decode(self, node: Any) -> Any:
+    def decode(self, node: Any) -> Any:  # noqa: PLR0911 - one case for each kind of node
         """Return the Python value for the result of a task.
 
         Raises:
@@ -483,9 +483,17 @@ class Decoder:
             return {key: self.decode(item) for key, item in node.items()}
         if tag == "stored":
             return self._load(node)
+        if tag == "optional":
+            return self._decode_optional(node[VALUE])
         if tag == "file":
             return self._get_file(node)
         return self._build(tag, self.decode(node[VALUE]), node)
+
+    def _decode_optional(self, nodes: Any) -> Any:
+        try:
+            return self.decode(nodes)
+        except Exception:  # noqa: BLE001 - importing a class can raise anything
+            return []
 
     def _load(self, reference: dict[str, Any]) -> Any:
         value_format = reference.get("format")

@@ -4,22 +4,17 @@ from __future__ import annotations
 
 import binascii
 import codecs
-import json
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Sequence
 
 from warrener.core.json_utils import Json
-from warrener.sdk.encoding import strip_previews
+from warrener.sdk.encoding import MIN_SECRET_PART_CHARS, SECRET_MASK, iter_secret_variants, strip_previews
 
 SECRET_IN_RESULT_MESSAGE = (
     "the result contains one of the task's secrets, so it cannot be stored; "  # noqa: S105
     "write it to an output file, leave the secret out, or pass a value that is not confidential in `env`"
 )
 _WITHHELD_KEY = "$withheld"
-_MASK = "***"
-_MIN_SECRET_PART_CHARS = 8
-"""The minimum length of a part of a secret that is redacted. Shorter parts would also match harmless text."""
 _MIN_ENCODED_CHARS = 5
 """A shorter secret could appear by chance when ordinary text is decoded as Base64."""
 _PREFIX_CHARS = 16
@@ -30,7 +25,7 @@ class SecretRedactor:
 
     def __init__(self, values: Iterable[str]) -> None:
         # Match the longest values first, because one value may be a prefix of another.
-        hidden = {part for value in values if value for part in _iter_secret_variants(value)}
+        hidden = {part for value in values if value for part in iter_secret_variants(value)}
         self._values = sorted(hidden, key=len, reverse=True)
         self._by_first: dict[str, list[str]] = {}
         for value in self._values:
@@ -38,19 +33,19 @@ class SecretRedactor:
         self._pattern = re.compile("|".join(map(_build_alternation, self._by_first.values()))) if self._values else None
 
     def redact_text(self, text: str) -> str:
-        return self._pattern.sub(_MASK, text) if self._pattern else text
+        return self._pattern.sub(SECRET_MASK, text) if self._pattern else text
 
     def redact_message(self, text: str) -> str:
         """Redact a text that may have been truncated in the middle of a secret."""
         text = self.redact_text(text)
         cut = self.count_partial_match(text)
-        return text[:-cut] + _MASK if cut >= _MIN_SECRET_PART_CHARS else text
+        return text[:-cut] + SECRET_MASK if cut >= MIN_SECRET_PART_CHARS else text
 
     def redact_json(self, value: Json) -> Json:
         if not self._pattern:
             return value
         if isinstance(value, str):
-            return _MASK if self._is_in_base64(value) else self.redact_text(value)
+            return SECRET_MASK if self._is_in_base64(value) else self.redact_text(value)
         if isinstance(value, list):
             return [self.redact_json(item) for item in value]
         if isinstance(value, dict):
@@ -88,26 +83,6 @@ class SecretRedactor:
                 if value.startswith(prefix) and len(value) > len(text) - start and value.startswith(text[start:]):
                     return len(text) - start
         return 0
-
-
-def _iter_secret_variants(value: str) -> Iterator[str]:
-    """Yield a secret, its lines, the strings in it if it is JSON, and the escaped forms of all of these."""
-    found = [value, *(line.strip() for line in value.splitlines())]
-    with suppress(ValueError, RecursionError):
-        found += _collect_strings(json.loads(value))
-    for part in found:
-        if part == value or len(part) >= _MIN_SECRET_PART_CHARS:
-            yield part
-            yield json.dumps(part)[1:-1]
-            yield repr(part)[1:-1]
-
-
-def _collect_strings(value: Json) -> list[str]:
-    """Return all strings in a JSON value, together with their individual lines."""
-    if isinstance(value, str):
-        return [value, *(line.strip() for line in value.splitlines())]
-    inner = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    return [text for item in inner for text in _collect_strings(item)]
 
 
 def _build_alternation(values: Sequence[str]) -> str:

@@ -176,6 +176,7 @@ def add_details(result: results.AttemptResult, assignment: AssignedAttempt) -> N
         warning = assignment.warning and f"warning: {assignment.warning}"
         result.message = "; ".join(filter(None, (warning, assignment.exit_summary)))
     elif result.outcome is AttemptOutcome.FAILED:
+        result.files = assignment.files if isinstance(result.output, dict) else None  # They belong to the exception.
         first, line_end, rest = result.message.partition("\n")
         notes = filter(None, (assignment.exit_summary, assignment.failure_note))
         result.message = "; ".join([first, *notes]) + line_end + rest

@@ -170,7 +170,8 @@ class PodHost:
             return self._get_workspace(ref).keep_failed(tails)
 
         failed = await run_in_thread(keep)
-        return failed._replace(written=report.written, linked=report.linked, host=self._worker_host)
+        values = [entry._replace(is_in_project=False) for entry in report.values]
+        return failed._replace(written=report.written, linked=report.linked, host=self._worker_host, values=values)
 
     async def remove(self, ref: AttemptRef) -> None:
         # The collector and the site cleanup remove anything that is left.
@@ -243,7 +244,9 @@ def parse_report(data: bytes, plan: str) -> PodFilesReport:
         kept = select_smallest([entry for entry in validate([*map(parse_entry, report.kept)]) if entry.kind == "file"])
         error = parse_names(report.error)
         if report.plan == plan and (not error or (error[0] in _REPORTED_CAUSES and error[1])):
-            return PodFilesReport(plan, outputs, error, kept, parse_names(report.written), parse_names(report.linked))
+            written = parse_names(report.written)
+            values = validate([*map(parse_entry, report.values)])
+            return PodFilesReport(plan, outputs, error, kept, written, parse_names(report.linked), values)
     raise OSError("the job's Pod has reported a malformed list of files")
 
 

@@ -66,6 +66,7 @@ class PodFilesReport(NamedTuple):
         kept: The smallest of the files that a failed job has written, which have been uploaded too.
         written: See `FailedOutputs`.
         linked: See `FailedOutputs`.
+        values: See `FailedOutputs`. They have been uploaded.
     """
 
     plan: str
@@ -74,6 +75,7 @@ class PodFilesReport(NamedTuple):
     kept: Sequence[Entry] = ()
     written: Sequence[str] = ()
     linked: Sequence[str] = ()
+    values: Sequence[Entry] = ()
 
 
 def select_smallest(files: Sequence[Entry]) -> list[Entry]:
@@ -149,7 +151,8 @@ def _keep_failed(
     """Add a failed job's files to a report, and their paths to `files`."""
     with suppress(OSError):
         failed = workspace.keep_failed()
-        report = report._replace(written=failed.written, linked=failed.linked)
+        report = report._replace(written=failed.written, linked=failed.linked, values=failed.values)
+        files |= {entry.key: store.get_path(entry.key) for entry in failed.values if entry.kind == "file"}
         found = []
         for path in filter(Path.is_file, Path(failed.directory).rglob("*")) if failed.directory else ():
             stats = path.stat()

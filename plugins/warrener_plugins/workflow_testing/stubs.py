@@ -35,7 +35,7 @@ from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.decorators import TaskFunction
-from warrener.sdk.encoding import VALUES_DIR, SerializationError
+from warrener.sdk.encoding import FAILURE_DIR, VALUES_DIR, SerializationError
 from warrener.sdk.exceptions import encode_exception
 from warrener.sdk.job import FUNCTION_ARGUMENT, PICKLED_MODULE
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
@@ -172,8 +172,13 @@ class Stubs:
         name = assignment.dispatch.task_name
         return next((one for one in (name, get_map_name(name)) if one in self.by_name), None)
 
-    async def call(self, assignment: AssignedAttempt, arguments: Command | dict[str, Any]) -> Any:
-        """Return the value of an attempt's stub. Raise `TaskFailedError` as the real task would if it raises."""
+    async def call(
+        self, assignment: AssignedAttempt, arguments: Command | dict[str, Any], store: ValueStore | None = None
+    ) -> Any:
+        """Return the value of an attempt's stub. Raise `TaskFailedError` as the real task would if it raises.
+
+        The large parts of a function's exception go to `store`.
+        """
         stub = self.by_name[self.find_name(assignment) or ""]
         key = (assignment.ref.run, assignment.dispatch.task_name)
         self.calls[key].append(arguments)
@@ -200,7 +205,9 @@ class Stubs:
             exit_code = error.returncode if isinstance(error, subprocess.CalledProcessError) else 1
             raise TaskFailedError(FailureCause.EXIT, message, exit_code=exit_code)
         failure = TaskFailedError(FailureCause.ERROR, message)
-        failure.exception = encode_exception(error, details, assignment.dispatch.pickle_key)
+        if store is not None:
+            encoder = Encoder(store, pickle_key=assignment.dispatch.pickle_key)
+            failure.exception = await run_in_thread(encode_exception, error, details, encoder)
         raise failure
 
 
@@ -333,7 +340,12 @@ class StubbingJobExecutor(JobExecutor):
         decode = Decoder(store, trusts_all=True).decode_definition
         nodes = {key: node for key, node in spec.kwargs.items() if key != FUNCTION_ARGUMENT}
         arguments = await run_in_thread(lambda: {key: decode(node) for key, node in nodes.items()})
-        value = await self._stubs.call(assignment, _locate_paths(arguments, inputs))
+        failure_dir = self._functions.get_values_dir(dispatch).parent / FAILURE_DIR / VALUES_DIR
+        try:
+            value = await self._stubs.call(assignment, _locate_paths(arguments, inputs), ValueStore(failure_dir))
+        except TaskFailedError as error:
+            await self._files.share_exception(assignment, error, await self._files.keep_failed(assignment, ()))
+            raise
         output = await run_in_thread(_write_files, value, directory, spec.outputs)
         limit = INLINE_ITEM_BYTES if name.endswith("]") else INLINE_BYTES
         return await run_in_thread(

@@ -399,6 +399,7 @@ class JobExecutor:
         spec = assignment.parse_spec(JobSpec)
         await self._checkpoints.save(assignment)
         failed = await self._files.keep_failed(assignment, [] if errors else list_stderr_targets(spec.argv, spec.env))
+        await self._files.share_exception(assignment, error, failed)
         for name, text in failed.tails.items():
             if lines := redactor.redact_text(text).strip().splitlines():
                 assignment.log("stderr", "\n".join([f"note: the end of {name}:", *lines[-_ERROR_FILE_LINES:], ""]))

@@ -109,6 +109,7 @@ class FunctionJobs:
             "outputs": spec.outputs,
             "task": f"{dispatch.run}/{dispatch.task_name}",
             "pickle_key": dispatch.pickle_key,
+            "secrets": [*spec.secrets],
             "is_driver": spec.is_driver,
             "has_workers": self.has_workers,
         }

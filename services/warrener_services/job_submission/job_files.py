@@ -62,6 +62,7 @@ from warrener.messages.files import (
     TaskFiles,
 )
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
+from warrener.sdk.encoding import VALUE, iter_references
 from warrener.sdk.storage import hash_tree, list_tree
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
@@ -594,6 +595,18 @@ class JobFiles:
             assignment.partial_output_dir = Path(failed.directory)
             assignment.partial_output_host = failed.host or self.host.name
         return failed
+
+    async def share_exception(self, assignment: AssignedAttempt, error: TaskFailedError, failed: FailedOutputs) -> None:
+        """Set `assignment.files` to the stored values of a function's exception. Without them, it loses its value."""
+        if not isinstance(error.exception, dict) or not any(iter_references(error.exception.get(VALUE))):
+            return
+        files = self.open(assignment.dispatch, assignment.report_wait)
+        with suppress(OSError, TaskFailedError):
+            entries = [entry._replace(task=NO_TASK) for entry in Manifest(failed.values).validate()]
+            if values := Manifest(await files.share(entries, self.host.get_store(assignment.dispatch.project))):
+                assignment.files = TaskFiles(await files.save(values))
+                return
+        del error.exception[VALUE]
 
     async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str, failed: FailedOutputs) -> str:
         """Return a hint if a job's error output points to a problem with its files, or else nothing."""

@@ -11,7 +11,6 @@ If a job has several steps, one of them determines the outcome:
 
 from __future__ import annotations
 
-import base64
 import json
 import signal
 from contextlib import suppress
@@ -95,18 +94,16 @@ def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader,
         return
     if isinstance(answer, dict) and isinstance(message := answer.get("error"), str):
         error = TaskFailedError(FailureCause.ERROR if answer.get("retry") else FailureCause.REJECTED, message)
-        exception = answer.get("exception")
-        # A secret in the exception cannot be redacted in its pickle, so only its class and its message are passed on.
-        if isinstance(exception, dict) and _has_secret(exception, redactor):
-            texts = {name: redactor.redact_message(str(exception.get(name))) for name in ("message", "traceback")}
-            exception = {"classes": exception.get("classes"), **texts}
-        error.exception = exception
+        error.exception = _withhold_secrets(answer.get("exception"), redactor)
         raise error
 
 
-def _has_secret(exception: dict[str, Json], redactor: SecretRedactor) -> bool:
-    text = base64.b64decode(str(exception.get("pickle", ""))).decode(errors="replace")
-    return redactor.is_in_result(exception) or redactor.redact_text(text) != text
+def _withhold_secrets(exception: Json, redactor: SecretRedactor) -> Json:
+    """Return an encoded exception that may be stored. The job masks its secrets too, but it is not trusted."""
+    if not isinstance(exception, dict) or not redactor.is_in_result(exception):
+        return exception
+    texts = {name: redactor.redact_message(str(exception.get(name))) for name in ("message", "traceback")}
+    return {"classes": redactor.redact_json(exception.get("classes")), **texts}
 
 
 def get_function_result(output: Json) -> Json:

@@ -87,6 +87,10 @@ def vanish():
 
 def list_modules():
     return [sys.prefix, sorted({name.partition(".")[0] for name in sys.modules} - sys.stdlib_module_names)]
+
+def fail_with_output():
+    import subprocess
+    raise subprocess.CalledProcessError(3, ["login", os.environ["TOKEN"]], f"{'x' * 2_000_000} {os.environ['TOKEN']}")
 """
 HELPER = 'VERSION = "packaged"\ndef check():\n    raise ValueError("bad row")\n'
 ORIGINS = '{"etl.py": "etl.py", "helper.py": "src/helper.py"}'
@@ -172,6 +176,27 @@ async def check_values_and_files(worker: JobExecutorHarness, **fields: Any) -> N
     assert await pass_on(make_call(worker, "write", **fields), "read", "paths") == ["first", "second", "missing"]
 
 
+async def check_large_exception(worker: JobExecutorHarness) -> None:
+    worker.write_secret("token", "open-sesame")
+    assignment = make_call(worker, "fail_with_output", secrets={"TOKEN": "secret://token"})
+    encoded = (await worker.expect_failure(assignment)).exception
+    await worker.executor.clean_up(assignment.ref)
+    kwargs = {
+        "code": "dict(path['records'][0]['attributes'])['output'][0][1_999_998:]",
+        "path": {"$type": "result", "value": encoded["value"]},
+    }
+    assert await call(worker, "evaluate", kwargs, after=[assignment]) == "xx ***"
+    assert "open-sesame" not in repr(encoded)
+
+
+async def test_large_exception_is_stored_without_secrets(worker: JobExecutorHarness) -> None:
+    await check_large_exception(worker)
+
+
+async def test_large_exception_comes_back_from_a_remote_target(remote_worker: JobExecutorHarness) -> None:
+    await check_large_exception(remote_worker)
+
+
 @pytest.mark.slow
 async def test_large_values_and_written_files_reach_the_next_task(worker: JobExecutorHarness, project: Path) -> None:
     await check_values_and_files(worker, directory=str(project), workdir="private")
@@ -200,6 +225,7 @@ async def test_deleted_value_is_reported_with_its_task(worker: JobExecutorHarnes
 async def test_functions_run_under_slurm(slurm: SlurmServer, tmp_path: Path, project: Path) -> None:
     worker = JobExecutorHarness(tmp_path, target=make_batch_target(tmp_path / "site", slurm.env))
     await check_values_and_files(worker, directory=str(project))
+    await check_large_exception(worker)
 
 
 async def test_exception_ends_the_log_with_the_users_frames(worker: JobExecutorHarness) -> None:

@@ -224,3 +224,14 @@ async def test_pods_use_their_workload_identity_by_default(
         monkeypatch.setenv("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", str(rig.directory / INPUT.key))
         await asyncio.to_thread(stage_in, staging)
     assert (rig.job_dir / INPUT.path).read_bytes() == b"data"
+
+
+async def test_values_of_an_exception_are_uploaded(rig: Rig) -> None:
+    await rig.start_pod()
+    (directory := rig.job_dir.parent / "results/failure/.values/digest").mkdir(parents=True)
+    (directory / "value").write_text("large")
+    await rig.end_pod(succeeded=False, failed=True)
+    failed = await rig.host.keep_failed(REF, "lab", [])
+    (entry,) = (entry for entry in failed.values if entry.kind == "file")
+    assert entry.path == ".values/digest/value"
+    assert not await rig.host.get_store("lab").find_missing([entry.key])

@@ -14,7 +14,7 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.sdk.driver import DRIVER_TASK
-from warrener.sdk.encoding import VALUES_DIR, SerializationError, get_digest, iter_references
+from warrener.sdk.encoding import VALUE, VALUES_DIR, SerializationError, get_digest, iter_references
 from warrener.sdk.exceptions import build_exception
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
@@ -35,7 +35,13 @@ class RunReader(Protocol):
     async def get_output(self, run: str, task: str) -> Json: ...
     async def locate_file(self, run: str, path: str) -> Path | None: ...
     async def download_file(
-        self, run: str, path: str, destination: Path | str, *, inputs_of: str | None = None
+        self,
+        run: str,
+        path: str,
+        destination: Path | str,
+        *,
+        inputs_of: str | None = None,
+        exception_of: str | None = None,
     ) -> None: ...
 
 
@@ -65,13 +71,22 @@ async def read_call_result(client: RunReader, run: str, task: str) -> tuple[Any,
     detail = await client.get_task(run, task)
     if detail.state is TaskState.SUCCEEDED:
         return await _decode(client, run, detail.output), None
-    return None, build_exception(detail.model_dump(), "", "", is_trusted=client._connection.is_local)  # noqa: SLF001
+    value = await _decode_exception_value(client, run, detail)
+    return None, build_exception(detail.model_dump(), "", lambda _: value)
 
 
-async def _decode(client: RunReader, run: str, node: Json) -> Any:
+async def _decode_exception_value(client: RunReader, run: str, task: TaskDetailView) -> Any:
+    """Return the decoded `value` of a task's exception, or None if there is none, or if it is gone."""
+    node = task.exception.get(VALUE) if isinstance(task.exception, dict) else None
+    with suppress(SerializationError, ConflictError):
+        return await _decode(client, run, node, exception_of=task.name)
+    return None
+
+
+async def _decode(client: RunReader, run: str, node: Json, exception_of: str | None = None) -> Any:
     if not any(iter_references(node)):
         return _create_decoder(client, ValueStore(VALUES_DIR)).decode(node)
-    return await _decode_with_files(client, run, node)
+    return await _decode_with_files(client, run, node, exception_of)
 
 
 async def download_call_arguments(client: RunReader, run: str, call: str, node: Json, directory: Path) -> None:
@@ -84,7 +99,7 @@ async def download_call_arguments(client: RunReader, run: str, call: str, node: 
     store = ValueStore(directory)
     references = iter_all_references(node, partial(_open_value, store))
     while (reference := await run_blocking(lambda: next(references, None))) is not None:
-        await _download(client, run, get_digest(reference), directory, call)
+        await _download(client, run, get_digest(reference), directory, inputs_of=call)
         await run_blocking(partial(_verify, store, reference))
 
 
@@ -93,12 +108,12 @@ def _create_decoder(client: RunReader, store: ValueStore) -> Decoder:
     return Decoder(store, may_import=False, trusts_all=is_own)
 
 
-async def _decode_with_files(client: RunReader, run: str, node: Json) -> Any:
+async def _decode_with_files(client: RunReader, run: str, node: Json, exception_of: str | None) -> Any:
     run_blocking = client._connection.run_blocking  # noqa: SLF001 - this module is part of the client
     directory = Path(tempfile.mkdtemp(prefix="warrener-result-"))
     kept = set[str]()
     try:
-        local = await _locate_values(client, run, node)
+        local = None if exception_of else await _locate_values(client, run, node)
         store = ValueStore(directory, [local] if local else [])
         references = iter_all_references(node, partial(_open_value, store))
         while (reference := await run_blocking(lambda: next(references, None))) is not None:
@@ -106,7 +121,7 @@ async def _decode_with_files(client: RunReader, run: str, node: Json) -> Any:
                 store.locate(reference)
             except MissingValueError:
                 digest = get_digest(reference)
-                await _download(client, run, digest, directory)
+                await _download(client, run, digest, directory, exception_of=exception_of)
                 await run_blocking(partial(_verify, store, reference))
                 kept.update([digest] if reference.get("format") == "file" else ())
         return await run_blocking(partial(_create_decoder(client, store).decode, node))
@@ -134,9 +149,9 @@ def _remove_values(directory: Path, kept: set[str]) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
-async def _download(client: RunReader, run: str, digest: str, directory: Path, call: str | None = None) -> None:
+async def _download(client: RunReader, run: str, digest: str, directory: Path, **scope: str | None) -> None:
     try:
-        await client.download_file(run, f"{VALUES_DIR}/{digest}", directory / digest, inputs_of=call)
+        await client.download_file(run, f"{VALUES_DIR}/{digest}", directory / digest, **scope)
     except NotFoundError as error:
         raise MissingValueError(f"a stored value is gone; run the workflow again: {error}") from error
 

@@ -111,7 +111,13 @@ class RunFileApi(ClientApiBase):
         return local if view.path and is_readable else None
 
     async def download_file(
-        self, run: str, path: str, destination: Path | str, *, inputs_of: str | None = None
+        self,
+        run: str,
+        path: str,
+        destination: Path | str,
+        *,
+        inputs_of: str | None = None,
+        exception_of: str | None = None,
     ) -> None:
         """Copy a file, or a directory with everything in it, from the outputs of a run.
 
@@ -122,6 +128,7 @@ class RunFileApi(ClientApiBase):
             path: The path in the run directory.
             destination: The path of the copy. An existing file is replaced.
             inputs_of: The name of a Python workflow's call, to copy from the files that it was given instead.
+            exception_of: The name of a function that has failed, to copy from the values of its exception instead.
 
         Raises:
             NotFoundError: If the run has no such path, or if it is a symbolic link that leads to no file.
@@ -130,7 +137,8 @@ class RunFileApi(ClientApiBase):
         """
         destination = Path(destination)
         blocking = self._connection.run_blocking
-        first = page = await self._get_page(run, path, 0, inputs_of)
+        scope = {"inputs_of": inputs_of, "exception_of": exception_of}
+        first = page = await self._get_page(run, path, 0, **scope)
         await blocking(
             partial(os.makedirs, destination.parent if first.entries is None else destination, exist_ok=True)
         )
@@ -138,10 +146,10 @@ class RunFileApi(ClientApiBase):
             for name in (entry.name for entry in page.entries):
                 if name in ("", ".", "..") or "/" in name:
                     raise ConflictError(f"the worker has listed the invalid name {name!r} in {path}")
-                await self.download_file(run, posixpath.join(path, name), destination / name, inputs_of=inputs_of)
+                await self.download_file(run, posixpath.join(path, name), destination / name, **scope)
             if page.next is None:
                 return
-            page = await self._get_page(run, path, page.next, inputs_of)
+            page = await self._get_page(run, path, page.next, **scope)
         with (
             open_directory(os.path.realpath(destination.parent)) as directory,  # noqa: ASYNC240
             open_atomic_writer(directory, destination.name, mode=0o666) as file,
@@ -150,15 +158,15 @@ class RunFileApi(ClientApiBase):
                 return
             await blocking(partial(file.write, b64decode(page.content)))
             while page.next is not None:
-                page = await self._get_page(run, path, page.next, inputs_of)
+                page = await self._get_page(run, path, page.next, **scope)
                 if page.digest != first.digest:
                     raise ConflictError(f"{path} of run {run} has changed during the download; try again")
                 await blocking(partial(file.write, b64decode(page.content)))
 
-    async def _get_page(self, run: str, path: str, start: int, inputs_of: str | None = None) -> RunFilePageView:
+    async def _get_page(self, run: str, path: str, start: int, **scope: str | None) -> RunFilePageView:
         while True:  # The gateway waits for several seconds before it returns a pending page.
             page = await self._get(
-                RunFilePageView, build_path("runs", run, "file-pages"), path=path, start=start, inputs_of=inputs_of
+                RunFilePageView, build_path("runs", run, "file-pages"), path=path, start=start, **scope
             )
             if not page.is_pending:
                 return page

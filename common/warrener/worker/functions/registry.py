@@ -142,5 +142,6 @@ def _attach_exception(pickle_key: str) -> Iterator[None]:
         raise
     except Exception as error:
         failure = TaskFailedError(FailureCause.ERROR, format_exception(error))
-        failure.exception = encode_exception(error, format_traceback_for_log(str(failure)), pickle_key)
+        encoder = Encoder(ConstantStore(), pickle_key=pickle_key)
+        failure.exception = encode_exception(error, format_traceback_for_log(str(failure)), encoder, limit=UNLIMITED)
         raise failure from error

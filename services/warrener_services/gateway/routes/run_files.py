@@ -18,7 +18,7 @@ from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundErr
 from warrener.core.field_types import SanitizeForStorage
 from warrener.db.rows.runs import RunRow
 from warrener.files.manifest import is_inner_path
-from warrener.messages.files import Layer
+from warrener.messages.files import Layer, parse_task_files
 from warrener.messages.run_files import MAX_PATH_LENGTH, RunFileResponse
 from warrener.workflows.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
@@ -70,13 +70,22 @@ async def get_file_page(
         Query(max_length=MAX_PATH_LENGTH, description=f"{_PATH_DESCRIPTION} If it is empty, the top level is listed."),
     ],
     gateway: GatewayDep,
+    *,
     start: Annotated[int, Query(ge=0, le=2**50, description="Pass `next` from the previous page.")] = 0,
     inputs_of: Annotated[
         str | None, Query(max_length=200, description="Read the files that this call of a Python workflow was given.")
     ] = None,
+    exception_of: Annotated[
+        str | None, Query(max_length=200, description="Read the stored values of this failed function's exception.")
+    ] = None,
 ) -> RunFilePageView:
     """Return a part of one of the run's files, or some of the entries of a directory."""
-    reader = await (open_run(gateway, run) if inputs_of is None else _open_inputs(gateway, run, inputs_of))
+    if inputs_of is not None:
+        reader = await _open_inputs(gateway, run, inputs_of)
+    elif exception_of is not None:
+        reader = await _open_exception(gateway, run, exception_of)
+    else:
+        reader = await open_run(gateway, run)
     page = await reader.read(path, start, wait=False)
     return RunFilePageView(**page.model_dump(include={*RunFilePageView.model_fields}))
 
@@ -145,6 +154,12 @@ async def _open_inputs(gateway: GatewayContext, run: str, name: str) -> RunReade
     row, task = await gateway.read(lambda tx: find_task(tx, run, name))
     call = task.wait_state.call
     return RunReader(gateway, row, [Layer(task.n, call.manifest)] if call and call.manifest else [])
+
+
+async def _open_exception(gateway: GatewayContext, run: str, name: str) -> RunReader:
+    row, task = await gateway.read(lambda tx: find_task(tx, run, name))
+    manifest = parse_task_files(task.files).outputs if task.has_failed else ""
+    return RunReader(gateway, row, [Layer(task.n, manifest)] if manifest else [])
 
 
 async def open_run(gateway: GatewayContext, run: str) -> RunReader:

@@ -110,7 +110,8 @@ def _keep_exception(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
     """Remember the exception of a workflow function's call, in case this attempt is its last."""
     if row.policy.is_call and report.outcome is AttemptOutcome.FAILED:
         exception = _serialize_output(report.output) or ""
-        tick.attempts.exceptions[row.ref] = report.output if 0 < len(exception) <= MAX_OUTPUT_BYTES else None
+        is_valid = isinstance(report.output, dict) and 0 < len(exception) <= MAX_OUTPUT_BYTES
+        tick.attempts.exceptions[row.ref] = (report.output, report.files) if is_valid else (None, None)
 
 
 def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str) -> None:

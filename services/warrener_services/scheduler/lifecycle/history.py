@@ -62,7 +62,7 @@ def serialize_page(tick: Tick, driver: TaskRow) -> str:
     return f'{dump_json(fields)[:-1]},"entries":[{",".join(entries[:count])}]}}'
 
 
-def record_call_end(tick: Tick, row: TaskRow) -> TaskRow | None:
+def record_call_end(tick: Tick, row: TaskRow, exception: Json) -> TaskRow | None:
     """Add the end of a call to its run's history. Return the driver if that must now be started."""
     driver = load_task(tick, row.run, 0)
     if driver is None or not driver.policy.is_driver or driver.state in FINAL_TASK_STATES:
@@ -76,7 +76,7 @@ def record_call_end(tick: Tick, row: TaskRow) -> TaskRow | None:
         end |= {"is_reused": True, "is_cached": row.wait_state.cache_key is not None} if is_reused else {}
     else:
         end |= {"cause": row.cause, "message": row.message, "exit_code": row.exit_code}
-        end["exception"] = tick.attempts.exceptions.get(row.ref)
+        end |= {"exception": exception, "exception_manifest": parse_task_files(row.files).outputs}
     add_entry(tick, driver, end)
     return driver if resume_driver(tick, driver) else None
 

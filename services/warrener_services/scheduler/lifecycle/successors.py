@@ -45,6 +45,7 @@ from warrener_services.scheduler.lifecycle.file_requests import (
     check_helper_environment,
     check_upstream_files,
     send_input_queries,
+    set_files,
 )
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.history import commit_state, end_history, finish_wait, record_call_end
@@ -207,9 +208,12 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
     if row.state is TaskState.SKIPPED:
         resolve_earlier_alerts(tick, row)
     close_map(tick, row.ref)
-    if row.wait_state.call is not None and (driver := record_call_end(tick, row)) is not None:
+    exception, files = tick.attempts.exceptions.get(row.ref, (None, None))
+    if files is not None:
+        set_files(tick, row, files.text)
+    if row.wait_state.call is not None and (driver := record_call_end(tick, row, exception)) is not None:
         start_task(tick, driver)
-    if row.wait_state.call is None and (exception := tick.attempts.exceptions.get(row.ref)):
+    if row.wait_state.call is None and exception:
         tick.update_wait_state(row, exception=dump_json(exception))
     if row.policy.is_driver:
         end_history(tick, row)

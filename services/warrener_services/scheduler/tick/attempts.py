@@ -10,6 +10,7 @@ from warrener.db.base import Transaction
 from warrener.db.changes import AttemptChanges
 from warrener.db.rows.logs_and_messages import LogChunkRow
 from warrener.db.rows.tasks import AttemptUsageRow, EndedAttemptRow, PilotRow, ResourceSuggestionRow
+from warrener.messages.files import TaskFiles
 from warrener_services.scheduler.state.crashes import PoolInstance
 
 MAX_PILOTS = 1_000
@@ -22,8 +23,8 @@ class TickAttempts:
 
     retried: dict[TaskRef, EndedAttemptRow] = field(default_factory=dict)
     """The attempts that failed in this tick and will be retried."""
-    exceptions: dict[TaskRef, Json] = field(default_factory=dict)
-    """The exceptions with which the calls of workflow functions have failed in this tick."""
+    exceptions: dict[TaskRef, tuple[Json, TaskFiles | None]] = field(default_factory=dict)
+    """The exceptions with which functions have failed in this tick, each with the files of its stored values."""
     usage: dict[AttemptRef, AttemptUsageRow] = field(default_factory=dict)
     """The new resource usage and progress of attempts. Few attempts report any."""
     suggestions: set[ResourceSuggestionRow] = field(default_factory=set)
