@@ -15,7 +15,7 @@ from typing import Any
 from warrener.client.workflow_files import load_python_workflow
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.local.embedded import is_target_remote
-from warrener.local.results import load_run_result
+from warrener.local.results import load_run_exception, load_run_result
 from warrener.local.run_progress import ProgressPrinter, RunProgress
 from warrener.local.runner import run_to_end
 from warrener.local.ui_links import is_private_terminal
@@ -46,10 +46,11 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
             if finished.ui_hint and is_private_terminal(sys.stderr):
                 show(RunProgress(notices=[finished.ui_hint]))
             if not finished.summary.has_succeeded:
-                raise finished.summary.build_error()
+                raise finished.summary.build_error() from load_run_exception(finished.client, finished.id)
             return load_run_result(finished.client, finished.id)
     except (InvalidWorkflowError, TaskFailedError) as error:
-        raise error.with_traceback(None) from None  # The message says where the problem is in the user's code.
+        cause = error.__cause__ if isinstance(error, TaskFailedError) else None
+        raise error.with_traceback(None) from cause  # The message says where the problem is in the user's code.
 
 
 def run_in_process(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:

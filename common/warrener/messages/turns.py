@@ -85,6 +85,8 @@ class FunctionEnd(MessageModel):
     state: Json = None
     """The workflow's new state, if the function has used it."""
     error: _Text = ""
+    exception: Json = None
+    """The error in the form of `warrener.sdk.exceptions`."""
     failed_calls: list[Count] = Field(default=[], max_length=1_000)
     """The tasks from which the error comes."""
     cleanup: _CallName = ""

@@ -338,6 +338,11 @@ class CallValues:
         add_previews(node, value)
         return {"result": node, "values": encoded["values"]}
 
+    def encode_exception(self, encode: Callable[[ValueStore], Any]) -> dict[str, Any]:
+        """Return the `exception` of a workflow, which `encode` writes to a store, with its stored `values`."""
+        self._store.written = []
+        return {"exception": encode(self._store), "values": self._store.written}
+
     def encode_state(self, state: Mapping[str, Any]) -> Any:
         """Return the JSON form of a workflow's state, or raise `SerializationError` if it is too large."""
         node = Encoder(ConstantStore(), pickle_key=self.pickle_key).encode(state, UNLIMITED, name="the state")

@@ -225,7 +225,8 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
 
         Raises:
             InvalidWorkflowError: If the workflow or an argument is invalid.
-            TaskFailedError: If the run fails or is cancelled.
+            TaskFailedError: If the run fails or is cancelled. Its `__cause__` is the exception of the task or of the
+                workflow function, with the traceback as a note.
             UnavailableError: If the configured server cannot be reached.
         """
         result: R_co

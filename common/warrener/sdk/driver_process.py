@@ -22,6 +22,7 @@ import termios
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from types import FrameType
 from typing import Any, NoReturn
 
@@ -69,7 +70,7 @@ class DriverProcess:
             self._catalog = json.load(file)
         self._streams = (os.dup(1), os.dup(2))
         self._is_muted = False
-        values = CallValues(
+        self._values = values = CallValues(
             self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"]
         )
         self._run_id = request["task"].partition("/")[0]
@@ -94,8 +95,10 @@ class DriverProcess:
         PROCESS_RUNNER.append(self._driver)
         end, error = self._driver.run(workflow, bind_positional(workflow.function, code, kwargs), kwargs)
         if error is not None:
+            details = self._call.format_traceback(error)
             if not (isinstance(error, CancelledError) or end["failed_calls"]):  # A task's log has its own traceback.
-                sys.stderr.write(self._call.format_traceback(error))
+                sys.stderr.write(details)
+            end |= self._values.encode_exception(partial(self._call.encode_exception, error, details))
             end["error"] = f"{self._locate_error(error)}{self._call.describe_error(error)}"
         self._finish(end)
 

@@ -126,6 +126,35 @@ def test_deployed_graph_gives_the_same_result(client: Client) -> None:
     with pytest.raises(TaskFailedError, match="ValueError: chosen") as raised:
         examples.failing_branch.run()
     assert str(raised.value).count("Traceback (most recent call last)") == 1
+    assert repr(raised.value.__cause__) == "ValueError('chosen')"
+
+
+FAILING = """\
+import subprocess
+from warrener import task, workflow
+
+@task
+def tool():
+    subprocess.run("seq 500000; exit 3", shell=True, check=True, capture_output=True)
+
+@workflow
+def flow():
+    try:
+        tool()
+    except subprocess.CalledProcessError as error:
+        raise LookupError("no table") from error
+"""
+
+
+@pytest.mark.slow
+def test_failed_run_raises_with_the_exceptions_of_its_function_and_its_task(tmp_path: Path, client: Client) -> None:
+    (tmp_path / "failing.py").write_text(FAILING)
+    with pytest.raises(TaskFailedError) as raised:
+        client.submit(f"{tmp_path}/failing.py").result(timeout=100)
+    own: Any = raised.value.__cause__
+    assert (repr(own), own.__cause__.returncode, len(own.__cause__.stdout)) == ("LookupError('no table')", 3, 3_388_895)
+    assert 'File "failing.py", line 13, in flow' in own.__notes__[0]
+    assert 'File "failing.py", line 6, in tool' in own.__cause__.__notes__[0]
 
 
 @pytest.mark.slow

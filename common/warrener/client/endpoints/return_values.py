@@ -9,13 +9,13 @@ from functools import partial
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Protocol
 
-from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.errors import ConflictError, NotFoundError, UnavailableError
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import VALUE, VALUES_DIR, SerializationError, get_digest, iter_references
-from warrener.sdk.exceptions import build_exception
+from warrener.sdk.exceptions import build_exception, decode_exception
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import MissingValueError, ValueStore, hash_file, hash_tree, iter_all_references
 
@@ -73,6 +73,21 @@ async def read_call_result(client: RunReader, run: str, task: str) -> tuple[Any,
         return await _decode(client, run, detail.output), None
     value = await _decode_exception_value(client, run, detail)
     return None, build_exception(detail.model_dump(), "", lambda _: value)
+
+
+async def read_run_exception(client: RunReader, run: str) -> BaseException | None:
+    """Return the exception with which a run's workflow function has ended, or None if it has none.
+
+    The rules of `read_run_result` apply to its class and to each attribute. What may not be loaded is left out.
+    """
+    try:
+        task = await client.get_task(run, DRIVER_TASK)
+    except (NotFoundError, UnavailableError):  # The caller must learn of the run's failure in any case.
+        return None
+    if not isinstance(task.exception, dict):
+        return None
+    value = await _decode_exception_value(client, run, task)
+    return decode_exception(task.exception, "the workflow function", lambda _: value)
 
 
 async def _decode_exception_value(client: RunReader, run: str, task: TaskDetailView) -> Any:

@@ -713,7 +713,8 @@ class AsyncRun:
             timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
 
         Raises:
-            TaskFailedError: If the run failed or was cancelled.
+            TaskFailedError: If the run failed or was cancelled. For a Python workflow, its `__cause__` is the exception
+                of the task or of the workflow function.
             SerializationError: If a return value cannot be decoded, for example because its files are gone.
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
@@ -721,7 +722,9 @@ class AsyncRun:
         result = await self._wait_for_result(deadline_s, outputs=not self._is_python)
         has_succeeded = result is not None and result.state == RunState.SUCCEEDED
         if not has_succeeded and (failure := build_run_error(await self._get_final_status(deadline_s))):
-            raise failure
+            from warrener.client.endpoints.return_values import read_run_exception
+
+            raise failure from await read_run_exception(self._client, self.id)
         from warrener.client.workflow_files import has_driver
 
         if not (self._is_python or (self._is_found and has_driver(await self._load_definition()))):

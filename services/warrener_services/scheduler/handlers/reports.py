@@ -107,11 +107,8 @@ def apply_postponed_reports(tick: Tick) -> None:
 
 
 def _keep_exception(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
-    """Remember the exception of a workflow function's call, in case this attempt is its last."""
-    if row.policy.is_call and report.outcome is AttemptOutcome.FAILED:
-        exception = _serialize_output(report.output) or ""
-        is_valid = isinstance(report.output, dict) and 0 < len(exception) <= MAX_OUTPUT_BYTES
-        tick.attempts.exceptions[row.ref] = (report.output, report.files) if is_valid else (None, None)
+    if (row.policy.is_call or row.policy.is_driver) and report.outcome is AttemptOutcome.FAILED:
+        tick.attempts.keep_exception(row.ref, report.output, report.files)
 
 
 def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str) -> None:

@@ -127,6 +127,7 @@ def _finish(tick: Tick, run: RunRow, driver: TaskRow, end: FunctionEnd, report: 
             row.excused = None
             run.failed += tick.tasks.is_counted(row)
             tick.changes.alerts.extend((alert, tick.now) for alert in build_task_end_alerts(row, run))
+        tick.attempts.keep_exception(driver.ref, end.exception, report.files)
         _fail(tick, driver, end.error or "its result is too large")
         driver.excused = bool(failed) or None
     else:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.json_utils import Json
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.db.base import Transaction
 from warrener.db.changes import AttemptChanges
 from warrener.db.rows.logs_and_messages import LogChunkRow
@@ -42,6 +45,13 @@ class TickAttempts:
     _log_chunks: dict[tuple[TaskRef, int, str, int], LogChunkRow] = field(default_factory=dict)
     _known_pilots: dict[RunId, dict[tuple[str, ...], PilotRow]] = field(default_factory=dict)
     _changed_pilots: dict[tuple[str, ...], PilotRow] = field(default_factory=dict)
+
+    def keep_exception(self, ref: TaskRef, exception: Json, files: TaskFiles | None) -> None:
+        """Remember the encoded exception of a function, in case this attempt is its last."""
+        self.exceptions.pop(ref, None)
+        with suppress(ValueError):  # It has a number that JSON cannot represent.
+            if isinstance(exception, dict) and len(json.dumps(exception, allow_nan=False)) <= MAX_OUTPUT_BYTES:
+                self.exceptions[ref] = exception, files
 
     def save_pilot(self, tx: Transaction, pilot: PilotRow) -> None:
         """Save a pilot's report if it is the newest. Each of the pilot's tasks brings one, in any order."""
