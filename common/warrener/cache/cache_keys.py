@@ -80,6 +80,22 @@ class CacheKey(NamedTuple):
     parts: dict[str, str]
 
 
+class PickleScope(NamedTuple):
+    """The runs of a project that may load each other's pickles. See `warrener.sdk.pickling`.
+
+    Attributes:
+        owner: The owner of the runs.
+        pool: The worker pool of their workflow function. It is empty if they have none.
+    """
+
+    owner: str
+    pool: str
+
+    def restrict(self, key: CacheKey) -> CacheKey:
+        """Return a key for the same work that only these runs use."""
+        return key._replace(digest=_compute_digest([key.digest, self.owner, self.pool]))
+
+
 def render_cached_spec(unresolved_spec: Mapping[str, Any], results: TaskResults) -> dict[str, Json]:
     """Render the spec of a cached task without its `defer` token, which must not affect the key.
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from warrener.cache.cache_keys import describe_key_change
+from warrener.cache.cache_keys import CacheKey, PickleScope, describe_key_change
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_states import NO_RESULT_REASON
@@ -22,6 +22,7 @@ from warrener.events.wait_conditions import (
     with_progress,
 )
 from warrener.messages.files import parse_task_files
+from warrener.sdk.encoding import is_pickled_output
 
 _MIN_RETENTION = timedelta(hours=1)
 """The minimum time a result is kept, so that the tasks already waiting for it get it however short its `ttl` is."""
@@ -29,6 +30,20 @@ _MIN_RETENTION = timedelta(hours=1)
 
 FORCED_REASON = "it is forced to run"
 CHANGED_OUTPUTS_REASON = "its outputs in the workflow's directory were changed or deleted"
+
+
+def select_entry(
+    tx: Transaction, key: CacheKey, entry: ResultCacheEntryRow | None, scope: PickleScope
+) -> tuple[CacheKey, ResultCacheEntryRow | None]:
+    """Return the key and the entry that a task uses, given those that it shares with other runs.
+
+    If the shared result contains a pickle that the task's run must not load, the task gets a key of its own. It thus
+    computes the result once for its scope, and leaves the shared entry alone.
+    """
+    if entry is None or (entry.owner, entry.pool) == scope or not is_pickled_output(entry.output):
+        return key, entry
+    own = scope.restrict(key)
+    return own, tx.events.results.get_one(own.digest)
 
 
 def find_miss_reason(

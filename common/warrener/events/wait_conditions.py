@@ -230,6 +230,7 @@ class CacheCondition(BaseWaitCondition):
         force: Whether the task must compute the result even if it is cached.
         queue_digest: A value that is equal for tasks that need the same workers and limits.
         project_outputs: See `InputDigests`.
+        owner: See `PickleScope`, which also describes `pool`.
         counted: How an earlier wait of the task for this key was counted in the statistics.
         handovers: The number of times that the task has given up leadership.
     """
@@ -244,6 +245,8 @@ class CacheCondition(BaseWaitCondition):
     task: str
     queue_digest: str
     project_outputs: str | None = None
+    owner: str = ""
+    pool: str = ""
     counted: CacheOutcome | None = None
     handovers: int = 0
     progress: CacheWaitState = field(default_factory=CacheWaitState)

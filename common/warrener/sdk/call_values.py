@@ -23,6 +23,7 @@ from warrener.sdk.encoding import (
     SerializationError,
     get_digest,
     get_tag,
+    has_pickle,
     iter_references,
     strip_previews,
     to_readable,
@@ -344,8 +345,13 @@ class CallValues:
         return {"exception": encode(self._store), "values": self._store.written}
 
     def encode_state(self, state: Mapping[str, Any]) -> Any:
-        """Return the JSON form of a workflow's state, or raise `SerializationError` if it is too large."""
-        node = Encoder(ConstantStore(), pickle_key=self.pickle_key).encode(state, UNLIMITED, name="the state")
+        """Return the JSON form of a workflow's state, or raise `SerializationError` if it is too large or pickled."""
+        node = Encoder(ConstantStore()).encode(state, UNLIMITED, name="the state")
+        if has_pickle(node):
+            raise SerializationError(
+                "the state has an object that would be pickled, so the runs of other users could not load it; "
+                "keep plain data or a path in it instead"
+            )
         if (size_bytes := len(json.dumps(node))) > MAX_STATE_BYTES:
             raise SerializationError(
                 f"the state has {size_bytes:,} bytes (limit: {MAX_STATE_BYTES:,}); keep a path in it instead"

@@ -38,6 +38,8 @@ FAILURE_DIR = "failure"
 SECRET_MASK = "***"  # noqa: S105
 MIN_SECRET_PART_CHARS = 8
 """The minimum length of a part of a secret that is redacted. Shorter parts would also match harmless text."""
+PICKLE_MARK = 'pickle"'
+"""Occurs in the JSON text of every value that contains a pickle."""
 
 _MAX_READABLE_HEX_DIGITS = 3_000
 """Python refuses to format integers with more than 4,300 decimal digits."""
@@ -93,6 +95,26 @@ def iter_shared_files(node: Any) -> Iterator[tuple[str, str]]:
 def hides_shared_files(node: Any) -> bool:
     """Return whether an encoded result has such files inside a stored value, where only a job can see them."""
     return any(reference.get("has_shared") for reference in iter_references(node))
+
+
+def has_pickle(node: Any) -> bool:
+    """Return whether an encoded value contains a pickle, also inside one of its stored values."""
+    pending = [node]
+    while pending:
+        item = pending.pop()
+        tag = get_tag(item)
+        if tag == "pickle" or (tag == "stored" and (item.get("format") == "pickle" or item.get("has_pickle"))):
+            return True
+        if isinstance(item, list):
+            pending.extend(item)
+        elif isinstance(item, dict) and tag != "data":
+            pending.extend(item.values())
+    return False
+
+
+def is_pickled_output(text: str | None) -> bool:
+    """Return whether a task's stored output contains a pickle."""
+    return text is not None and PICKLE_MARK in text and has_pickle(json.loads(text))
 
 
 def strip_previews(node: Any) -> Any:

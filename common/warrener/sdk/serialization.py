@@ -26,7 +26,17 @@ from typing import IO, Any
 
 from warrener.sdk import arrays, pickling
 from warrener.sdk.conversion import convert, find_object, get_class_name
-from warrener.sdk.encoding import TAG, VALUE, SerializationError, get_digest, get_tag, iter_references, to_plain
+from warrener.sdk.encoding import (
+    PICKLE_MARK,
+    TAG,
+    VALUE,
+    SerializationError,
+    get_digest,
+    get_tag,
+    has_pickle,
+    iter_references,
+    to_plain,
+)
 from warrener.sdk.storage import CHUNK_BYTES, ConstantStore, ValueStore, Writer, build_reference, hash_tree
 
 INLINE_BYTES = 32 * 1024
@@ -194,19 +204,21 @@ class Encoder:
         length = 0
         is_nested = False
         has_shared = False
+        is_pickled = False
 
         def write(file: IO[bytes]) -> None:
-            nonlocal length, is_nested, has_shared
+            nonlocal length, is_nested, has_shared, is_pickled
             for node in itertools.chain(nodes, (node for node, _ in encoded)):
                 line = _dump(node)
                 length = length + 1
                 is_nested = is_nested or '"stored"' in line
                 has_shared = has_shared or _SHARED_KEY_END in line
+                is_pickled = is_pickled or (PICKLE_MARK in line and has_pickle(node))
                 file.write(line.encode() + b"\n")
 
         digest = self._store.write(write)
         return build_reference(
-            digest, "lines", length=length, nested=is_nested, has_shared=has_shared
+            digest, "lines", length=length, nested=is_nested, has_shared=has_shared, has_pickle=is_pickled
         ), _REFERENCE_BYTES
 
     def _encode_dict(self, value: dict[Any, Any], limit: int) -> Sized:
@@ -249,6 +261,7 @@ class Encoder:
         is_list = isinstance(node, list)
         text = "".join(f"{_dump(item)}\n" for item in node) if is_list else _dump(node)
         details = {"length": is_list and len(node), "nested": nested, "has_shared": _SHARED_KEY_END in text}
+        details["has_pickle"] = PICKLE_MARK in text and has_pickle(node)
         return self._write("lines" if is_list else "json", lambda file: file.write(text.encode()), **details)
 
     def _write(self, value_format: str, writer: Writer, **details: Any) -> Sized:

@@ -10,6 +10,8 @@ a file or directory that a task wrote.
 
 `"nested": true` means that the content has references of its own, and `"has_shared": true` that some of them
 are files in the project.
+
+`"has_pickle": true` means that there is a pickle in the content, or in a value to which that refers.
 """
 
 from __future__ import annotations

@@ -25,12 +25,13 @@ from pydantic import ValidationError
 from warrener.api.runs import DryRunAction, DryRunTaskView
 from warrener.cache.cache_keys import (
     CacheKey,
+    PickleScope,
     compute_cache_key,
     compute_task_id,
     needs_input_digests,
     render_cached_spec,
 )
-from warrener.cache.result_cache import FORCED_REASON, find_miss_reason
+from warrener.cache.result_cache import FORCED_REASON, find_miss_reason, select_entry
 from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
@@ -711,6 +712,8 @@ class _RunPredictor:
     ) -> _Prediction:
         name = lookup.prediction.name
         cache = lookup.spec["data"]["cache"]
+        if entry is not None:  # The pool of a run is not known before it starts.
+            key, entry = select_entry(tx, key, entry, PickleScope(self._run.owner or "", entry.pool or ""))
         if entry is not None and entry.output is None:
             leader = tx.tasks.load([TaskRef(entry.run, entry.n)]).get(TaskRef(entry.run, entry.n))
             if leader is not None and leader.state not in FINAL_TASK_STATES:

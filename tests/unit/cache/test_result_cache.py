@@ -41,6 +41,31 @@ def test_only_leader_runs(events_harness: EventsHarness) -> None:
     assert counts(events_harness) == (1, 1, 2)
 
 
+def submit_as(events_harness: EventsHarness, owner: str) -> RunId:
+    return events_harness.start_run({"a": call(cache=True)}, owner=owner)
+
+
+def test_each_owner_computes_a_pickled_result_once(events_harness: EventsHarness) -> None:
+    anna = submit_as(events_harness, "anna")
+    ben = submit_as(events_harness, "ben")
+    ben_again = submit_as(events_harness, "ben")
+    events_harness.finish_attempts(output=[{"$type": "pickle", "value": "AAAA"}])
+    assert [dispatch.run for dispatch in events_harness.list_in_flight()] == [ben]
+    events_harness.finish_attempts(output=[{"$type": "pickle", "value": "BBBB"}])
+    later = [ben_again, submit_as(events_harness, "anna"), submit_as(events_harness, "ben")]
+    assert [events_harness.get_task(run).message for run in later] == [
+        f"cache hit, computed by {ben}/a",
+        f"cache hit, computed by {anna}/a",
+        f"cache hit, computed by {ben}/a",
+    ]
+
+
+def test_owners_share_a_result_without_a_pickle(events_harness: EventsHarness) -> None:
+    anna = submit_as(events_harness, "anna")
+    events_harness.finish_attempts(output={"format": "pickle"})
+    assert events_harness.get_task(submit_as(events_harness, "ben")).message == f"cache hit, computed by {anna}/a"
+
+
 @pytest.mark.parametrize("how", ["failed", "cancelled", "invalidated"])
 def test_follower_takes_over_when_leader_produces_no_result(events_harness: EventsHarness, how: str) -> None:
     leader, *followers = (submit_cached(events_harness) for _ in range(3))

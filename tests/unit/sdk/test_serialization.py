@@ -15,6 +15,7 @@ from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple
+from unittest.mock import Mock
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -24,8 +25,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from tests.support.sampling import case_count
+from warrener.sdk.call_values import CallValues
 from warrener.sdk.conversion import convert, describe_type
-from warrener.sdk.encoding import SerializationError, get_digest, to_plain, to_readable, wrap_templates
+from warrener.sdk.encoding import SerializationError, get_digest, has_pickle, to_plain, to_readable, wrap_templates
 from warrener.sdk.serialization import INLINE_BYTES, Decoder, Encoder, to_plain_json
 from warrener.sdk.storage import ConstantStore, ValueStore, iter_all_references
 from warrener.worker.results import build_success
@@ -223,6 +225,22 @@ def test_pickle_of_another_origin_needs_an_opt_in(store: ValueStore, monkeypatch
         Decoder(store, pickle_key=key, trusted_dir=f"{store.directory}/code").decode(node)
     monkeypatch.setenv("WARRENER_ALLOW_PICKLE", "1")
     assert Decoder(store, pickle_key=key).decode(node) == {"nested": [Fraction(1, 3)] * 3}
+
+
+@pytest.mark.parametrize("limit", [10, 1_000, INLINE_BYTES])
+@pytest.mark.parametrize("size", [1, 300])
+def test_pickle_is_found_without_reading_the_stored_values(store: ValueStore, limit: int, size: int) -> None:
+    def build(item: Any) -> Any:
+        return {"models": [[{"format": "pickle"}] * size + [{"model": item}]]}
+
+    assert has_pickle(Encoder(store).encode(build(Fraction(1, 3)), limit))
+    assert not has_pickle(Encoder(store).encode(build("pickle"), limit))
+
+
+def test_workflow_state_rejects_a_pickle(tmp_path: Path) -> None:
+    values = CallValues(Mock(), str(tmp_path), str(tmp_path), "key")
+    with pytest.raises(SerializationError, match="the runs of other users could not load it"):
+        values.encode_state({"model": Fraction(1, 3)})
 
 
 def test_unsupported_value_is_reported_with_its_place(store: ValueStore) -> None:

@@ -296,6 +296,9 @@ class ResultCacheEntryRow(NamedTuple):
     """The run that last computed or used the result."""
     files: str | None = None
     """The `TaskFiles` of the result, as JSON."""
+    owner: str | None = None
+    pool: str | None = None
+    """The `PickleScope` of the run that computes the result. Version 0.2 did not record it."""
 
 
 class ResultCacheStatsRow(NamedTuple):

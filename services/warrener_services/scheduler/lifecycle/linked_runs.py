@@ -43,7 +43,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
-from warrener.sdk.encoding import hides_shared_files
+from warrener.sdk.encoding import hides_shared_files, is_pickled_output
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
@@ -57,7 +57,7 @@ from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
 from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
-from warrener_services.scheduler.lifecycle.waits import get_result_ticket
+from warrener_services.scheduler.lifecycle.waits import get_pickle_scope, get_result_ticket
 from warrener_services.scheduler.state.runs import EarlierRun
 from warrener_services.scheduler.tick.alerts import build_rerun_alert
 from warrener_services.scheduler.tick.tasks import DependencyResult
@@ -323,6 +323,8 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         return True
     is_checked = tick.runs.read(row.run).rerun_mode != RerunMode.ONLY
     reason = _find_difference(tick, row, earlier) if is_checked else ""
+    if is_pickled_output(earlier.output) and get_pickle_scope(tick, row.run) != get_pickle_scope(tick, earlier.run):
+        reason = "its result is a pickle from another worker pool"  # A linked run keeps the owner.
     if not reason and earlier.files and not pin_like_run(tick, row, tick.runs.read(earlier.run)):
         reason = f"the files of run {earlier.run} are at another site"
     if reason:

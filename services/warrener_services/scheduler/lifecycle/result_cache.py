@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from warrener.cache.cache_keys import CacheKey
-from warrener.cache.result_cache import ResultUse, find_stale_reason
+from warrener.cache.result_cache import ResultUse, find_stale_reason, select_entry
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import DeferredWaitType
@@ -23,7 +23,7 @@ from warrener.scheduling.wait_state import CacheHit
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
-from warrener_services.scheduler.lifecycle.waits import compute_task_key, is_forced, start_wait
+from warrener_services.scheduler.lifecycle.waits import compute_task_key, get_pickle_scope, is_forced, start_wait
 from warrener_services.scheduler.tick.tasks import CacheLookup
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -79,6 +79,8 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
     if key is None:
         request_input_digests(tick, row, body, is_fast=cache["inputs"] == "fast")
         return False
+    scope = get_pickle_scope(tick, row.run)
+    key, entry = select_entry(tick.tx, key, entry, scope)
     force = is_forced(tick, row) or "is_forced" in unresolved_spec
     ttl = cache["ttl"] * SECOND if "ttl" in cache else None
     asked_at = state.first_lookup_at or tick.now
@@ -105,6 +107,8 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
         task=row.name,
         queue_digest=_compute_queue_digest(tick, row, body),
         project_outputs=state.project_outputs,
+        owner=scope.owner,
+        pool=scope.pool,
     )
     if state.released_ticket is not None:
         condition.counted = "waited"

@@ -11,12 +11,13 @@ from typing import Any
 
 from warrener.cache.cache_keys import (
     CacheKey,
+    PickleScope,
     compute_cache_key,
     needs_input_digests,
     render_cached_spec,
 )
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import TaskRef, new_token
+from warrener.core.ids import RunId, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.events import EventProcessorInboxType
@@ -29,6 +30,7 @@ from warrener.workflows.planning.unresolved_spec import (
     build_context,
 )
 from warrener_services.scheduler.events.data_templates import describe_conditions, render_conditions
+from warrener_services.scheduler.lifecycle.helper_tasks import load_task
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -179,4 +181,13 @@ def is_cache_key_unchanged(tick: Tick, row: TaskRow, unresolved_spec: Mapping[st
         _, key = compute_task_key(tick, row, unresolved_spec)
     except TaskFailedError:
         return False
-    return key is not None and key.digest == row.wait_state.cache_key
+    if key is None:
+        return False
+    return row.wait_state.cache_key in (key.digest, get_pickle_scope(tick, row.run).restrict(key).digest)
+
+
+def get_pickle_scope(tick: Tick, run: RunId) -> PickleScope:
+    """Return which pickles a run may load."""
+    first = load_task(tick, run, 0)
+    pool = first.pool if first is not None and first.policy.is_driver else ""
+    return PickleScope(tick.runs.read(run).owner or "", pool)

@@ -321,3 +321,21 @@ def test_backfill_reads_the_state_without_waiting_and_never_writes_it(harness: E
     backfill.take_turn(end={"state": {"n": 2}})
     assert backfill.state == "succeeded"
     assert harness.transact(lambda tx: tx.drivers.get_state("default", "w")).value == '{"n":1}'
+
+
+@pytest.mark.parametrize(("pool", "state"), [("default", "succeeded"), ("lab", "dispatched")])
+@pytest.mark.parametrize("is_rerun", [False, True])
+def test_pickle_is_reused_only_by_a_workflow_function_in_the_same_pool(
+    run: PythonRun, pool: str, state: str, *, is_rerun: bool
+) -> None:
+    harness = run.harness
+    fit = new_call("fit", call(cache=not is_rerun), may_reuse=True)
+    run.take_turn(fit)
+    run.finish_call("fit", output={"$type": "pickle", "value": "AAAA"})
+    harness.deliver(run.worker.report(run.claim_turn(), AttemptOutcome.FAILED, cause=FailureCause.REJECTED))
+    harness.advance_and_settle()
+    later = PythonRun(harness, harness.rerun(run.id) if is_rerun else None)
+    grant = later.claim_turn()
+    harness.engine.state.attempts.in_flight[later.in_flight["workflow"].task].named_pool = pool
+    later.report(grant, {"position": later.page.start + len(later.page.entries), "calls": [fit], "wake_at": 1})
+    assert later.states["fit"] == state

@@ -163,6 +163,8 @@ ALTER TABLE tasks DROP COLUMN child_run;
 DROP INDEX results_root;
 ALTER TABLE results DROP COLUMN root;
 CREATE INDEX results_run ON results (run);
+ALTER TABLE results ADD COLUMN owner TEXT;
+ALTER TABLE results ADD COLUMN pool TEXT;
 ALTER TABLE waits DROP COLUMN root;
 UPDATE inbox_items SET body = regexp_replace(body, '"root":"\w+",', '') WHERE type = 'wait';
 

@@ -73,6 +73,8 @@ def check_cache(check_context: WaitCheckContext, wait: TaskWaitRow, condition: C
         journal.now,
         task_id=condition.task_id,
         parts=dump_json(condition.parts),
+        owner=condition.owner,
+        pool=condition.pool,
     )
     journal.rows.results.put(result)
     check_context.cache[CACHE_TOPIC, key] = result
