@@ -43,7 +43,17 @@ if TYPE_CHECKING:
     )
     from warrener.sdk.decorators import shell, task, workflow
     from warrener.sdk.executor import Executor
-    from warrener.sdk.futures import CancelledError, Future, approve, as_completed, current_run, now, sleep, wait_for
+    from warrener.sdk.futures import (
+        CancelledError,
+        Future,
+        approve,
+        as_completed,
+        current_run,
+        now,
+        sleep,
+        wait,
+        wait_for,
+    )
     from warrener.sdk.options import Dataset, File
     from warrener.sdk.progress import last_progress, progress
 
@@ -80,6 +90,7 @@ __all__ = [
     "shell",
     "sleep",
     "task",
+    "wait",
     "wait_for",
     "workflow",
 ]  # fmt: skip
@@ -91,7 +102,7 @@ _EXPORT_MODULES = {
     "RunRequest": "warrener.api.runs",
     **dict.fromkeys(("shell", "task", "workflow"), "warrener.sdk.decorators"),
     **dict.fromkeys(
-        ("CancelledError", "Future", "approve", "as_completed", "current_run", "now", "sleep", "wait_for"),
+        ("CancelledError", "Future", "approve", "as_completed", "current_run", "now", "sleep", "wait", "wait_for"),
         "warrener.sdk.futures",
     ),
     **dict.fromkeys(("Dataset", "File"), "warrener.sdk.options"),

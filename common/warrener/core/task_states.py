@@ -70,7 +70,7 @@ class TaskFlag(IntFlag):
     FORCED = 128  # A user has selected the task in a rerun, so it takes no earlier or cached result.
     TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted.
     HELPER = 2048  # The task only works on the files or the environment of its parent, or of a batch of tasks.
-    UNCOUNTED = 4096  # The task executes a workflow function, or only gives it the time or its state.
+    UNCOUNTED = 4096  # The task executes a workflow function, or only gives it the time, a timer or its state.
     OVERRIDDEN = 8192  # A user has skipped the task, or has marked it as succeeded.
     NOT_REPEATED = 16384  # The task has failed without running, because its linked run does not repeat it.
 

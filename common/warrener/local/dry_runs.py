@@ -59,6 +59,7 @@ class _SimulatedRun(Driver):
         self._names = list[str]()
         self._unknown = set[str]()
         self._size_bytes = 0
+        self._timers: list[str] = []
 
     def end_turn(self, turn: dict[str, Any]) -> None:
         try:
@@ -76,7 +77,11 @@ class _SimulatedRun(Driver):
                 self.abort("it makes more calls than a dry run can cover")
             recorded.append([new["name"], new["signature"], new["summary"], len(self._names)])
             self._names.append(new["name"])
-            outputs[new["name"]] = self._add_task(new)
+            if new.get("is_hidden"):
+                self._timers.append(new["name"])
+            else:
+                outputs[new["name"]] = self._add_task(new)
+        outputs |= dict.fromkeys(self._take_timers(is_idle=not outputs))
         cached = [new["name"] for new in turn["calls"] if "function" in new.get("task", ()) and new["task"]["cache"]]
         for task in self._server.predict(self.calls).tasks if cached else ():
             if task.action == "cached" and task.name in cached:
@@ -89,6 +94,14 @@ class _SimulatedRun(Driver):
             for name, output in outputs.items()
         ]
         self.receive([{"calls": recorded}, *ends], -1)
+
+    def _take_timers(self, *, is_idle: bool) -> list[str]:
+        """Return the timers that end now. Calls take no time, so one expires only if nothing else can happen."""
+        names = [name for name in self._timers if self._calls[name].is_cancelled]
+        if is_idle and not names:
+            names = self._timers[:1]
+        self._timers = [name for name in self._timers if name not in names]
+        return names
 
     def _add_task(self, new: dict[str, Any]) -> Json:
         """Record a new call, and return its output if it is a wait whose outcome is certain."""

@@ -59,7 +59,7 @@ class CallEnd(MessageModel):
 
 
 class NewCall(MessageModel):
-    """A call that can start. It has neither `task` nor `problem` if the function has already cancelled it."""
+    """A call that can start. It has neither `task` nor `problem` if it is a poll or has already been cancelled."""
 
     name: _CallName = Field(min_length=1)
     signature: str = Field(pattern=r"^[0-9a-f-]{1,64}$")
@@ -72,6 +72,8 @@ class NewCall(MessageModel):
     """The tasks that it follows. They have ended, so the edges only serve to draw the graph."""
     after: list[_CallName] = Field(default=[], max_length=1_000)
     """Those on whose side effects it depends; see `default_cache.py`."""
+    is_hidden: bool = False
+    """Whether it is only a timer, such as that of a timeout."""
     may_reuse: bool = False
     """Whether it may take its result from the run that this one continues."""
     manifest: str = Field(default="", pattern=r"^([0-9a-f]{64})?$")

@@ -18,14 +18,17 @@ class _FinishedFuture(Future[Any]):
         self.error = error
         self.is_retrieved = False
 
-    def result(self) -> Any:
+    def result(self, timeout: object = None) -> Any:  # noqa: ARG002
         if (error := self.exception()) is not None:
             raise error
         return self._value
 
-    def exception(self) -> BaseException | None:
+    def exception(self, timeout: object = None) -> BaseException | None:  # noqa: ARG002
         self.is_retrieved = True
         return self.error
+
+    def done(self) -> bool:
+        return True
 
     def cancel(self) -> None:
         self.is_retrieved = True
@@ -74,8 +77,11 @@ class DirectRunner:
             future.exception()
         return [future.result() for future in futures]
 
-    def as_completed(self, futures: Sequence[Future[R]]) -> Iterator[Future[R]]:
+    def as_completed(self, futures: Sequence[Future[R]], timeout: object) -> Iterator[Future[R]]:  # noqa: ARG002
         return iter(futures)
+
+    def wait_for_futures(self, futures: Sequence[Future[R]], timeout: object, return_when: str) -> set[Future[R]]:  # noqa: ARG002
+        return {*futures}
 
     def get_run(self) -> CurrentRun:
         return CurrentRun("", lambda: self._state)

@@ -9,6 +9,9 @@ is therefore determined by the sequence of entries, and not by the turns in whic
 whole history, executes the function from its start, and reaches the same state without starting any call again. If it
 makes other calls than the history has, the run fails. The clock, waits and the state between runs are calls too.
 
+A timeout is a *hidden* call, which sleeps and is cancelled when it is no longer needed. Asking whether a call has ended
+is a hidden call without a task, whose end merely marks how far the history had come. Reruns ignore both.
+
 The scheduler gets only calls that can start. One with a future among its arguments is held here until that has a value.
 A workflow that is submitted or mapped is a *coroutine*: a thread that runs only while all others are blocked, in an
 order that also follows from the history.
@@ -26,12 +29,13 @@ import re
 import stat
 import sys
 import threading
+import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from copy import deepcopy
-from datetime import datetime, timezone
+from datetime import datetime, timedelta, timezone
 from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
@@ -65,6 +69,10 @@ _MAX_TURN_BYTES = 100 * 1024
 _MAX_EDGES = 1_000
 _MAX_COROUTINES = 500
 """How many items of a map over a workflow are active at once. Each has a thread."""
+_MIN_POLL_INTERVAL_S = 0.05
+"""Keeps a loop that does nothing but poll from flooding the history."""
+_MAX_TIMER_S = 3650 * 86_400
+"""The longest delay that a task can have."""
 _MAX_NAME_LENGTH = 120
 _INVALID_NAME_PATTERN = re.compile(r"[^A-Za-z0-9._-]+")
 _MAX_OUTPUT_KEY_LENGTH = 70
@@ -125,6 +133,8 @@ class _Coroutine:
         self.last: Call | None = parent.last if parent else None
         """The task for which it has waited last."""
         self.outstanding: dict[Call, None] = {}
+        self.polled: set[Call] | None = None
+        """The calls that it has found unfinished since its latest poll, unless it has waited since."""
         self.failures = list[Call]()
         self.awaited_files = list[Call]()
         self.thread: threading.Thread | None = None
@@ -174,6 +184,8 @@ class Call:
         self.failed_with: Sequence[Call] = ()
         self.on_end: list[Callable[[], None]] = []
         self.seen_by: set[_Coroutine] = set()
+        self.counted_by: set[_Coroutine] = set()
+        self.is_hidden = False
         self.n: int | None = None
         self.is_started = self.is_cancelled = self.is_retrieved = False
 
@@ -201,8 +213,11 @@ class _CallFuture(Future[Any]):
     def __repr__(self) -> str:
         return f"<future of {self.call.name}>"
 
-    def result(self) -> Any:
-        if (error := self.exception()) is not None:
+    def __hash__(self) -> int:
+        return self.call.number  # A replay must iterate over a set of futures in the same order.
+
+    def result(self, timeout: Any = None) -> Any:
+        if (error := self.exception(timeout)) is not None:
             raise error
         if not self._values:
             self._values = [self._driver.get_value(self.call)]
@@ -211,7 +226,12 @@ class _CallFuture(Future[Any]):
                     self._values = deepcopy(self._values)
         return self._values[0]
 
-    def exception(self) -> BaseException | None:
+    def done(self) -> bool:
+        return self._driver.poll(self.call)
+
+    def exception(self, timeout: Any = None) -> BaseException | None:
+        if timeout is not None and not self._driver.wait_for_futures([self], timeout, "ALL_COMPLETED"):
+            raise TimeoutError(f"{self.call.name} has not ended within the timeout")
         self._driver.wait([self.call])
         self.call.is_retrieved = True
         return self._driver.get_error(self.call)
@@ -252,6 +272,7 @@ class Driver:
         self._to_cancel = dict[Call, None]()
         self._ended = deque[Call]()
         self._held = 0
+        self._polled_at_s = 0.0
         self._name_counts = {DRIVER_TASK: 1}
         self._signature_counts = Counter[str]()
         self._item_counts = Counter[tuple[str, str]]()
@@ -378,18 +399,106 @@ class Driver:
             call.failed_with = failed
         return [future.result() for future in futures]
 
-    def as_completed(self, futures: Sequence[Future[R]]) -> Iterator[Future[R]]:
+    def as_completed(self, futures: Sequence[Future[R]], timeout: Any) -> Iterator[Future[R]]:
         me = self._get_coroutine()
+        self._count(me, [future.call for future in futures], is_early=True)
         ended = deque(sorted((one for one in futures if one.call.end), key=lambda one: one.call.end["order"]))
-        for future in (one for one in futures if not one.call.end):
-            future.call.on_end += [partial(ended.append, future), partial(self._wake, me)]
-        me.awaited += sum(_fingerprint(future.call) for future in futures)
-        for _ in futures:
-            self._block(me, lambda: bool(ended))
-            awaited = me.awaited
+        pending = {future for future in futures if not future.call.end}
+        timer = self._start_timeout(timeout) if pending else None
+
+        def on_end(future: Future[R]) -> None:
+            pending.remove(future)
+            if timer is None or timer.end is None:
+                ended.append(future)
+            if timer is not None and not pending:
+                self.cancel(timer)
+            self._wake(me)
+
+        for future in pending:
+            future.call.on_end.append(partial(on_end, future))
+        for count in range(len(futures), 0, -1):
+            self._block_until(me, [], timer, lambda: bool(ended))
+            if not ended:
+                raise TimeoutError(f"{count} of {len(futures)} calls have not ended within the timeout")
             self.wait([ended[0].call])
-            me.awaited = awaited  # The order differs between runs, and must not keep later calls from being reused.
             yield ended.popleft()
+
+    def wait_for_futures(self, futures: Sequence[Future[R]], timeout: Any, return_when: str) -> set[Future[R]]:
+        me = self._get_coroutine()
+        calls = [future.call for future in futures]
+        self._count(me, calls, is_early=True)
+        pending = deque(calls)
+
+        def is_done() -> bool:
+            while pending and pending[0].end is not None:
+                pending.popleft()
+            if not pending or return_when == "ALL_COMPLETED":
+                return not pending
+            if return_when == "FIRST_COMPLETED":
+                return any(map(_has_ended, calls))
+            return any(call.end and call.end["state"] not in ("succeeded", "cancelled") for call in calls)
+
+        if not is_done():
+            timer = self._start_timeout(timeout)
+            self._block_until(me, calls, timer, is_done)
+            if timer is not None:
+                self.cancel(timer)
+        done = [future for future in futures if future.call.end]
+        self.wait([future.call for future in done])
+        return {*done}
+
+    def poll(self, call: Call) -> bool:
+        """Return whether a call has ended. A loop over many calls asks the scheduler only once in each pass."""
+        me = self._get_coroutine()
+        self._count(me, [call], is_early=True)
+        if call.end is None and (me.polled is None or call in me.polled):
+            self._block_on(me, [self.start_poll()])
+            me.polled = set()
+        if call.end is not None:
+            self.wait([call])
+        elif me.polled is not None:
+            me.polled.add(call)
+        return call.end is not None
+
+    def start_poll(self) -> Call:
+        """Start a hidden call that ends as soon as the scheduler has sent everything that has happened before it."""
+        if not self.is_replaying:
+            time.sleep(max(0.0, self._polled_at_s + _MIN_POLL_INTERVAL_S - time.monotonic()))
+            self._polled_at_s = time.monotonic()
+        return self._add_hidden("workflow-poll", {})
+
+    def start_timer(self, delay: Any, name: str = "workflow-timer") -> Call | None:
+        """Start a hidden call that ends after a duration. Return None if that is as good as infinite."""
+        delay = to_json(delay) if isinstance(delay, timedelta) else delay
+        if not isinstance(delay, str):
+            if delay > _MAX_TIMER_S:
+                return None
+            delay = max(0.0, float(delay))
+        return self._add_hidden(name, {"wait": {}, "delay": delay})
+
+    def _start_timeout(self, timeout: Any) -> Call | None:
+        return None if timeout is None else self.start_poll() if timeout == 0 else self.start_timer(timeout)
+
+    def _add_hidden(self, name: str, fields: dict[str, Any]) -> Call:
+        call = self._add(Request("wait", fields, {"name": name}, (), {}), self._make_name(name))
+        call.is_hidden = call.is_retrieved = True
+        return call
+
+    def _block_until(
+        self, me: _Coroutine, calls: Sequence[Call], timer: Call | None, is_done: Callable[[], bool]
+    ) -> None:
+        """Block until a condition on some calls holds, or a timer has ended."""
+        wake = partial(self._wake, me)
+        watched = [call for call in (*calls, timer) if call is not None and call.end is None]
+        for call in watched:
+            call.on_end.append(wake)
+        try:
+            self._block(me, lambda: is_done() or (timer is not None and timer.end is not None))
+        finally:
+            for call in (call for call in watched if wake in call.on_end):
+                call.on_end.remove(wake)
+        if timer is not None and timer.end is not None and timer.end["state"] == "invalid":
+            raise ValueError(f"the timeout is invalid: {timer.end['message']}")
 
     def get_run(self) -> CurrentRun:
         return CurrentRun(self._run_id, self._load_state)
@@ -404,6 +513,8 @@ class Driver:
         """Block until some calls have ended, and order the function's later calls after them."""
         me = self._get_coroutine()
         self._block_on(me, calls)
+        calls = [call for call in calls if not call.is_hidden]
+        self._count(me, calls, is_early=False)
         seen = list[Call]()
         pending = [*calls]
         while pending:
@@ -412,7 +523,6 @@ class Driver:
                 call.seen_by.add(me)
                 seen.append(call)
                 me.follows_new_work |= call.follows_new_work
-                me.awaited += _fingerprint(call)
                 me.effects = _add_effects(me.effects, call)
                 pending += call.coroutine.awaited_files if call.coroutine else filter(_has_ended, call.needs)
         me.awaited_files += (call for call in seen if call.source)
@@ -421,6 +531,20 @@ class Driver:
         # An older version could be mistaken for the new one. A replay finds the latest, unless it has gone back itself.
         is_outdated = self._delivered.__contains__ if self.is_replaying else os.path.lexists
         self._deliver(_list_outputs(call for call in seen if any(map(is_outdated, _list_outputs([call])))))
+
+    def _count(self, me: _Coroutine, calls: Sequence[Call], *, is_early: bool) -> None:
+        """Add some calls and their dependencies to `awaited`, once each.
+
+        If it depends on timing which of them the function will see, and in which order, all count from the start.
+        Otherwise a rerun would not recognize the later calls.
+        """
+        pending = [*calls]
+        while pending:
+            call = pending.pop()
+            if me not in call.counted_by:
+                call.counted_by.add(me)
+                me.awaited += _hash_to_number(call.signature) if is_early else _fingerprint(call)
+                pending += call.coroutine.awaited_files if call.coroutine and not is_early else call.needs
 
     def get_value(self, call: Call) -> Any:
         """Return the value of a call that has no exception."""
@@ -757,6 +881,8 @@ class Driver:
             args, kwargs = replace_futures((args, kwargs), lambda future: future.result())
             result = replace_futures(workflow.function(*args, **kwargs), lambda future: future.result())
         finally:
+            for call in [call for call in me.outstanding if call.is_hidden]:
+                self.cancel(call)
             self.wait([*me.outstanding])
         failed = [call for call in me.failures if not call.is_retrieved]
         for call in failed:
@@ -808,6 +934,7 @@ class Driver:
         """Let everything else run until a condition holds. If `me` is cancelled, raise that once its calls are over."""
         while not (me.is_interrupted or is_done()):
             me.location = self._host.locate_caller()
+            me.polled = None
             if self._pass_baton() is not me:
                 me.baton.acquire()
         me.missing_ends = 0
@@ -893,8 +1020,10 @@ class Driver:
     def _describe(self, call: Call) -> dict[str, Any]:
         """Return the `NewCall` for a call, with the `sources` and `values` from which its worker makes a manifest."""
         described: dict[str, Any] = {"name": call.name, "signature": call.signature, "summary": call.summary}
-        if call.is_cancelled:
+        if call.is_cancelled or not call.fields:  # The scheduler ends it at once.
             return described
+        if call.is_hidden:
+            return described | {"task": call.fields, "is_hidden": True}
         task = dict(call.fields)
         values = list[str]()
         try:
@@ -935,6 +1064,10 @@ def _fingerprint(call: Call) -> int:
     """Return a number for a call's signature. It covers what a workflow has awaited, and the state that was read."""
     state = call.end.get("output") if call.end and call.fields.get("wait", {}).get("state") else None
     text = json.dumps([call.signature, call.coroutine and call.coroutine.awaited, state], sort_keys=True)
+    return _hash_to_number(text)
+
+
+def _hash_to_number(text: str) -> int:
     return int(hashlib.sha256(text.encode()).hexdigest()[:24], 16)
 
 

@@ -6,6 +6,7 @@ Anywhere else, it is a `warrener.sdk.direct.DirectRunner`, which does the work a
 
 from __future__ import annotations
 
+from collections import namedtuple
 from contextvars import ContextVar
 from functools import cache
 from importlib import import_module
@@ -35,12 +36,20 @@ class CancelledError(BaseException):
 class Future(_Value, Generic[R_co]):  # type: ignore[misc]
     """The result of a call that was started with `submit`. A task that gets a future as an argument gets its value."""
 
-    def result(self) -> R_co:
-        """Wait for the call, and return its value or raise its exception."""
+    def result(self, timeout: Duration | None = None) -> R_co:
+        """Wait for the call, and return its value or raise its exception.
+
+        Raises:
+            TimeoutError: If the call has not ended within `timeout`. It is not cancelled.
+        """
         raise NotImplementedError
 
-    def exception(self) -> BaseException | None:
-        """Wait for the call, and return its exception, or None if it has succeeded."""
+    def exception(self, timeout: Duration | None = None) -> BaseException | None:
+        """Wait for the call, and return its exception, or None if it has succeeded. See `result` for `timeout`."""
+        raise NotImplementedError
+
+    def done(self) -> bool:
+        """Return whether the call has ended, without waiting for that. A replay gets the same answers."""
         raise NotImplementedError
 
     def cancel(self) -> None:
@@ -64,6 +73,18 @@ if TYPE_CHECKING:
 
     class FutureList(Sequence[Future[R_co]], _Value):  # type: ignore[misc]
         """A `list` of futures, which type checkers also accept in place of a list of their values."""
+
+
+if TYPE_CHECKING:
+
+    class DoneAndNotDone(NamedTuple, Generic[R]):
+        """The result of `wait`."""
+
+        done: set[Future[R]]
+        not_done: set[Future[R]]
+
+else:
+    DoneAndNotDone = namedtuple("DoneAndNotDone", "done not_done")  # noqa: PYI024 - it cannot be generic in Python 3.9
 
 
 class Request(NamedTuple):
@@ -99,8 +120,13 @@ class Runner(Protocol):
     def gather(self, futures: Sequence[Future[Any]]) -> list[Any]:
         """Wait for all futures, and return their values or raise the exception of the first that has one."""
 
-    def as_completed(self, futures: Sequence[Future[R]]) -> Iterator[Future[R]]:
+    def as_completed(self, futures: Sequence[Future[R]], timeout: Duration | None) -> Iterator[Future[R]]:
         """Yield futures in the order in which they end."""
+
+    def wait_for_futures(
+        self, futures: Sequence[Future[R]], timeout: Duration | None, return_when: str
+    ) -> set[Future[R]]:
+        """Wait as `wait` does, and return the futures that have ended."""
 
     def get_run(self) -> CurrentRun:
         """Return the facts about the run."""
@@ -162,9 +188,33 @@ def current_run() -> CurrentRun:
     return get_runner().get_run()
 
 
-def as_completed(futures: Iterable[Future[R]]) -> Iterator[Future[R]]:
-    """Yield each of some futures when its call has ended, whether it has succeeded or not."""
-    return get_runner().as_completed([*dict.fromkeys(futures)])
+def as_completed(futures: Iterable[Future[R]], timeout: Duration | None = None) -> Iterator[Future[R]]:
+    """Yield each of some futures when its call has ended, whether it has succeeded or not.
+
+    Raises:
+        TimeoutError: If some have not ended within `timeout`, counted from the request for the first one.
+    """
+    return get_runner().as_completed([*dict.fromkeys(futures)], timeout)
+
+
+def wait(
+    futures: Iterable[Future[R]], timeout: Duration | None = None, return_when: str = "ALL_COMPLETED"
+) -> DoneAndNotDone[R]:
+    """Wait for some futures, like `concurrent.futures.wait`.
+
+    Args:
+        futures: The futures.
+        timeout: The maximum time to wait. When it expires, nothing is raised or cancelled.
+        return_when: `ALL_COMPLETED`, `FIRST_COMPLETED` or `FIRST_EXCEPTION`, as text or from `concurrent.futures`.
+
+    Returns:
+        The set of the futures whose calls have ended, and the set of the others.
+    """
+    if return_when not in ("ALL_COMPLETED", "FIRST_COMPLETED", "FIRST_EXCEPTION"):
+        raise ValueError(f"return_when must be ALL_COMPLETED, FIRST_COMPLETED or FIRST_EXCEPTION, got {return_when!r}")
+    listed = [*dict.fromkeys(futures)]
+    done = get_runner().wait_for_futures(listed, timeout, return_when)
+    return DoneAndNotDone(done, {*listed} - done)
 
 
 def now() -> datetime:

@@ -18,7 +18,7 @@ from warrener.core.errors import ConflictError, NotFoundError
 HEADER = """
 import os, time
 from pathlib import Path
-from warrener import as_completed, current_run, task, workflow
+from warrener import as_completed, current_run, task, wait, workflow
 
 @task
 def step(name):
@@ -246,3 +246,24 @@ def test_killed_command_is_not_resumed_with_a_changed_input(project: Project) ->
     (project.root / "hold-hold").unlink()
     assert "Returned: 'anewhold'" in project.terminal.check_output("run", "flow.py")
     assert project.take_log() == "a old hold new hold"
+
+
+@pytest.mark.slow
+def test_timeouts_and_polls_do_not_keep_later_calls_from_being_reused(project: Project) -> None:
+    body = """
+        if os.path.exists("../break-last"):  # The first run is slow, and so has more timers and polls.
+            Path("../hold-a").touch()
+        first = step.submit("a")
+        for _ in range(3):
+            wait([first], timeout=0.01)
+            first.done()
+        Path("../hold-a").unlink(missing_ok=True)
+        first.result(timeout=100)
+        pending = step.submit_map(["b", "c"])
+        while pending:
+            pending = wait(pending, 100, "FIRST_COMPLETED").not_done
+        step("d")
+        step("last")
+    """
+    project.fail(body, "last")
+    assert project.rerun() == "last"

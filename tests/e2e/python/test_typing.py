@@ -16,7 +16,7 @@ PROGRAM = """\
 from pathlib import Path
 from typing import assert_type
 
-from warrener import Future, approve, as_completed, current_run, now, shell, sleep, task, workflow
+from warrener import Future, approve, as_completed, current_run, now, shell, sleep, task, wait, workflow
 
 
 @task
@@ -55,6 +55,9 @@ def right(n: int) -> None:
     assert_type(add.options(retries=1, needs=[add.submit(1)])(1, b=2), int)
     assert_type(add.submit(1), Future[int])
     assert_type(add.submit(1).result(), int)
+    assert_type(add.submit(1).result(timeout="1h"), int)
+    assert_type(add.submit(1).done(), bool)
+    assert_type(wait(add.submit_map([1]), timeout=5).not_done, set[Future[int]])
     assert_type(add.map(range(3), b=2), list[int])
     assert_type(repeat.map(["a"], times=2), list[str])
     assert_type(add.submit_map([1])[0], Future[int])

@@ -160,8 +160,11 @@ _DISPLAY_RANK = case(
 _COUNTS_AS_FAILED = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
 IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
 """The condition that users see a task. The task that reads the items of a map is reported through that map."""
+_IS_SPENT = ~IS_COUNTED & (tasks.c.n > 0) & tasks.c.state.in_([TaskState.SUCCEEDED, TaskState.CANCELLED])
+"""A workflow function's timers, and its reads of the time and the state, matter only while they wait."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
-    tasks.c.parent.is_(None), and_(tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]), IS_LISTED)
+    tasks.c.parent.is_(None) & ~_IS_SPENT,
+    tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]) & IS_LISTED,
 )
 _COUNT_BY_STATE = (
     select(VISIBLE_STATE, func.count())

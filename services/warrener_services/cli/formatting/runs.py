@@ -110,8 +110,7 @@ def print_run(run: RunDetailView, display_names: Mapping[str, str] = {}) -> None
             print_line(f"This run has not started yet. To see what it is waiting for: warrener why {run.id}")
         return
     print_line()
-    # A workflow function's reads of the time and the state matter only while they wait.
-    tasks = [task for task in run.tasks if task.is_counted or task.is_driver or task.state != TaskState.SUCCEEDED]
+    tasks = run.tasks
     print_tasks(tasks[:MAX_LISTED_TASKS], display_names)
     if more := len(tasks[MAX_LISTED_TASKS:]) + run.omitted:
         print_line(

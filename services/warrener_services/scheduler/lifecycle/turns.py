@@ -87,7 +87,7 @@ def _add_calls(tick: Tick, run: RunRow, driver: TaskRow, calls: list[NewCall]) -
                 row = appender.add(
                     call.name, call.task, needs=call.needs, after=call.after, group=group, is_cleanup=is_cleanup
                 )
-                tick.tasks.set_flag(row, TaskFlag.UNCOUNTED, value=call.task.keys() == {"wait"})
+                tick.tasks.set_flag(row, TaskFlag.UNCOUNTED, value=call.is_hidden or call.task.keys() == {"wait"})
                 tick.update_wait_state(row, call=CallState(call.signature, call.manifest, call.may_reuse))
                 n = row.n
             except InvalidWorkflowError as error:
