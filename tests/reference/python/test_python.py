@@ -1,4 +1,4 @@
-"""A fixed sample of the generated programs. `python -m tests.reference.python 0-499` runs more of them."""
+"""A fixed sample of the generated programs. `python -m tests.reference.python 0-299` runs more of them."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.reference.python.campaign import Campaign
+from tests.reference.python.project_campaign import Case, ProjectCampaign
+from tests.reference.python.project_comparison import Verdict
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
@@ -24,3 +26,17 @@ def test_workflows_do_what_plain_python_does(tmp_path: Path, seeds: range, *, ki
         assert campaign.check(seeds) == []
     assert campaign.counts["calls"] > 5 * len(seeds)
     assert bool(campaign.counts["kills of a function"] and campaign.counts["kills of the server"]) == kills
+
+
+@pytest.mark.skip(reason="Tasks do not yet share their caller's files and state.")
+@pytest.mark.parametrize(
+    ("seeds", "max_refused"), [(range(4), 0), pytest.param(range(4, 46), 3, marks=pytest.mark.slow)]
+)
+def test_scripts_with_shared_files_do_what_plain_python_does(tmp_path: Path, seeds: range, max_refused: int) -> None:
+    campaign = ProjectCampaign(tmp_path)
+    outcomes = {case.name: outcome for case, outcome in campaign.check([Case.from_seed(seed) for seed in seeds])}
+    assert {name: outcome for name, outcome in outcomes.items() if outcome.verdict is Verdict.WRONG} == {}
+    refused = {name: outcome for name, outcome in outcomes.items() if outcome.verdict is Verdict.REFUSED}
+    assert len(refused) <= max_refused, refused
+    assert campaign.counts["calls"] > 5 * len(seeds)
+    assert campaign.missing_limits == []
