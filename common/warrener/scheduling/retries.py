@@ -25,6 +25,7 @@ from pydantic import (
     WithJsonSchema,
     model_validator,
 )
+from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.durations import MAX_DURATION, parse_duration
 from warrener.core.errors import FailureCause
@@ -300,15 +301,20 @@ class RetryPolicy(ShortFormModel):
     """The failure causes to retry. The default is `exit`, `error`, `timeout`, `stage` and `env`."""
     not_on: tuple[CauseName, ...] = Field(default=(), max_length=_MAX_CAUSES)
     """The failure causes never to retry, even if `on` includes them."""
+    on_classes: SkipJsonSchema[tuple[str, ...]] = Field(default=(), max_length=_MAX_CAUSES)
+    """The exception classes in the `on` of a Python task, as `module:qualname`."""
+    not_on_classes: SkipJsonSchema[tuple[str, ...]] = Field(default=(), max_length=_MAX_CAUSES)
+    """Those in its `not_on`."""
     grow: RetryResourceGrowth | None = None
     """Increases the timeout or the memory for the next attempt."""
 
-    def should_retry(self, cause: str, exit_code: int | None = None) -> bool:
-        """Return whether a failure with this cause and exit code is retryable, regardless of the retries left."""
-        names = get_failure_names(cause, exit_code)
+    def should_retry(self, cause: str, exit_code: int | None = None, classes: Iterable[str] = ()) -> bool:
+        """Return whether a failure is retryable, regardless of the retries left. See `compute_retry_delay`."""
+        names = get_failure_names(cause, exit_code).union(classes if cause == FailureCause.ERROR else ())
         defaults = DEFAULT_RETRY_CAUSES if self.grow is None else DEFAULT_RETRY_CAUSES | {"oom"}
         retried: Collection[str] = defaults if self.on is None else self.on
-        return not names.isdisjoint(retried) and names.isdisjoint(self.not_on)
+        is_selected = not names.isdisjoint([*retried, *self.on_classes])
+        return is_selected and names.isdisjoint(self.not_on + self.not_on_classes)
 
     def may_retry(self, name: str) -> bool:
         """Return whether any failure that matches a name such as `oom`, `exit` or `exit:3` is retryable."""
@@ -339,7 +345,13 @@ def to_shell_exit_code(exit_code: int) -> int:
 
 
 def compute_retry_delay(
-    retry: RetryPolicy, failed_tries: int, cause: str, rng: Random, *, exit_code: int | None = None
+    retry: RetryPolicy,
+    failed_tries: int,
+    cause: str,
+    rng: Random,
+    *,
+    exit_code: int | None = None,
+    classes: Iterable[str] = (),
 ) -> timedelta | None:
     """Return the delay before the next try, or None if the task should not be retried.
 
@@ -349,8 +361,9 @@ def compute_retry_delay(
         cause: The cause of this failure.
         rng: The source of the jitter.
         exit_code: The exit code of the command that failed, if any.
+        classes: The names of the class of the exception that a function has raised, and of its bases.
     """
-    if failed_tries > retry.count or not retry.should_retry(cause, exit_code):
+    if failed_tries > retry.count or not retry.should_retry(cause, exit_code, classes):
         return None
     max_delay_s = retry.max_delay.total_seconds()
     growth = retry.backoff ** max(failed_tries - 1, 0)  # This is at most 10^99, because `count` is at most 100.

@@ -23,8 +23,15 @@ from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import MIN_SECRET_PART_CHARS, SECRET_MASK, TAG, VALUE, iter_secret_variants
 from warrener.sdk.serialization import INLINE_ITEM_BYTES, Encoder
 
+CLASSES_BY_CAUSE: dict[str, type[BaseException]] = {
+    "exit": subprocess.CalledProcessError,
+    "oom": MemoryError,
+    "timeout": TimeoutError,
+}
+"""What `build_exception` creates for the failures in which no function has raised anything."""
+
 _MAX_TEXT_LENGTH = 2_000
-_MAX_CLASSES = 20
+_MAX_CLASSES = 100
 _LEFT_OUT = {TAG: "optional", VALUE: []}
 
 
@@ -284,7 +291,7 @@ def build_exception(end: Mapping[str, Any], command: str, decode: Callable[[Any]
     if cause == "exit" and command:
         return subprocess.CalledProcessError(end.get("exit_code") or 1, command, stderr=message.partition("\n")[2])
     if cause in ("oom", "timeout") or end["state"] == "expired":
-        return (MemoryError if cause == "oom" else TimeoutError)(f"{end['name']}: {message}")
+        return CLASSES_BY_CAUSE["oom" if cause == "oom" else "timeout"](f"{end['name']}: {message}")
     if end["state"] == "invalid":
         return ValueError(f"{end['name']}: {message}")
     from warrener.core.errors import FailureCause, TaskFailedError

@@ -86,7 +86,10 @@ class TaskOptions(TypedDict, total=False):
     needs: object
     """A future, or a list of futures, to wait for without receiving the value. Only for `options`."""
     retries: int | Mapping[str, Any] | None
-    """The number of retries after the first attempt, or a policy such as `{"count": 3, "delay": "1m"}`."""
+    """The number of retries after the first attempt, or a policy such as `{"count": 3, "delay": "1m"}`.
+
+    Its `on` and `not_on` can list exception classes, as in `{"count": 3, "on": [ConnectionError]}`.
+    """
     on_lost: Literal["retry", "hold", "fail"] | None
     """What happens if the worker is lost during an attempt. By default, the task runs again."""
     timeout: Duration | None

@@ -15,6 +15,7 @@ from difflib import get_close_matches
 from string import Formatter
 from typing import Any
 
+from warrener.sdk.exceptions import CLASSES_BY_CAUSE, list_class_names
 from warrener.sdk.futures import Future, replace_futures
 from warrener.sdk.options import Dataset, File, TaskOptions
 from warrener.sdk.serialization import to_plain_json
@@ -188,7 +189,8 @@ class FieldBuilder:
             cache["key"] = escape(self._format(cache["key"]))
         units = limits.items() if isinstance(limits, dict) else ((name, 1) for name in as_list(limits))
         return drop_empty({
-            **{name: to_json(get(name)) for name in ("retries", "timeout", "priority", "deadline", "task_class")},
+            **{name: to_json(get(name)) for name in ("timeout", "priority", "deadline", "task_class")},
+            "retries": to_json(_name_exception_classes(get("retries"))),
             "on_lost": get("on_lost"),
             "cache": cache if cache is None or isinstance(cache, (bool, dict)) else {"ttl": cache},
             "limits": [{"name": escape(self._format(name)), "units": count} for name, count in units],
@@ -311,6 +313,27 @@ class FieldBuilder:
             f'a condition is File("path"), Dataset("name/partition") or a URL, got {condition!r:.60}; '
             "to wait for another task, use needs="
         )
+
+
+def _name_exception_classes(retries: Any) -> Any:
+    """Return a retry policy in which the classes in `on` and `not_on` are names in `on_classes` and `not_on_classes`.
+
+    A class also stands for the causes for which the workflow function would get such an exception.
+    """
+    if not isinstance(retries, Mapping):
+        return retries
+    policy = dict(retries)
+    for option in ("on", "not_on"):
+        causes = [one for one in as_list(retries.get(option)) if not isinstance(one, type)]
+        classes = tuple(one for one in as_list(retries.get(option)) if isinstance(one, type))
+        if not classes:
+            continue
+        if wrong := [cls.__name__ for cls in classes if not issubclass(cls, BaseException)]:
+            raise ValueError(f"retries.{option}: {wrong[0]} is not an exception; list exception classes or causes")
+        policy[f"{option}_classes"] = [list_class_names(cls)[0] for cls in classes]
+        causes += (cause for cause, raised in CLASSES_BY_CAUSE.items() if issubclass(raised, classes))
+        policy[option] = [*dict.fromkeys(causes)]
+    return policy
 
 
 def _to_plain(value: Any, spec: str) -> Any:

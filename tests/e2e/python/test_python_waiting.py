@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.terminal import Terminal
-from warrener import Client
+from warrener import Client, TaskFailedError
 
 pytestmark = pytest.mark.slow
 
@@ -68,6 +68,21 @@ def futures():
     crash_once([seen, polls])
     release.submit("b")
     return [*seen, b.result("1h"), [one.result() for one in as_completed([a, b], 3600)]]
+
+class Busy(ConnectionError):
+    pass
+
+@task(retries={"count": 2, "delay": 0, "on": [ConnectionError], "not_on": [BrokenPipeError]})
+def flaky(error):
+    with open("calls", "a") as log:
+        print(type(error).__name__, file=log)
+    raise error
+
+@workflow
+def retries():
+    seen = [get_error(flaky, error) for error in (Busy(), ValueError(), BrokenPipeError())]
+    crash_once(seen)
+    flaky(KeyError())
 """
 
 
@@ -104,3 +119,10 @@ def test_polls_and_timeouts_survive_a_crash_and_stay_out_of_the_task_list(client
     assert [task.name for task in run.status().tasks] == [
         "workflow", "hold[a]", "hold[b]", "release", "fail", "record", "release-2",
     ]  # fmt: skip
+
+
+def test_only_the_listed_exceptions_and_their_subclasses_are_retried(client: Client, flows: Path) -> None:
+    with pytest.raises(TaskFailedError) as raised:
+        client.submit(f"{flows}:retries").result(timeout=100)
+    assert (raised.value.cause, type(raised.value.__cause__)) == ("error", KeyError)
+    assert flows.with_name("calls").read_text() == "Busy\nBusy\nBusy\nValueError\nBrokenPipeError\nKeyError\n"

@@ -254,7 +254,8 @@ def fail_attempt(
         growth_problem = None
     else:
         tries = row.tries + 1 - count_memory_retries(tick, row)
-        delay = compute_retry_delay(retry, tries, cause, tick.config.rng, exit_code=exit_code)
+        classes = tick.attempts.list_exception_classes(row.ref)
+        delay = compute_retry_delay(retry, tries, cause, tick.config.rng, exit_code=exit_code, classes=classes)
         growth_problem = None if delay is None else check_growth_limit(tick, row, cause)
     if growth_problem is not None:
         first, line_end, rest = message.partition("\n")

@@ -53,6 +53,11 @@ class TickAttempts:
             if isinstance(exception, dict) and len(json.dumps(exception, allow_nan=False)) <= MAX_OUTPUT_BYTES:
                 self.exceptions[ref] = exception, files
 
+    def list_exception_classes(self, ref: TaskRef) -> list[str]:
+        """Return the names of the class of a task's exception and of its bases, or nothing if it has raised none."""
+        classes = self.exceptions[ref][0].get("classes") if ref in self.exceptions else None
+        return [*map(str, classes)] if isinstance(classes, list) else []
+
     def save_pilot(self, tx: Transaction, pilot: PilotRow) -> None:
         """Save a pilot's report if it is the newest. Each of the pilot's tasks brings one, in any order."""
         if (known := self._known_pilots.get(pilot.run)) is None:

@@ -339,3 +339,11 @@ def test_pickle_is_reused_only_by_a_workflow_function_in_the_same_pool(
     harness.engine.state.attempts.in_flight[later.in_flight["workflow"].task].named_pool = pool
     later.report(grant, {"position": later.page.start + len(later.page.entries), "calls": [fit], "wake_at": 1})
     assert later.states["fit"] == state
+
+
+@pytest.mark.parametrize(("name", "state"), [("builtins:OSError", "waiting"), ("builtins:KeyError", "failed")])
+def test_call_of_a_worker_is_retried_only_after_a_listed_exception(run: PythonRun, name: str, state: str) -> None:
+    retries = {"count": 1, "on": [], "on_classes": ["builtins:OSError"]}
+    run.take_turn(new_call("a", call(retries=retries)), wake_at=1)
+    run.finish_call("a", AttemptOutcome.FAILED, cause=FailureCause.ERROR, output={"classes": ["own:Error", name]})
+    assert run.states["a"] == state
