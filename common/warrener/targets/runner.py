@@ -42,6 +42,7 @@ that it survives to report what happened. Without cgroups, it kills a job whose 
 
 **Leases.** When its lease expires, a job is suspended, because its task may now start elsewhere. It continues if the
 lease is extended after all. Otherwise it is killed without running again, not even to handle a signal.
+A worker can lift the lease of a job that only waits for it, by making it infinite, and set a new one later.
 A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
 worker is still responsible for it (see `OrphanedJobDetector`).
 
@@ -491,6 +492,7 @@ class JobRunner:
         self._started = self._ended = time.monotonic()
         self._kill_at: float | None = None
         self._lease = read_lease()
+        self._is_leased = self._lease != float("inf")
         self._max_suspension_s = float(spec.get("max_suspension_s", [b"0"])[0])
         self._stop_reason: str | None = None
         self._error: str | None = None
@@ -510,7 +512,7 @@ class JobRunner:
 
     def run(self) -> str:
         """Run the attempt's steps in order, and write and return the exit report."""
-        has_lease = self._lease != float("inf")
+        has_lease = self._is_leased
         started = time.monotonic()
         try:
             if not has_lease:
@@ -839,7 +841,8 @@ class JobRunner:
             pass
 
     def _has_lease(self) -> bool:
-        if system.get_uptime_s() >= self._lease:
+        is_lifted = self._is_leased and self._lease == float("inf")
+        if is_lifted or system.get_uptime_s() >= self._lease:
             try:
                 self._lease = read_lease()
             except (ValueError, IndexError):

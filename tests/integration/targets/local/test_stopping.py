@@ -60,6 +60,15 @@ class TestStops:
         ended = await wait_for_end(target, started)
         assert ((ended.exit_code, ended.stop_reason), read_text_or_empty(tmp_path / "count")) == (end, text)
 
+    @pytest.mark.slow
+    async def test_lease_that_was_lifted_can_be_set_again(self, target, job):
+        started = await start_job(target, job("sleep", "60"), lease_s=2)
+        await target.extend_lease(started, float("inf"))
+        await wait_until(lambda: get_deadline_s(0) > started.lease_until_s + 0.5)
+        assert not (target.get_attempt_dir(started.ref) / "exit.json").exists()
+        await target.extend_lease(started, get_deadline_s(0))
+        assert (await wait_for_end(target, started)).stop_reason == "lease"
+
     async def test_job_with_expired_lease_does_not_start(self, target, job, tmp_path):
         started = await start_job(target, job(*shell("echo ran >> count")), lease_s=-1)
         assert (await wait_for_end(target, started)).stop_reason == "lease"
