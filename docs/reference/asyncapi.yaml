@@ -2319,6 +2319,12 @@ components:
           minimum: 0
           title: Unlisted
           type: integer
+        drivers:
+          items:
+            $ref: '#/components/schemas/AttemptScopedModel'
+          maxItems: 1000
+          title: Drivers
+          type: array
         ended_instances:
           items:
             $ref: '#/components/schemas/EndedWorkerInstance'
@@ -2523,6 +2529,15 @@ components:
           minimum: -1
           title: Replayed
           type: integer
+        replay_reason:
+          anyOf:
+          - enum:
+            - lost
+            - released
+            type: string
+          - type: 'null'
+          default: null
+          title: Replay Reason
       required:
       - start
       - entries
@@ -4039,6 +4054,12 @@ components:
             $ref: '#/components/schemas/LeaseExtension'
           maxItems: 10000
           title: Extensions
+          type: array
+        dropped_drivers:
+          items:
+            $ref: '#/components/schemas/AttemptScopedModel'
+          maxItems: 10000
+          title: Dropped Drivers
           type: array
         limit:
           anyOf:

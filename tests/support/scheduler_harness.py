@@ -180,6 +180,7 @@ class FakeWorker:
         self.refusals: list[tuple[AttemptRef, str]] = []
         self.receipts: list[ReportReceipt] = []
         self.stops: list[StopAttemptCommand] = []
+        self.dropped_drivers: list[AttemptRef] = []
         self.extended: list[AttemptRef] = []
         self.limits: list[WorkerSlotLimit] = []
         self.proof: str | None = None
@@ -197,6 +198,7 @@ class FakeWorker:
             self.proof = reply.instance_token or self.proof
             self.limits += [reply.limit] if reply.limit else []
             self.grants += reply.grants
+            self.dropped_drivers += [turn.ref for turn in reply.dropped_drivers]
             self.refusals += [(refusal.ref, refusal.reason) for refusal in reply.rejections]
             self.extended += [part.ref for extension in reply.extensions for part in extension.attempts]
 

@@ -65,6 +65,9 @@ class WorkerView(ResponseModel):
     load_source: Literal["heartbeat", "serf"] = "heartbeat"
     state: Literal["up", "draining", "drained", "quarantined", "disconnected", "silent", "gone"] = "up"
     attempts: Int64 = 0
+    drivers: Int64 = Field(
+        default=0, description="The number of workflow functions that wait for their calls in a process on the worker."
+    )
     last_heartbeat_at: UtcDatetime
     gossip: Literal["alive", "leaving", "left", "failed"] | None = None
     """The gossip status of the member on the worker's host, or `None` if there is no member or no information."""

@@ -44,6 +44,7 @@ from warrener.db.tables import (
     attempts,
     audit_entries,
     dead_letters,
+    driver_processes,
     format_headers,
     get_field_names,
     history,
@@ -431,6 +432,8 @@ _STATE_KEY = ("project", "workflow", "holder")
 _DRIVER_EDITS = (
     _build_insert_edit("drivers.entries", history),
     _TableWriteSpec("drivers.ended", "delete", history, ("run",), lambda run: (run,)),
+    _build_insert_edit("drivers.processes", driver_processes, upsert=True),
+    _TableWriteSpec("drivers.ended_processes", "delete", driver_processes, ("run",), lambda run: (run,)),
     _build_insert_edit("drivers.new_states", workflow_states, ignore_conflicts=True),
     _TableWriteSpec("drivers.saved_states", "update", workflow_states, (*_STATE_KEY, "value"), tuple, guards=3),
     _TableWriteSpec("drivers.claimed_states", "update", workflow_states, (*_STATE_KEY, "holder"), tuple, guards=3),

@@ -11,7 +11,7 @@ from datetime import datetime
 
 from warrener.broker.base import Message
 from warrener.core.ids import InstanceId, RunId, TaskRef, WorkerName
-from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
+from warrener.db.rows.drivers import DriverProcessRow, HistoryEntryRow, WorkflowStateRow
 from warrener.db.rows.events import EventProcessorInboxRow, TaskWakeupRow
 from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
@@ -67,10 +67,12 @@ class MapTaskChanges:
 
 @dataclass(slots=True)
 class DriverChanges:
-    """Changes to the histories of runs and to the state of workflows."""
+    """Changes to the histories and processes of runs, and to the state of workflows."""
 
     entries: list[HistoryEntryRow] = field(default_factory=list)
     ended: list[RunId] = field(default_factory=list)  # The runs whose history is deleted.
+    processes: Sequence[DriverProcessRow] = ()  # Replaces the earlier process of a run.
+    ended_processes: Sequence[RunId] = ()
     new_states: list[WorkflowStateRow] = field(default_factory=list)  # An existing row stays as it is.
     claimed_states: list[tuple[str, str, RunId, RunId]] = field(default_factory=list)  # The key, old and new holder.
     saved_states: list[WorkflowStateRow] = field(default_factory=list)  # Only the holder's value is saved.

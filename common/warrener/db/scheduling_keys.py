@@ -38,6 +38,8 @@ _FIELDS_BY_CODE = {
     "k": "retained_limits",
     "d": "has_deadline",
     "i": "is_confinable",
+    "h": "driver_worker",
+    "m": "driver_memory_mib",
 }
 _DIRECTORY_SEPARATOR = "~"
 _ESCAPES = str.maketrans({character: quote(character) for character in "%;@"})

@@ -57,7 +57,7 @@ from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
 from warrener.db.rows.audit import AuditEventRow
 from warrener.db.rows.configuration import ConfigFileRow, SecretRow, SettingRow
-from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
+from warrener.db.rows.drivers import DriverProcessRow, HistoryEntryRow, WorkflowStateRow
 from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow, TokenBucketRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
@@ -344,7 +344,15 @@ schedulers = _build_table("schedulers", SchedulerHeartbeatRow, ["name"], int_typ
 
 pools = _build_table("pools", PoolRow, ["name"])  # `projects` is separated by spaces.
 
-workers = _build_table("workers", WorkerRow, ["name"], disk_free_mib=BigInteger, gossip_load=Double)
+workers = _build_table(
+    "workers",
+    WorkerRow,
+    ["name"],
+    Column("drivers", Integer, nullable=False, server_default=text("0")),
+    exclude={"drivers"},
+    disk_free_mib=BigInteger,
+    gossip_load=Double,
+)
 
 workflows = _build_table(
     "workflows",
@@ -523,6 +531,8 @@ maps = _build_table("maps", MapTaskRow, ["run", "n"], _build_partial_index("maps
 items = _build_table("items", MapItemChunkRow, ["run", "n", "first"])
 
 history = _build_table("history", HistoryEntryRow, ["run", "position"])
+
+driver_processes = _build_table("driver_processes", DriverProcessRow, ["run"], int_type=BigInteger)
 
 workflow_states = _build_table("workflow_states", WorkflowStateRow, ["project", "workflow"])
 

@@ -145,6 +145,9 @@ class _SimulatedRun(Driver):
     def set_replaying(self, *, is_replaying: bool) -> None:
         """Do nothing, because nothing is replayed."""
 
+    def has_written_files(self) -> bool:
+        return False
+
     def locate_caller(self) -> str:
         location = locate_caller(self._file)
         return "" if location == self._file else location  # The function has returned.

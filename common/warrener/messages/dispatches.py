@@ -220,6 +220,8 @@ class SchedulerReplyToWorker(MessageBody):
     receipts: list[ReportReceipt] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     stops: list[StopAttemptCommand] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
     extensions: list[LeaseExtension] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    dropped_drivers: list[AttemptScopedModel] = Field(default_factory=list, max_length=MAX_REPLY_ITEMS)
+    """The workflow functions whose process must end, unless it has had a later turn than this one."""
     limit: WorkerSlotLimit | None = None
     """A new slot limit, sent when the worker is drained or its host is restricted after failures."""
     last_heartbeat_seq: SequenceNumber | None = None

@@ -35,6 +35,7 @@ CacheKey = Annotated[str, StringConstraints(max_length=16)]
 MAX_DEDICATIONS = 16
 MAX_CACHED_ENTRIES = 200
 MAX_FILE_ROOTS = 50
+MAX_LISTED_DRIVERS = 1_000
 MAX_STANDBY_HOSTS = 100
 MAX_TARGET_ERROR_CHARS = 1_000
 MAX_ENDED_INSTANCES = 100
@@ -218,6 +219,8 @@ class Heartbeat(MessageBody):
     attempts: list[HeartbeatAttempt] = Field(default_factory=list, max_length=MAX_HELD_ATTEMPTS)
     unlisted: int = Field(default=0, ge=0, le=1_000_000)
     """The number of further attempts that the worker holds, which are listed in other heartbeats."""
+    drivers: list[AttemptScopedModel] = Field(default_factory=list, max_length=MAX_LISTED_DRIVERS)
+    """The latest turn of each workflow function whose process the worker keeps, or a sample if there are too many."""
     ended_instances: list[EndedWorkerInstance] = Field(default_factory=list, max_length=MAX_ENDED_INSTANCES)
     """Earlier instances of this worker that have exited. Their attempts have stopped, except those in `attempts`."""
     digest: str = Field(default="", max_length=32)

@@ -17,6 +17,7 @@ from pydantic import Field, StringConstraints
 from warrener.core.field_types import MAX_INT32, Count, SanitizeForStorage
 from warrener.core.json_utils import Json
 from warrener.messages.base import MessageModel
+from warrener.scheduling.drivers import ReplayReason
 
 MAX_TURN_BYTES = 700 * 1024
 """The maximum size of a `TurnReport` as JSON."""
@@ -34,6 +35,8 @@ class HistoryPage(MessageModel):
     is_last: bool
     replayed: int = Field(ge=-1, le=MAX_INT32)
     """The number of entries that the latest accepted turn had, or -1 if there is none."""
+    replay_reason: ReplayReason | None = None
+    """What the worker tells the user if the turn needs a new process."""
 
 
 class CallEnd(MessageModel):
@@ -103,7 +106,7 @@ class TurnReport(MessageModel):
     has_run: bool = True
     """False if the worker needs the entries from `position` first."""
     is_kept: bool = True
-    """Whether the worker keeps the process, so that the next turn needs only the later entries."""
+    """Whether the worker keeps the process. Otherwise the function has released it, and the next turn replays."""
     calls: list[NewCall] = Field(default=[], max_length=1_000)
     cancels: list[Count] = Field(default=[], max_length=1_000)
     """The tasks to cancel."""

@@ -50,11 +50,20 @@ class SchedulingKey(NamedTuple):
     """The number of its limits that the task retains from an earlier attempt."""
     has_deadline: bool = False
     is_confinable: bool = False
+    driver_worker: str = ""
+    """For a workflow function that has a process, the worker that keeps it."""
+    driver_memory_mib: int = 0
+    """For a workflow function that needs a new process, the memory that this counts for."""
 
     @property
     def tier(self) -> int:
         """The priority on a finer scale, on which a task with a deadline ranks just above one without."""
         return 2 * self.priority + self.has_deadline
+
+    @property
+    def depends_on_driver_processes(self) -> bool:
+        """Whether the workers that can take the task depend on where workflow functions have their processes."""
+        return bool(self.driver_worker or self.driver_memory_mib)
 
     @property
     def planned(self) -> SchedulingKey:

@@ -25,6 +25,7 @@ from pydantic import TypeAdapter
 
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
+from warrener.scheduling.drivers import ReplayReason
 
 CacheOutcome = Literal["hits", "waited", "executed"]
 """The counter in the cache statistics under which a lookup is counted."""
@@ -104,6 +105,9 @@ class DriverState:
         wake_at: The value of `ends` at which the driver gets its next turn.
         delivered: How many entries the worker of its latest turn has.
         replayed: How many entries its latest accepted turn had, or -1 if there is none.
+        replay_reason: What the user is told if its next turn needs a new process.
+        has_released: Whether the function has ever released its process.
+        holds_state: Whether other runs must wait for its run before they can use the workflow's state.
         is_cancelled: Whether the history has the cancellation of the run.
         cancel_reason: The reason for that.
         cleanup: The first call that the function has made while it was failing or being cancelled.
@@ -117,6 +121,9 @@ class DriverState:
     wake_at: int = 0
     delivered: int = 0
     replayed: int = -1
+    replay_reason: ReplayReason | None = None
+    has_released: bool = False
+    holds_state: bool = False
     is_cancelled: bool = False
     cancel_reason: str | None = None
     cleanup: str = ""

@@ -16,6 +16,10 @@ The scheduler gets only calls that can start. One with a future among its argume
 A workflow that is submitted or mapped is a *coroutine*: a thread that runs only while all others are blocked, in an
 order that also follows from the history.
 
+The process lives until the function ends, so normally nothing is executed twice. The function *releases* its process
+only if it waits for nothing but `sleep`, `approve` or `wait_for`, and has written no file. No duration takes part in
+that decision, so a function behaves the same on quick test data.
+
 `warrener.messages.turns` describes the entries and the reports. This module does no I/O, which it leaves to a `Host`.
 """
 
@@ -91,6 +95,9 @@ class Host(ValueHost, Protocol):
 
     def set_replaying(self, *, is_replaying: bool) -> None:
         """Note whether the function is repeating what an earlier process has done."""
+
+    def has_written_files(self) -> bool:
+        """Return whether the function itself has written, renamed or deleted a file."""
 
     def match_outputs(self, source: Source, pattern: str) -> list[str]:
         """Return the paths of a task's outputs that match a pattern."""
@@ -199,6 +206,13 @@ class Call:
         return self.kind == "shell" and self.outputs is not None and not has_pattern(self.outputs)
 
     @property
+    def keeps_process(self) -> bool:
+        """Whether the function's process must live until it has ended. A workflow leaves that to its own calls."""
+        if self.kind == "wait":
+            return self.request.options["name"] not in ("sleep", "approve", "wait")
+        return self.kind != "workflow"
+
+    @property
     def source(self) -> Source | None:
         """Where the files and the stored values of a call that has ended are."""
         return (self.n, self.end["manifest"]) if self.n is not None and self.end and self.end.get("manifest") else None
@@ -273,6 +287,8 @@ class Driver:
         self._ended = deque[Call]()
         self._held = 0
         self._polled_at_s = 0.0
+        self._keeping_calls = 0
+        """The number of outstanding calls with `keeps_process`."""
         self._name_counts = {DRIVER_TASK: 1}
         self._signature_counts = Counter[str]()
         self._item_counts = Counter[tuple[str, str]]()
@@ -688,6 +704,7 @@ class Driver:
         self._calls[name] = call
         me.outstanding[call] = None
         self._held += 1
+        self._keeping_calls += call.keeps_process
         self._start_after(call, call.needs)
         return call
 
@@ -837,6 +854,7 @@ class Driver:
         call.error = error
         call.arguments = {}
         self._held -= not call.is_started
+        self._keeping_calls -= call.keeps_process
         for pending in (call.owner.outstanding, self._unrecorded, self._to_cancel):
             pending.pop(call, None)
         if call.kind in ("task", "shell") and call.n is not None:  # A call that fails may have side effects too.
@@ -991,8 +1009,9 @@ class Driver:
             found = f"now it calls {other.summary}" if other else "now it does not"
             self._host.abort(
                 f"{other.location if other else self._main.location}: the workflow function does not repeat itself: "
-                f"it first called {summary} as {name}, but {found}. The function is executed again after a long wait "
-                "or a crash, so read clocks with warrener.now(), and files, databases and random numbers in a task"
+                f"it first called {summary} as {name}, but {found}. The function is executed again after a crash, "
+                "sleep, approve or wait_for, so read clocks with warrener.now(), and files, databases and random "
+                "numbers in a task"
             )
         del self._unrecorded[call]
         call.n = n
@@ -1007,15 +1026,14 @@ class Driver:
                 break
             calls.append(self._describe(call))
             size_bytes += len(json.dumps(calls[-1].get("task")))
-        only = next(iter(self._main.outstanding)) if len(self._main.outstanding) == 1 else None
+        has_more = len(calls) < len(self._unrecorded) or len(self._to_cancel) > _MAX_EDGES
         is_simple = self._coroutine_count == 1 and not self._held
         return {
             "calls": calls,
             "cancels": [call.n for call in self._to_cancel][:_MAX_EDGES],
-            "wake_at": self._ends if len(calls) < len(self._unrecorded) or len(self._to_cancel) > _MAX_EDGES
-            else self._ends + max(1, is_simple * self._main.missing_ends),
-            "delay": only.fields.get("delay") if only else None,
-        }  # fmt: skip
+            "wake_at": self._ends if has_more else self._ends + max(1, is_simple * self._main.missing_ends),
+            "is_kept": has_more or self._keeping_calls > 0 or self._host.has_written_files(),
+        }
 
     def _describe(self, call: Call) -> dict[str, Any]:
         """Return the `NewCall` for a call, with the `sources` and `values` from which its worker makes a manifest."""

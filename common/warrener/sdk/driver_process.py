@@ -30,7 +30,7 @@ from warrener.sdk.call_values import CallValues, Source
 from warrener.sdk.conversion import find_object
 from warrener.sdk.driver import Driver
 from warrener.sdk.encoding import VALUES_DIR, SerializationError
-from warrener.sdk.file_access import FileWatcher
+from warrener.sdk.file_access import FileWatcher, WriteDetector
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
 from warrener.sdk.global_changes import EnvironmentSnapshot, GlobalsSnapshot
 from warrener.sdk.job import (
@@ -92,6 +92,7 @@ class DriverProcess:
         self._watcher.on_use = self._driver.prepare_access
         if not self._request["is_strict"]:
             self._watcher.watch_existence_tests(self._request["code"])
+        self._writes = WriteDetector(self._request["site"], is_private=self._request["is_private"])
         PROCESS_RUNNER.append(self._driver)
         end, error = self._driver.run(workflow, bind_positional(workflow.function, code, kwargs), kwargs)
         if error is not None:
@@ -133,6 +134,9 @@ class DriverProcess:
             with open(os.devnull, "wb") as null:
                 for number, original in enumerate(self._streams, 1):
                     os.dup2(null.fileno() if is_replaying else original, number)
+
+    def has_written_files(self) -> bool:
+        return self._writes.has_written
 
     def fetch(self, node: Any, source: Source) -> None:
         self._exchange({"fetch": node, "sources": [source]})

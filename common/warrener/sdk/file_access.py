@@ -24,6 +24,18 @@ _MAX_REPORT_BYTES = 8_000
 _LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
 _GLOB_EVENTS = frozenset({"glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
 _EVENTS = frozenset({"open", "os.rename", "sqlite3.connect", *_GLOB_EVENTS, *_LISTING_EVENTS})
+_WRITE_EVENTS = frozenset(
+    {
+        "open",
+        "os.rename",
+        "os.remove",
+        "os.rmdir",
+        "os.truncate",
+        "shutil.rmtree",
+        "sqlite3.connect",
+        "tempfile.mkdtemp",
+    }
+)
 _CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info", "__pycache__")
 
 
@@ -230,6 +242,36 @@ class FileWatcher:
             ],
         }
         return {kind: _truncate(sorted(names)) for kind, names in found.items() if names}
+
+
+class WriteDetector:
+    """Notices whether this process writes, renames or deletes a file that does not belong to Warrener or Python.
+
+    Args:
+        own_dir: The site's directory, whose files belong to Warrener.
+        is_private: Whether the current directory is a private one. Its files count, although it is in `own_dir`.
+    """
+
+    def __init__(self, own_dir: str, *, is_private: bool) -> None:
+        self.has_written = False
+        self._private = [os.getcwd()] if is_private else []
+        self._ignored = [own_dir, os.path.realpath(own_dir), "/dev"]
+        sys.addaudithook(self._record)
+
+    def _record(self, event: str, args: tuple[Any, ...]) -> None:
+        if self.has_written or event not in _WRITE_EVENTS or isinstance(args[0], int):
+            return
+        if event == "open" and not args[2] & (os.O_WRONLY | os.O_RDWR):
+            return
+        if event in ("os.remove", "os.rmdir") and args[1] not in (None, -1):
+            return  # This is a step of `shutil.rmtree`, whose own event has the whole path.
+        with suppress(TypeError, ValueError, OSError):
+            name = os.fsdecode(args[0])
+            if event == "sqlite3.connect" and (":memory:" in name or "mode=ro" in name):
+                return
+            path = os.path.abspath(name)
+            if "__pycache__" not in path.split("/"):
+                self.has_written = bool(_get_name(path, self._private)) or not _get_name(path, self._ignored)
 
 
 def _add(paths: set[str], path: str) -> None:

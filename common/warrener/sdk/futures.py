@@ -224,7 +224,11 @@ def now() -> datetime:
 
 
 def sleep(duration: Duration) -> None:
-    """Wait for a `timedelta`, a number of seconds, or text such as `"2h"`. A long wait holds no process."""
+    """Wait for a `timedelta`, a number of seconds, or text such as `"2h"`.
+
+    Unless other calls are active or the workflow function has written a file, the wait holds no process, however short
+    it is. The function is then replayed.
+    """
     _wait("sleep", {"delay": duration})
 
 

@@ -141,7 +141,7 @@ class AttemptRunner:
         limit_s = attempt.dispatch.timeout_s
         if limit_s is None:
             return
-        if self._executor.kind is TaskKind.JOB:
+        if self._executor.kind is TaskKind.JOB and attempt.dispatch.history is None:
             # This timer is only a backstop. The job's runner enforces the exact timeout, from the job's actual start.
             limit_s += _JOB_MARGIN_S + _get_after_timeout_s(attempt.dispatch.body)
         attempt.timer = asyncio.get_running_loop().call_later(limit_s, self._on_timeout, attempt, limit_s)

@@ -190,6 +190,19 @@ class SensorExecutor(Protocol):
         ...
 
 
+@runtime_checkable
+class DriverKeepingExecutor(Protocol):
+    """An executor that keeps the processes of workflow functions between their turns."""
+
+    def list_drivers(self) -> Sequence[AttemptRef]:
+        """Return the latest turn of each function whose process is waiting for its next one."""
+        ...
+
+    def drop_driver(self, turn: AttemptRef) -> None:
+        """End the waiting process of a function, unless it has had a later turn than this one."""
+        ...
+
+
 class TaskExecutor(Protocol):
     """Does the work for one kind of task. The module docstring lists the guarantees of every implementation."""
 

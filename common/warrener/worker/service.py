@@ -21,7 +21,7 @@ from warrener.runtime.readiness import notify_ready
 from warrener.worker.attempt_manager import STOP_ATTEMPTS_TIMEOUT_S, AttemptManager
 from warrener.worker.control_messages import ControlMessageHandler
 from warrener.worker.dispatch_consumer import DispatchConsumer
-from warrener.worker.executor import TaskExecutor
+from warrener.worker.executor import DriverKeepingExecutor, TaskExecutor
 from warrener.worker.host.site_inventory import get_run_location_id
 from warrener.worker.host.slot_limiter import SlotLimiter
 from warrener.worker.instance_context import WorkerConfig, WorkerDependencies, WorkerInstanceContext
@@ -79,6 +79,7 @@ class WorkerService:
         self._spooled_reports = SpooledReportSender(instance, storage, executor, self._log_sender)
         self._claims = AttemptClaimSender(instance)
         self._leases = AttemptLeaseTracker(instance, executor, self._history)
+        self._drivers = executor if isinstance(executor, DriverKeepingExecutor) else None
         self.heartbeats = HeartbeatSender(
             instance,
             dependencies,
@@ -87,6 +88,7 @@ class WorkerService:
             slots=self.slots,
             slot_limiter=self._slot_limiter,
             spooled_reports=self._spooled_reports,
+            drivers=self._drivers,
             lease_s=config.lease_s,
         )
         self.inbox = WorkerInbox(
@@ -304,6 +306,9 @@ class WorkerService:
             self._spooled_reports.handle_receipt(receipt.ref)
         for stop in reply.stops:
             self._attempts.handle_stop(stop)
+        if self._drivers is not None and reply.instance_id == self.identity.instance_id:
+            for turn in reply.dropped_drivers:
+                self._drivers.drop_driver(turn.ref)
 
     def _resend_all(self) -> None:
         """Resend pending claims and reports, because a restarted scheduler has lost its unsent replies."""

@@ -1,14 +1,17 @@
 """The worker's side of the turns of drivers, which execute workflow functions. See `warrener.sdk.driver`.
 
-A driver's process is an ordinary job that belongs to the attempt which has started it. It outlives that attempt, so
-that the next turn need not replay the history, but it holds no slot between turns. It is only a cache: the worker can
-drop it at any time, and does so after a minute, or at once if the function sleeps for longer.
+A driver's process is an ordinary job that belongs to the attempt which has started it. It outlives that attempt, and
+lives until its function ends or releases it, or a scheduler has it dropped.
+
+During a turn, the job has the turn's lease, so an outage suspends it like any other job. Between turns, it holds no
+slot and needs no lease: it only waits for this worker, and exits when the worker's pipes close.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
@@ -16,7 +19,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from warrener.core.durations import parse_duration
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, TaskRef
 from warrener.core.json_utils import Json
@@ -28,6 +30,7 @@ from warrener.files.workspace import get_job_dir
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer, TaskFiles
 from warrener.messages.turns import HistoryPage
+from warrener.scheduling.drivers import ReplayReason
 from warrener.sdk.driver_process import REPLIES_PIPE, REQUESTS_PIPE
 from warrener.sdk.encoding import VALUES_DIR, SerializationError, iter_references
 from warrener.targets.base import Job, JobFinished, JobHandle, JobLost, JobOutputReader
@@ -39,8 +42,10 @@ from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
 from warrener_services.job_submission.logs import JobLogFollower
 
-IDLE_TIMEOUT_S = 60.0
-MAX_IDLE_PROCESSES = 64
+_REPLAY_NOTES: Mapping[ReplayReason, str] = {
+    "lost": "because its process was lost",
+    "released": "after each sleep, approve or wait_for",
+}
 _LOG_POLL_INTERVAL_S = 0.2
 _MAX_LOG_POLL_INTERVAL_S = 5.0
 """The polls for the output of a turn slow down to this interval as the turn goes on."""
@@ -79,6 +84,7 @@ class _Process:
 
     started: StartedJob
     log: JobLogFollower
+    latest_turn: AttemptRef
 
     def __init__(self) -> None:
         self.assignment: AssignedAttempt | None = None
@@ -87,8 +93,8 @@ class _Process:
         self.unsent = list[Json]()
         self.values: dict[str, list[Entry]] = {}
         """The files of the values that it has stored, by digest."""
-        self.lease_until_s = 0.0
-        self.idle_timer: asyncio.TimerHandle | None = None
+        self.lease_lock = asyncio.Lock()
+        """Keeps a late extension of a turn's lease from overwriting what applies after the turn."""
         self.pipes = ExitStack()
         self._descriptors = list[int]()
         self._buffer = bytearray()
@@ -144,18 +150,16 @@ class DriverProcesses:
         self._files = files
         self._functions = functions
         self._idle: dict[TaskRef, _Process] = {}
-        """The one that has been idle for longest comes first."""
         self._active: dict[AttemptRef, _Process] = {}
         self._removals: set[asyncio.Task[None]] = set()
 
     async def execute(self, assignment: AssignedAttempt, page: HistoryPage) -> dict[str, Json]:
         """Execute one turn, and return its `TurnReport`."""
         process = self._idle.pop(assignment.ref.task, None) or _Process()
-        if process.idle_timer is not None:
-            process.idle_timer.cancel()
         if process.assignment is not None and process.started.exit.done():
             self._discard(process)
             process = _Process()
+        process.latest_turn = assignment.ref
         self._active[assignment.ref] = process
         is_kept = False
         try:
@@ -163,28 +167,40 @@ class DriverProcesses:
                 new = page.entries[process.position - page.start :]
                 process.unsent += new
                 process.position += len(new)
-            report: dict[str, Json] = {"position": process.position, "has_run": False}
+            report: dict[str, Json] = {"position": process.position, "has_run": False, "is_kept": True}
             if page.is_last and process.position == page.start + len(page.entries):
-                report = await self._run_turn(assignment, process, page.replayed)
-            is_kept = report.get("is_kept", True)
+                report = await self._run_turn(assignment, process, page)
+            del self._active[assignment.ref]
+            if report["is_kept"]:
+                await self._set_lease(process, math.inf)
+                is_kept = True
             return report
         finally:
-            del self._active[assignment.ref]
+            self._active.pop(assignment.ref, None)
             if is_kept:
                 self._keep(assignment.ref.task, process)
             else:
                 self._discard(process)
 
-    async def extend_lease(self, assignment: AssignedAttempt) -> bool:
-        """Let the process of a turn outlive the turn's lease and its idle time. Return whether there is such a turn."""
-        process = self._active.get(assignment.ref)
-        until_s = (assignment.lease_until_s or 0.0) + IDLE_TIMEOUT_S
-        if process is None or process.assignment is None:
-            return False
-        if process.lease_until_s < until_s:
-            process.lease_until_s = until_s + IDLE_TIMEOUT_S
-            await self._jobs.extend_lease(process.started.handle, process.lease_until_s)
-        return True
+    async def extend_lease(self, assignment: AssignedAttempt) -> None:
+        """Give the process of a turn the turn's current lease, unless the turn has ended."""
+        if (process := self._active.get(assignment.ref)) is not None:
+            await self._set_lease(process, assignment.lease_until_s or math.inf)
+
+    async def _set_lease(self, process: _Process, until_s: float) -> None:
+        if process.assignment is not None:
+            async with process.lease_lock:
+                await self._jobs.extend_lease(process.started.handle, until_s)
+
+    def list_waiting(self) -> list[AttemptRef]:
+        """Return the latest turn of each process that is waiting for its next one."""
+        return [process.latest_turn for process in self._idle.values()]
+
+    def drop(self, turn: AttemptRef) -> None:
+        """End the waiting process of a driver, unless it has had a later turn than this one."""
+        process = self._idle.get(turn.task)
+        if process is not None and process.latest_turn.attempt <= turn.attempt:
+            self._discard(self._idle.pop(turn.task))
 
     async def aclose(self) -> None:
         """End all idle processes."""
@@ -194,36 +210,33 @@ class DriverProcesses:
             await asyncio.wait(self._removals)
 
     def _keep(self, task: TaskRef, process: _Process) -> None:
-        def expire(task: TaskRef) -> None:
-            self._discard(self._idle.pop(task))
-
         if task in self._idle:  # The scheduler has replaced an attempt that was still running here.
-            expire(task)
+            self._discard(self._idle[task])
         self._idle[task] = process
-        process.idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, expire, task)
-        if len(self._idle) > MAX_IDLE_PROCESSES:
-            expire(next(iter(self._idle)))
 
     def _discard(self, process: _Process) -> None:
         process.pipes.close()
-        if process.idle_timer is not None:
-            process.idle_timer.cancel()
         if process.assignment is not None:
             removal = asyncio.ensure_future(self._jobs.remove(process.assignment.ref))
             self._removals.add(removal)
             removal.add_done_callback(self._removals.discard)
 
-    async def _run_turn(self, assignment: AssignedAttempt, process: _Process, replayed: int) -> dict[str, Json]:
+    async def _run_turn(self, assignment: AssignedAttempt, process: _Process, page: HistoryPage) -> dict[str, Json]:
         if process.assignment is None:
+            if page.replay_reason is not None:
+                reason = _REPLAY_NOTES[page.replay_reason]
+                note = f"the workflow function is executed again from its start {reason}"
+                assignment.log("stderr", f"note: {note}; finished calls are not repeated\n")
             directory = self._functions.get_values_dir(assignment.dispatch).parent
             process.started = await self._jobs.start(assignment, partial(process.create_pipes, directory))
             process.log = JobLogFollower(process.started.reader, assignment, process.started.redactor)
             process.assignment = assignment
         await self.extend_lease(assignment)
+        assignment.is_suspendable = process.assignment.is_suspendable
         assignment.redact = process.started.redactor.redact_message
         process.log.continue_in(assignment)
         files = self._files.open(assignment.dispatch, assignment.report_wait)
-        message = {"entries": process.unsent, "replayed": replayed}
+        message = {"entries": process.unsent, "replayed": page.replayed}
         process.unsent = []
         try:
             with translate_os_errors("cannot work on the files of the workflow function"):
@@ -232,7 +245,7 @@ class DriverProcesses:
                 turn = None if reply is None else await self._complete(assignment, process, files, reply)
         except SerializationError as error:
             raise TaskFailedError(FailureCause.REJECTED, f"cannot get the result of a call: {error}") from error
-        if turn is None or not turn.get("is_kept", True):
+        if turn is None or not turn["is_kept"]:
             process.pipes.close()
             await asyncio.wait([process.started.exit], timeout=_EXIT_TIMEOUT_S)
         await _read_log(process)
@@ -297,10 +310,7 @@ class DriverProcesses:
                 call["manifest"] = await files.save(manifest)
         if "end" in turn and (manifest := await _combine(process, files, (), turn["end"].pop("values", ()))):
             assignment.files = TaskFiles(await files.save(manifest), manifest.content_digest)
-        delay_s = 0.0
-        with suppress(ValueError):  # The scheduler rejects the call.
-            delay_s = parse_duration(turn.pop("delay", None) or 0).total_seconds()
-        return {**turn, "position": process.position, "is_kept": "end" not in turn and delay_s <= IDLE_TIMEOUT_S}
+        return {**turn, "position": process.position, "is_kept": turn.get("is_kept") is True}
 
     async def _store_values(self, process: _Process, files: RunFiles) -> None:
         """Move what a process has stored in this turn to the run's store."""

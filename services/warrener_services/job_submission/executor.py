@@ -168,6 +168,12 @@ class JobExecutor:
         """Let workflow functions run the tasks of long-running workers as jobs, because no such worker can join."""
         self._functions.has_workers = False
 
+    def list_drivers(self) -> Sequence[AttemptRef]:
+        return self.drivers.list_waiting()
+
+    def drop_driver(self, turn: AttemptRef) -> None:
+        self.drivers.drop(turn)
+
     async def execute(self, assignment: AssignedAttempt) -> Json:
         dispatch = assignment.dispatch
         if dispatch.is_confined and assignment.ref not in self._handles:
@@ -278,6 +284,7 @@ class JobExecutor:
         except BaseException:
             await _await_uninterrupted(self._remove_driver(assignment.ref))
             raise
+        assignment.timeout_start_s = asyncio.get_running_loop().time()
         return StartedJob(job, handle, self._poller.get_exit_future(handle), self._target.open_output(handle), redactor)
 
     async def _remove_driver(self, ref: AttemptRef) -> None:
@@ -310,7 +317,9 @@ class JobExecutor:
                 assignment, apply_default_image(assignment.parse_spec(JobSpec), self._default_image), job
             )
         on_staged()
-        if self.enforces_lease and assignment.dispatch.history is None:  # A workflow function is replayed instead.
+        if assignment.dispatch.history is not None:  # The worker applies the timeout to each turn instead.
+            job = replace(job, timeout_s=None)
+        if self.enforces_lease:
             job = replace(job, max_suspension_s=self._max_suspension_s)
             assignment.is_suspendable = assignment.dispatch.on_lost == "retry"
         self._redactors[assignment.ref] = redactor
@@ -413,7 +422,9 @@ class JobExecutor:
         assignment.failure_note = note or await self._files.explain_failure(assignment.dispatch, spec, errors, failed)
 
     async def extend_lease(self, assignment: AssignedAttempt) -> None:
-        if not await self.drivers.extend_lease(assignment) and assignment.ref in self._handles:
+        if assignment.dispatch.history is not None:
+            await self.drivers.extend_lease(assignment)
+        elif assignment.ref in self._handles:
             await self._extend_job_lease(self._handles[assignment.ref], _get_lease_deadline_s(assignment))
 
     async def _extend_job_lease(self, handle: JobHandle, until_s: float) -> None:

@@ -63,6 +63,9 @@ class CallRecorder:
     def set_replaying(self, *, is_replaying: bool) -> None:
         pass
 
+    def has_written_files(self) -> bool:
+        return False
+
     def locate_caller(self) -> str:
         return ""
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
+
 from sqlalchemy import bindparam, select, update
 
 from warrener.core.ids import RunId
 from warrener.db.queries.base import BaseQueries
-from warrener.db.rows.drivers import WorkflowStateRow
-from warrener.db.tables import history, workflow_states
+from warrener.db.rows.drivers import DriverProcessRow, WorkflowStateRow
+from warrener.db.tables import driver_processes, history, workflow_states
 
 _SELECT_ENTRIES = (
     select(history.c.entry)
@@ -18,11 +20,16 @@ _SELECT_ENTRIES = (
 
 
 class DriverQueries(BaseQueries):
-    """Reads the histories of Python runs, and the states of their workflows."""
+    """Reads the histories and processes of Python runs, and the states of their workflows."""
 
     def list_entries(self, run: RunId, start: int, limit: int) -> list[str]:
         """Return some entries of a run's history, from the position `start`."""
         return [*self._connection.scalars(_SELECT_ENTRIES, {"run": run, "start": start, "limit": limit})]
+
+    def list_processes(self, shards: Collection[int]) -> Sequence[DriverProcessRow]:
+        """Return the processes that workers keep for the workflow functions of the runs in some shards."""
+        query = select(driver_processes).where(driver_processes.c.shard.in_(sorted(shards)))
+        return self._fetch_all(DriverProcessRow, query)
 
     def get_state(self, project: str, workflow: str) -> WorkflowStateRow | None:
         """Return the state of a workflow, if a run has ever used it."""

@@ -16,7 +16,17 @@ from warrener.db.change_writer import take_change_number
 from warrener.db.queries.base import BaseQueries
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.scheduling_keys import decode_scheduling_key
-from warrener.db.tables import history, inbox_items, maps, retained_limits, run_commands, runs, tasks, wakeups
+from warrener.db.tables import (
+    driver_processes,
+    history,
+    inbox_items,
+    maps,
+    retained_limits,
+    run_commands,
+    runs,
+    tasks,
+    wakeups,
+)
 from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.wait_state import parse_wait_state
 
@@ -48,7 +58,7 @@ class RunAbortQueries(BaseQueries):
         """Fail a run and its first unfinished task, and cancel its other tasks. Return None if the run had finished."""
         self._end_tasks(run, message, now)
         self._connection.execute(update(maps).where(maps.c.run == run).values(is_open=False))
-        for table in (retained_limits, history):
+        for table in (retained_limits, history, driver_processes):
             self._delete(table, table.c.run == run)
         statement = update(runs).where(runs.c.id == run, runs.c.state.not_in(sorted(FINAL_RUN_STATES)))
         statement = statement.values(

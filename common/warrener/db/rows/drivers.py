@@ -1,10 +1,10 @@
-"""Row types for Python workflows: the histories of their runs, and their state between runs."""
+"""Row types for Python workflows: the histories and processes of their runs, and their state between runs."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from warrener.core.ids import RunId
+from warrener.core.ids import InstanceId, RunId, WorkerName
 
 
 class HistoryEntryRow(NamedTuple):
@@ -13,6 +13,16 @@ class HistoryEntryRow(NamedTuple):
     run: RunId
     position: int
     entry: str
+
+
+class DriverProcessRow(NamedTuple):
+    """The process that a worker keeps for the workflow function of a run, and the memory that it counts for."""
+
+    run: RunId
+    shard: int
+    worker: WorkerName
+    instance_id: InstanceId
+    memory_mib: int
 
 
 class WorkflowStateRow(NamedTuple):

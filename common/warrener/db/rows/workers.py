@@ -47,6 +47,7 @@ class WorkerRow(NamedTuple):
         last_heartbeat_at: When the scheduler received the heartbeat, on the database's clock.
         gossip_attributes: What Serf says about the host of `member`, or None if Serf has not reported that member.
         gossip_load: The load per core according to Serf, or None if Serf has no recent figure.
+        drivers: The number of workflow functions whose process the worker keeps between their turns.
     """
 
     name: WorkerName
@@ -75,6 +76,7 @@ class WorkerRow(NamedTuple):
     site_dir_id: str = ""
     gossip_attributes: GossipAttributes | None = None
     gossip_load: CpuLoad | None = None
+    drivers: int = 0
 
     @classmethod
     def from_heartbeat(
@@ -106,6 +108,7 @@ class WorkerRow(NamedTuple):
             cached=heartbeat.cached,
             last_heartbeat_at=now,
             site_dir_id=heartbeat.site_dir_id,
+            drivers=len(heartbeat.drivers),
         )
 
     @property

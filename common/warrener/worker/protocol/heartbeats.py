@@ -14,9 +14,11 @@ from cachetools import FIFOCache
 
 from warrener.core.concurrency import wait_for_event
 from warrener.core.task_kinds import TaskKind
+from warrener.messages.base import AttemptScopedModel
 from warrener.messages.dispatches import LeaseExtension, SchedulerReplyToWorker
 from warrener.messages.heartbeats import (
     MAX_ENDED_INSTANCES,
+    MAX_LISTED_DRIVERS,
     DeletedQueueNotice,
     DiskReport,
     EndedWorkerInstance,
@@ -24,6 +26,7 @@ from warrener.messages.heartbeats import (
     HeartbeatAttempt,
 )
 from warrener.messages.usage_and_progress import estimate_status_bytes
+from warrener.worker.executor import DriverKeepingExecutor
 from warrener.worker.host.site_inventory import SiteInventory
 from warrener.worker.host.slot_limiter import SlotLimiter
 from warrener.worker.instance_context import WorkerDependencies, WorkerInstanceContext
@@ -63,6 +66,7 @@ class HeartbeatSender:
         slots: SlotPool,
         slot_limiter: SlotLimiter,
         spooled_reports: SpooledReportSender,
+        drivers: DriverKeepingExecutor | None,
         lease_s: float,
     ) -> None:
         self._instance = instance
@@ -71,6 +75,7 @@ class HeartbeatSender:
         self._leases = leases
         self._history = history
         self._spooled_reports = spooled_reports
+        self._drivers = drivers
         self._slots = slots
         self._slot_limiter = slot_limiter
         self.digest = dependencies.attributes.digest
@@ -200,6 +205,7 @@ class HeartbeatSender:
             state=self.state,
             attempts=attempts,
             unlisted=total - len(attempts),
+            drivers=self._list_drivers(),
             ended_instances=ended,
             digest=self.digest,
             attributes=self._dependencies.attributes if include_attributes else None,
@@ -222,6 +228,12 @@ class HeartbeatSender:
         if arrived and include_attributes:
             self._include_attributes = False
         return arrived
+
+    def _list_drivers(self) -> list[AttemptScopedModel]:
+        turns = self._drivers.list_drivers() if self._drivers else ()
+        if len(turns) > MAX_LISTED_DRIVERS:  # A later heartbeat lists the others.
+            turns = self._instance.rng.sample(turns, MAX_LISTED_DRIVERS)
+        return [AttemptScopedModel(run=turn.run, n=turn.n, attempt=turn.attempt) for turn in turns]
 
     def _list_lost_queues(self) -> list[DeletedQueueNotice]:
         now_s = self._instance.clock.uptime_s()

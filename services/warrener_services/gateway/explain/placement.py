@@ -19,10 +19,12 @@ from warrener.core.field_types import MAX_DURATION_S
 from warrener.core.ids import RunId, TaskRef, WorkerName, qualify_workflow
 from warrener.core.pools import get_pool_queue
 from warrener.core.site_location import SiteLocation
+from warrener.core.sizes import format_binary_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
 from warrener.core.task_states import TaskState
 from warrener.db.base import Transaction
+from warrener.db.rows.drivers import DriverProcessRow
 from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.shards import ShardLeaseRow
@@ -30,6 +32,8 @@ from warrener.db.rows.suspensions import ActiveSuspensions, SuspensionKey, list_
 from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.control import SchedulerDemand
+from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
+from warrener.scheduling.drivers import DRIVER_MEMORY_SHARE, has_room_for_driver
 from warrener.scheduling.ordering import compute_decay, get_share_weight
 from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode, itemize_cost_ms
 from warrener.scheduling.placement.greedy_placement import (
@@ -39,7 +43,7 @@ from warrener.scheduling.placement.greedy_placement import (
     estimate_p95_duration_s,
     get_max_remaining_s,
 )
-from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
+from warrener.scheduling.placement.resources import MIB, ONE_SLOT, ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.scheduling_policy import SchedulingPolicy
 from warrener.workflows.spec.confinement import find_host_requirement
@@ -303,6 +307,8 @@ class PlacementExplainer:
         policy = task.policy
         nodes = self.list_nodes(task.task_queue)
         candidate = _build_task_candidate(task, run)
+        if policy.is_driver and (explanation := self._explain_driver(task, candidate, nodes)):
+            return explanation
         is_plain = _get_need(task) == ONE_SLOT and not (
             candidate.requires or candidate.prefer or any(node.dedicated for node in nodes)
         )
@@ -330,6 +336,65 @@ class PlacementExplainer:
             summary = "Held back by a reservation or placement rule" if reservations else "Waiting for its turn"
         phrases = [self.describe_candidates(task.task_queue, candidate), *reservations, *rounds[:1]]
         return Explanation(summary, "; ".join(phrases))
+
+    def _explain_driver(
+        self, task: TaskRow, candidate: PlacementCandidate, nodes: Sequence[PlacementNode]
+    ) -> Explanation | None:
+        """Explain that a workflow function waits for the worker that has its process, or for room for a new one."""
+        if (process := self._driver_processes.get(task.run)) is not None:
+            return self._explain_kept_driver(process, candidate, nodes)
+        up = [node for node in count_mismatches(candidate, nodes)[1] if self.is_up(node)]
+        leader = self._shard_leases[task.shard].leader
+        shards = {lease.shard for lease in self._shard_leases if lease.leader == leader}
+        fraction = len(shards) / len(self._shard_leases)
+        used_mib = self._count_driver_memory_mib(shards)
+        has_room = (has_room_for_driver(used_mib[node.worker], node.capacity.memory_mib, fraction) for node in up)
+        if not task.scheduling_key.driver_memory_mib or not up or any(has_room):
+            return None
+        used = format_binary_size(sum(used_mib[node.worker] for node in up) * MIB)
+        return Explanation(
+            "Waiting for memory for its workflow function",
+            f"workflow functions may have {DRIVER_MEMORY_SHARE:.0%} of a worker's memory, and those of other runs "
+            f"count for {used} on {format_list([node.worker for node in up])}. It starts when enough of them have "
+            'ended. To fit more, add a worker, or declare less in `@workflow(driver={"memory": …})`',
+        )
+
+    def _explain_kept_driver(
+        self, process: DriverProcessRow, candidate: PlacementCandidate, nodes: Sequence[PlacementNode]
+    ) -> Explanation:
+        node = next((node for node in nodes if node.worker == process.worker), None)
+        worker = self.by_name.get(process.worker)
+        is_responding = worker is not None and self.now - worker.last_heartbeat_at < HEARTBEAT_OVERDUE_AFTER
+        if node is None or not is_responding or not self.is_up(node):
+            state = "is not available. Unless it is back soon, the function is executed again on another worker"
+        elif excess := candidate.need.describe_excess(node.free):
+            state = f"has no capacity for {excess[0]}"
+        else:
+            state = "has free capacity"
+        return Explanation(
+            f"Waiting for worker {process.worker}",
+            f"its workflow function lives in a process on the worker {process.worker}, which {state}",
+        )
+
+    @cached_property
+    def _driver_processes(self) -> dict[RunId, DriverProcessRow]:
+        return {process.run: process for process in self.tx.drivers.list_processes(self._shards)}
+
+    @cached_property
+    def _in_flight(self) -> Sequence[TaskRow]:
+        return self.tx.tasks.list_by_workers(self.by_name)
+
+    def _count_driver_memory_mib(self, shards: Collection[int]) -> Counter[str]:
+        """Return what the workflow functions of some shards count for on each worker, including those that start."""
+        used_mib = Counter[str]()
+        instances = {(worker.name, worker.instance_id) for worker in self._worker_rows}
+        for process in self._driver_processes.values():
+            if process.shard in shards and (process.worker, process.instance_id) in instances:
+                used_mib[process.worker] += process.memory_mib
+        for row in self._in_flight:
+            if row.shard in shards:
+                used_mib[row.worker or ""] += row.scheduling_key.driver_memory_mib
+        return used_mib
 
     def describe_reserve_conflict(self, task_queue: TaskQueue, task_slots: int, task_class: str) -> str | None:
         """Explain that a multi-slot task cannot start because too many slots are reserved for other task classes.

@@ -33,6 +33,7 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch.batches import send_dispatches
 from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
+from warrener_services.scheduler.dispatch.drivers import drop_lost_process
 from warrener_services.scheduler.dispatch.placement_inputs import has_matching_worker
 from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer
 from warrener_services.scheduler.dispatch.reservations import cancel_reservations, get_unreserved_backfill_window
@@ -321,6 +322,8 @@ class _QueueDispatcher:
             tick.set_timer(row, tick.now)  # The timer handler fails the task in the next tick.
             self._skip_task(row)
             return None
+        if row.policy.is_driver:
+            drop_lost_process(tick, row)
         differs = row.kind == TaskKind.JOB and has_attempt_spec(tick, row)
         return compute_scheduling_key(
             state, row, build_attempt_spec(tick, row, tick.config.get_next_attempt(row)) if differs else None

@@ -33,6 +33,7 @@ from warrener.scheduling.placement.strategies import (
 )
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.dispatch import reservations
+from warrener_services.scheduler.dispatch.drivers import build_driver_affinity
 from warrener_services.scheduler.dispatch.placement_inputs import (
     build_base_candidate,
     build_placement_nodes,
@@ -117,6 +118,7 @@ class TaskPlacer:
             self._places_all
             or scheduling_key.need != ONE_SLOT
             or scheduling_key.requirements_digest
+            or scheduling_key.depends_on_driver_processes
             or row.ref in self._state.crashes.by_task
         ):
             return False
@@ -162,7 +164,7 @@ class TaskPlacer:
         `reserved_worker` is the worker that was reserved for this task, if any.
         """
         capacity = self._get_capacity(reserved_worker)
-        base = build_base_candidate(self._tick, row, scheduling_key.need, self._pool)
+        base = self._build_base_candidate(row, scheduling_key)
         if not capacity.cost_table.get_costs(base) or self._exceeds_open_slots(scheduling_key):
             return PlacementFailure(BLOCKED_BY_MATCH, base)
         candidate = self._build_candidate(
@@ -191,7 +193,7 @@ class TaskPlacer:
 
     def has_capacity(self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None) -> bool:
         """Return whether an eligible worker has capacity for a task, including by reservation or backfilling."""
-        base = build_base_candidate(self._tick, row, scheduling_key.need, self._pool)
+        base = self._build_base_candidate(row, scheduling_key)
         candidate = base._replace(max_duration_s=get_backfill_duration_s(self._state.history, row))
         return (
             not self._exceeds_open_slots(scheduling_key)
@@ -286,6 +288,13 @@ class TaskPlacer:
             )
             self._tick.update_task(row, worker=capacity.cost_table.nodes[found[0]].worker, due_at=due_at)
 
+    def _build_base_candidate(self, row: TaskRow, key: SchedulingKey) -> PlacementCandidate:
+        """Return the part of a task's placement input that decides whether any worker matches it."""
+        base = build_base_candidate(self._tick, row, key.need, self._pool)
+        if key.depends_on_driver_processes:
+            return base._replace(affinity_costs=(build_driver_affinity(self._tick, key, self._workers),))
+        return base
+
     def _build_candidate(
         self, row: TaskRow, base: PlacementCandidate, seconds: float | None, *, is_owed: bool
     ) -> PlacementCandidate:
@@ -294,7 +303,7 @@ class TaskPlacer:
         Run times are included only if they affect placement, because equal inputs share their cost calculations.
         """
         state = self._state
-        found = tuple(iter_affinity_costs(self._tick, row, self._pool))
+        found = (*base.affinity_costs, *iter_affinity_costs(self._tick, row, self._pool))
         if self._by_site and not is_owed:
             found += tuple(self._budget.iter_reserved_exclusions(row.slots))
         duration_s = (

@@ -32,6 +32,7 @@ from warrener_services.scheduler.handlers.worker_failures import (
     record_direct_crash,
     record_worker_crash,
 )
+from warrener_services.scheduler.lifecycle.driver_processes import reconcile_processes
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.state.workers.models import DuplicateWorkerName
 from warrener_services.scheduler.tick.tick import Tick
@@ -72,6 +73,8 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
         tick.outbox.extend(heartbeat.worker, heartbeat.instance_id, heartbeat.seq, extended)
     if tick.state.fleet.duplicates and (duplicate := tick.state.fleet.duplicates.get(heartbeat.worker)) is not None:
         _handle_duplicate_name(tick, heartbeat, duplicate, has_proof=bool(extended))
+    if heartbeat.drivers:
+        reconcile_processes(tick, heartbeat)
     if heartbeat.ended_instances:
         _handle_ended_instances(tick, heartbeat)
 

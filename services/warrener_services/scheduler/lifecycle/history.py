@@ -20,7 +20,9 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import DriverState
 from warrener.sdk.encoding import parse_output
+from warrener_services.scheduler.lifecycle.driver_processes import drop_process
 from warrener_services.scheduler.lifecycle.helper_tasks import load_task
+from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tick import Tick
 
 _PAGE_ENTRIES = 2_000
@@ -50,15 +52,21 @@ def add_entry(tick: Tick, driver: TaskRow, entry: dict[str, Json]) -> None:
 def serialize_page(tick: Tick, driver: TaskRow) -> str:
     """Return the `HistoryPage` for a driver's next turn, as JSON."""
     state = get_driver_state(driver)
-    new = [row for row in tick.changes.drivers.entries if row.run == driver.run and row.position >= state.delivered]
-    stored = state.length - len(new) - state.delivered
-    entries = tick.tx.drivers.list_entries(driver.run, state.delivered, min(stored, _PAGE_ENTRIES)) if stored else []
+    start = state.delivered if tick.state.driver_processes.get(driver.run) else 0
+    new = [row for row in tick.changes.drivers.entries if row.run == driver.run and row.position >= start]
+    stored = state.length - len(new) - start
+    entries = tick.tx.drivers.list_entries(driver.run, start, min(stored, _PAGE_ENTRIES)) if stored else []
     entries += (row.entry for row in new if len(entries) >= stored)
     count = size_bytes = 0
     while count < len(entries) and size_bytes < _PAGE_BYTES:
         size_bytes = size_bytes + len(entries[count])
         count = count + 1
-    fields = {"start": state.delivered, "is_last": state.delivered + count == state.length, "replayed": state.replayed}
+    fields = {
+        "start": start,
+        "is_last": start + count == state.length,
+        "replayed": state.replayed,
+        "replay_reason": "lost" if driver.tries else state.replay_reason,
+    }
     return f'{dump_json(fields)[:-1]},"entries":[{",".join(entries[:count])}]}}'
 
 
@@ -91,7 +99,8 @@ def resume_driver(tick: Tick, driver: TaskRow) -> bool:
 
 
 def end_history(tick: Tick, driver: TaskRow) -> None:
-    """Delete the history of a driver that has ended, and stop the calls that it has left if it has crashed."""
+    """Delete the history and the process of a driver that has ended, and stop the calls that a crash has left."""
+    drop_process(tick, driver)
     state = get_driver_state(driver)
     changes = tick.changes.drivers
     changes.ended.append(driver.run)
@@ -122,6 +131,7 @@ def _acquire_state(tick: Tick, row: TaskRow) -> str | None:
     if tick.runs.read(row.run).is_backfill:
         return "{}" if state is None else state.value
     if state is not None and state.holder == row.run:
+        _mark_state_holder(tick, row)
         return state.value
     tick.tasks.mark_dirty(row)
     row.due_at = tick.now
@@ -134,6 +144,15 @@ def _acquire_state(tick: Tick, row: TaskRow) -> str | None:
         row.message = f"run {holder.id} is using the workflow's state"
     tick.state.schedule_poll(row.due_at)
     return None
+
+
+def _mark_state_holder(tick: Tick, row: TaskRow) -> None:
+    driver = load_task(tick, row.run, 0)
+    if driver is None or not driver.policy.is_driver:
+        return
+    update_driver(tick, driver, holds_state=True)
+    if driver.state is TaskState.READY:  # It no longer waits for memory.
+        tick.update_task(driver, scheduling_key=compute_scheduling_key(tick.state, driver))
 
 
 def commit_state(tick: Tick, row: TaskRow) -> None:

@@ -12,6 +12,7 @@ from itertools import takewhile
 from warrener.core.errors import FailureCause
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
+from warrener_services.scheduler.lifecycle.history import update_driver
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -41,6 +42,8 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
         row, TaskTransition.REQUEUE, FailureCause.LOST, reason or "no worker started it in time, or its worker was lost"
     )
     row.requeues = count
+    if row.policy.is_driver and row.started_at is not None:
+        update_driver(tick, row, replay_reason="lost")
     # The time since the dispatch counts towards the delay.
     due_at = min(row.dispatched_at or tick.now, tick.now) + get_requeue_delay(count)
     if due_at <= tick.now or not counts:

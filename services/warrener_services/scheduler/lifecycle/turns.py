@@ -19,11 +19,11 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.reports import AttemptReport
 from warrener.messages.turns import FunctionEnd, NewCall, TurnReport
-from warrener.scheduling.task_policy import PlacementPreference
 from warrener.scheduling.wait_state import CallState
 from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener_services.scheduler.lifecycle.append import CallAppender
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
+from warrener_services.scheduler.lifecycle.driver_processes import forget_process, record_process
 from warrener_services.scheduler.lifecycle.file_requests import set_files
 from warrener_services.scheduler.lifecycle.helper_tasks import load_tasks
 from warrener_services.scheduler.lifecycle.history import add_entry, get_driver_state, resume_driver, update_driver
@@ -49,6 +49,10 @@ def apply_turn(tick: Tick, driver: TaskRow, report: AttemptReport) -> None:
     except (ValidationError, ValueError) as error:
         _fail(tick, driver, f"the report of its turn is invalid: {str(error)[:_MAX_PROBLEM_LENGTH]}")
         return
+    if turn.is_kept and turn.end is None:
+        record_process(tick, driver)
+    else:
+        forget_process(tick, driver.run)
     if turn.end is not None:
         _finish(tick, run, driver, turn.end, report)
         return
@@ -59,13 +63,13 @@ def apply_turn(tick: Tick, driver: TaskRow, report: AttemptReport) -> None:
     for row in load_tasks(tick, run.id, turn.cancels):
         if row.policy.is_call and row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):
             cancel_task(tick, row, "the workflow function has cancelled it")
-    update_driver(tick, driver, delivered=turn.position * turn.is_kept, wake_at=turn.wake_at)
+    update_driver(tick, driver, delivered=turn.position, wake_at=turn.wake_at)
     if turn.has_run:
         update_driver(tick, driver, replayed=turn.position)
+        _record_replay_reason(tick, driver, turn)
         if driver.ref in tick.state.crashes.by_task:  # Only crashes within one turn make it poison.
             tick.state.crashes.forget(driver.ref)
             tick.changes.workers.progressed.append(driver.ref)
-    _prefer_worker(tick, driver)
     tick.transition(driver, TaskTransition.DEFER, wait_type=DeferredWaitType.CALLS, due_at=None, tries=0, requeues=0)
     if resume_driver(tick, driver):
         start_task(tick, driver)
@@ -102,13 +106,14 @@ def _add_calls(tick: Tick, run: RunRow, driver: TaskRow, calls: list[NewCall]) -
     appender.start()
 
 
-def _prefer_worker(tick: Tick, driver: TaskRow) -> None:
-    """Send the next turn to the worker that has the driver's process, if there is a choice."""
-    prefer = (PlacementPreference.model_validate({"if": f"worker == '{driver.worker}'", "weight": 100}),)
-    workers = tick.state.fleet.list_known_for(driver.project, driver.task_queue)
-    if driver.policy.prefer != prefer and len([*workers]) > 1:
-        driver.policy = driver.policy.model_copy(update={"prefer": prefer})
-        tick.tasks.replace_spec(driver, driver.spec, templated=driver.templated)  # The policy is written with it.
+def _record_replay_reason(tick: Tick, driver: TaskRow, turn: TurnReport) -> None:
+    """Decide what the user is told if the next turn replays. A polling loop must not repeat that in every round."""
+    if turn.is_kept:
+        update_driver(tick, driver, replay_reason="lost")
+    elif get_driver_state(driver).has_released:
+        update_driver(tick, driver, replay_reason=None)
+    else:
+        update_driver(tick, driver, replay_reason="released", has_released=True)
 
 
 def _finish(tick: Tick, run: RunRow, driver: TaskRow, end: FunctionEnd, report: AttemptReport) -> None:

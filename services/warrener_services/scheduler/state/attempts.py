@@ -101,6 +101,8 @@ class InFlightAttempts:
     """The slots of each worker that are claimed or assigned by a dispatch."""
     resources: dict[str, ResourceVector] = field(default_factory=dict)
     """The CPUs, memory and GPUs that jobs use, by worker."""
+    new_drivers_mib: dict[str, int] = field(default_factory=dict)
+    """The memory of the workflow functions whose process is being started by a turn in flight, by worker."""
     affinity_tasks: dict[RunId, dict[TaskRef, TaskRow]] = field(default_factory=dict)
     """The in-flight tasks that have `spread` or `together`, by run."""
     leases: dict[TaskRef, datetime] = field(default_factory=dict)
@@ -206,6 +208,10 @@ class InFlightAttempts:
             taken = self.resources.pop(worker, NO_RESOURCES).minus(key.need._replace(slots=0), -sign)
             if any(taken):
                 self.resources[worker] = taken
+        if worker is not None and key.driver_memory_mib:
+            used_mib = self.new_drivers_mib.pop(worker, 0) + sign * key.driver_memory_mib
+            if used_mib:
+                self.new_drivers_mib[worker] = used_mib
         if row.state is TaskState.UNREACHABLE:
             return
         load = self.queue_loads[row.pool_queue]

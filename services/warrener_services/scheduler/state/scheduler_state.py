@@ -30,6 +30,7 @@ from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsCo
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.attempts import InFlightAttempts
 from warrener_services.scheduler.state.crashes import WorkerCrashesByTask
+from warrener_services.scheduler.state.driver_processes import KeptDriverProcesses
 from warrener_services.scheduler.state.event_processor_view import CircuitAndSubscriptionCache
 from warrener_services.scheduler.state.limits import SchedulerLimitShares
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
@@ -102,6 +103,7 @@ class SchedulerState:
     maps: ActiveMaps = field(default_factory=ActiveMaps)
     limits: SchedulerLimitShares = field(default_factory=SchedulerLimitShares)
     crashes: WorkerCrashesByTask = field(default_factory=WorkerCrashesByTask)
+    driver_processes: KeptDriverProcesses = field(default_factory=KeptDriverProcesses)
     events: CircuitAndSubscriptionCache = field(default_factory=CircuitAndSubscriptionCache)
     schedules: SchedulePollTimer = field(default_factory=SchedulePollTimer)
     targets: ActiveTargetsConfig = NO_ACTIVE_TARGETS
@@ -149,6 +151,7 @@ class SchedulerState:
         self.attempts.load(in_flight, previous.attempts, config, now)
         self.limits.load(tx, self.peers.name, self.epochs, in_flight)
         self.crashes.load(tx, self.epochs)
+        self.driver_processes.load(tx, self.epochs)
         self.maps.load(tx, self.epochs)
         self.refresh_policy(tx)
         self.ready_queues.load(tx, self.epochs)
@@ -195,8 +198,11 @@ class SchedulerState:
         """
         if row.state is TaskState.READY:
             self.ready_queues.remove(row)
-        elif self.attempts.remove(row) and row.scheduling_key.limits:
-            self.limits.count(row.limits, -1)
+        elif self.attempts.remove(row):
+            if row.scheduling_key.limits:
+                self.limits.count(row.limits, -1)
+            if row.scheduling_key.driver_memory_mib:
+                self.fleet.has_changed = True  # Its worker may now have room for another workflow function.
 
     # ── Housekeeping ─────────────────────────────────────────────────────────────────────────────────────────
 

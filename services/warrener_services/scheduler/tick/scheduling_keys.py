@@ -9,6 +9,7 @@ from functools import lru_cache
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import SITE_BOUND_QUEUES
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.drivers import get_driver_memory_mib
 from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.resources import ResourceVector, get_required_resources
@@ -26,7 +27,7 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     ):
         return key
     is_site_bound = key.task_queue in SITE_BOUND_QUEUES or key.allows_cross_site
-    return key._replace(
+    key = key._replace(
         need=get_required_resources(row.slots, json.loads(spec or row.spec)) if row.kind == TaskKind.JOB else key.need,
         run_location=state.runs.sites.get(row.run) if is_site_bound else None,
         run=key.run and row.run,
@@ -38,6 +39,15 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
         crashes=min(len(state.crashes.by_task.get(row.ref, ())), SUSPECT_CRASH_COUNT),
         retained_limits=len(state.limits.retained.get(row.ref, ())) if key.limits else 0,
     )
+    return _add_driver_fields(state, row, key) if row.policy.is_driver else key
+
+
+def _add_driver_fields(state: SchedulerState, driver: TaskRow, key: SchedulingKey) -> SchedulingKey:
+    if (process := state.driver_processes.get(driver.run)) is not None:
+        return key._replace(driver_worker=process.worker)
+    if driver.wait_state.driver is not None and driver.wait_state.driver.holds_state:
+        return key  # It must not wait for memory, because the functions that have all of it may be waiting for it.
+    return key._replace(driver_memory_mib=get_driver_memory_mib(key.need))
 
 
 def is_ready_queue_short(state: SchedulerState, row: TaskRow) -> bool:

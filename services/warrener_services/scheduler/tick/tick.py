@@ -29,6 +29,7 @@ from warrener.core.task_states import (
 )
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet
+from warrener.db.rows.drivers import DriverProcessRow
 from warrener.db.rows.events import EventProcessorInboxRow, EventProcessorInboxType
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand, RunAuditEntry, RunCommand
@@ -110,6 +111,8 @@ class Tick:
         self.cpu = TickCpuBudget(state.cpu_usage, config.cpu_clock, now, self.changes)
         self.quarantines: dict[str, HostQuarantine | None] = {}
         """The changed failure records of hosts. None deletes a record."""
+        self.driver_processes: dict[RunId, DriverProcessRow | None] = {}
+        """The changed processes of workflow functions. None deletes a record."""
         self._fenced_shards: set[int] = set()
 
     # ── Tasks ────────────────────────────────────────────────────────────────────────────────────────────────
@@ -412,6 +415,9 @@ class Tick:
         changes.attempts.stale_reports = self.state.attempts.cap_stale_reports(changes.attempts.stale_reports)
         changes.workers.quarantines = [entry for _, entry in sorted(self.quarantines.items()) if entry is not None]
         changes.workers.cleared_quarantines = sorted(host for host, entry in self.quarantines.items() if entry is None)
+        if self.driver_processes:
+            changes.drivers.processes = [row for row in self.driver_processes.values() if row is not None]
+            changes.drivers.ended_processes = [run for run, row in self.driver_processes.items() if row is None]
         self.outbox.finalize(self.runs.read_many(self.outbox.runs_with_events))
         changes.messages.outgoing = self.outbox.reliable
         changes.messages.sent_ids = sent

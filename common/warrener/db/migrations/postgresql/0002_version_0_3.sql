@@ -1,5 +1,15 @@
 ALTER TABLE workers ADD COLUMN gossip_attributes TEXT;
 ALTER TABLE workers ADD COLUMN gossip_load DOUBLE PRECISION;
+ALTER TABLE workers ADD COLUMN drivers INTEGER DEFAULT 0 NOT NULL;
+
+CREATE TABLE driver_processes (
+    run TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    worker TEXT NOT NULL,
+    instance_id TEXT NOT NULL,
+    memory_mib BIGINT NOT NULL,
+    PRIMARY KEY (run)
+);
 
 -- A backfill is now a set of ordinary runs. The runs that an unfinished one has started continue,
 -- and an alert names the command that submits the rest.
