@@ -74,7 +74,7 @@ class DemandTracker:
                 gone_held += held
             elif member is not None or (members.owns_all_workers and worker.site == site):
                 own_slots = own_slots + worker.slots
-                own_held = own_held + held
+                own_held = own_held + _count_load(worker)
             elif worker.state == "up" and worker.site == site:
                 others = others + _count_usable_slots(worker)
                 others_held = others_held + held
@@ -89,17 +89,22 @@ class DemandTracker:
         )
 
     def get_member_load(self, members: ScalingGroupMembers) -> dict[str, int]:
-        """Return the number of task attempts assigned to each of a group's processes or containers, by name."""
+        """Return the load of each of a group's processes or containers, by name."""
         load: Counter[str] = Counter()
         for worker in self._workers:
             if (member := members.find_member(worker)) is not None:
-                load[member] += worker.attempts
+                load[member] += _count_load(worker)
         return dict(load)
 
     def _filter_by_queues(self, task_queues: Sequence[str]) -> Iterator[WorkerView]:
         for worker in self._workers:
             if not set(get_kind_queues(TaskKind(worker.kind), worker.apps)).isdisjoint(task_queues):
                 yield worker
+
+
+def _count_load(worker: WorkerView) -> int:
+    """Return a worker's attempts. One with workflow functions counts as full, because stopping it would lose them."""
+    return max(worker.attempts, worker.slots) if worker.drivers else worker.attempts
 
 
 def _count_usable_slots(worker: WorkerView) -> int:

@@ -74,6 +74,15 @@ def test_group_members_are_counted_separately_from_other_workers() -> None:
     assert tracker.get_member_load(ours) == {"own": 3, "going": 2}
 
 
+def test_worker_with_workflow_functions_counts_as_full() -> None:
+    tracker = DemandTracker(0.0)
+    tracker.record_demand(make_demand(), 1)
+    tracker.record_workers([make_worker("keeps", slots=4, drivers=1), make_worker("works", attempts=3)], 1)
+    ours = make_members("keeps", "works")
+    assert tracker.get_group_metrics(["job"], "here", ours, 2).busy == 7
+    assert tracker.get_member_load(ours) == {"keeps": 4, "works": 3}
+
+
 def test_driver_that_cannot_identify_members_owns_all_workers() -> None:
     tracker = DemandTracker(0.0)
     tracker.record_demand(make_demand(job=QueueDemand(in_flight=3, ready=0)), 1)
