@@ -1,0 +1,246 @@
+"""Records which calls of a chain of runs have written which files.
+
+In the project, a path is only a name: Warrener keeps no copy of what a call has written there. It keeps the file's
+*signature* instead, which changes with every write. That answers three questions:
+
+- Has the run itself changed an input of a finished call, or has somebody else? Only the latter repeats the call.
+- Are the files of a finished call still as the run has left them?
+- Would code that is executed again destroy what a call has made? See `warrener.sdk.side_effects`.
+
+The journal is a directory at the site. While an attempt runs, it has a file there with the paths that it may write,
+each with its signature before. The worker lists the paths that the job names, and a function adds those that Python is
+seen to use. When the attempt has ended, however that happened, the worker moves the paths that have changed to the file
+`writes`. This also finds what SQLite, a compiled library or a child process has written to a named path.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import stat
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+Signature = Any
+"""The inode, size and modification time of a file as a list, only the inode for a directory, or None for neither."""
+
+FUNCTION = "workflow"
+"""The writer of what the workflow function or the top level of a module has written."""
+STILL_OPEN = "open"
+"""Takes the place of the signature of a file that may still be written to."""
+
+# How an attempt uses a path. If it does so in several ways, the latest in this order counts.
+NAMED = "named"
+READ = "read"
+UPDATED = "updated"
+"""Changed in place, like a database."""
+APPENDED = "appended"
+REPLACED = "replaced"
+"""Created, overwritten or deleted."""
+_USES = (NAMED, READ, UPDATED, APPENDED, REPLACED)
+SPAWNED = "spawned"
+"""The attempt has started another program, which may write what Python has only read."""
+RETURNED = "returned"
+IMPORTED = "imported"
+"""Written by the top level of a module, which every job executes."""
+
+_WRITES_FILE = "writes"
+_ATTEMPT_PREFIX = "attempt-"
+
+
+class Write(NamedTuple):
+    """One change to a path.
+
+    Attributes:
+        writer: The signature of the call, or `FUNCTION`.
+        use: How the path was written.
+        signature: The signature afterwards, or `STILL_OPEN`.
+    """
+
+    writer: str
+    use: str
+    signature: Signature
+
+
+def get_signature(path: str) -> Signature:
+    """Return the signature of a path, without following a symbolic link."""
+    try:
+        stats = os.lstat(path)
+    except (OSError, ValueError):
+        return None
+    if stat.S_ISDIR(stats.st_mode):
+        return [stats.st_ino]
+    return [stats.st_ino, stats.st_size, stats.st_mtime_ns]
+
+
+def is_file(signature: Signature) -> bool:
+    """Return whether a signature is that of something other than a directory."""
+    return signature is not None and len(signature) > 1
+
+
+def iter_tree(path: str) -> Iterator[str]:
+    """Yield a path and everything below it."""
+    yield path
+    for parent, directories, files in os.walk(path):
+        for name in (*directories, *files):
+            yield os.path.join(parent, name)
+
+
+def append_lines(path: str, lines: Iterable[Any]) -> None:
+    """Append JSON lines to a private file in one write, so that those of other processes cannot come between them."""
+    text = "".join(f"\n{json.dumps(line)}" for line in lines)  # The break ends a line that a crash has cut short.
+    if not text:
+        return
+    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
+    try:
+        descriptor = os.open(path, flags, 0o600)
+    except FileNotFoundError:
+        os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
+        descriptor = os.open(path, flags, 0o600)
+    try:
+        os.write(descriptor, text.encode())
+    finally:
+        os.close(descriptor)
+
+
+def read_lines(path: str) -> list[Any]:
+    """Return the complete lines of a file of `append_lines`, or nothing if it does not exist."""
+    lines = []
+    with suppress(FileNotFoundError), open(path, "rb") as file:
+        for line in file:
+            with suppress(ValueError):
+                lines.append(json.loads(line))
+    return lines
+
+
+class Writes:
+    """What a journal said at one moment. All paths are real and absolute."""
+
+    def __init__(self, by_path: dict[str, list[Write]]) -> None:
+        self.by_path = by_path
+
+    def list_calls(self, path: str) -> set[str]:
+        """Return the calls that have written a path."""
+        return {write.writer for write in self.by_path.get(path, ())} - {FUNCTION}
+
+    def is_left_by_calls(self, path: str) -> bool:
+        """Return whether a path is as the chain's calls have left it.
+
+        A file to which they append, or which they update in place, holds state that other runs add to as well. It
+        counts as long as it is the same file.
+        """
+        now = get_signature(path)
+        writes = self._list_call_writes(path)
+        if now is None:
+            ended = [write for write in writes if write.signature != STILL_OPEN]
+            if ended and ended[-1].signature is None:
+                return True
+            parent = os.path.dirname(path)  # A call may have moved the whole directory.
+            return get_signature(parent) is None and self.is_left_by_calls(parent)
+        if any(write.signature in (now, STILL_OPEN) for write in writes):
+            return True
+        if not writes or writes[-1].use not in (UPDATED, APPENDED) or writes[-1].signature is None:
+            return False
+        return bool(writes[-1].signature[0] == now[0])
+
+    def find_undone_calls(self) -> dict[str, str]:
+        """Return the calls whose files have been changed or deleted since, each with one of these files."""
+        undone = {}
+        for path in self.by_path:
+            writes = self._list_call_writes(path)
+            is_log = all(write.use == APPENDED for write in writes)  # People rotate and delete logs.
+            if not is_log and not self.is_left_by_calls(path):
+                undone.update(dict.fromkeys(self.list_calls(path), path))
+        return undone
+
+    def _list_call_writes(self, path: str) -> list[Write]:
+        return [write for write in self.by_path.get(path, ()) if write.writer != FUNCTION]
+
+
+class Journal:
+    """The journal of one chain of runs. Its directory is created by the first write. The methods block on disk I/O."""
+
+    def __init__(self, directory: str) -> None:
+        self.directory = directory
+
+    def note(self, attempt: str, writer: str, paths: Iterable[str], use: str) -> None:
+        """Record that an attempt is about to use some real, absolute paths."""
+        append_lines(self._locate(attempt), ([path, writer, use, get_signature(path)] for path in paths))
+
+    def add(self, writes: Iterable[tuple[str, Write]]) -> None:
+        """Record changes to paths."""
+        append_lines(os.path.join(self.directory, _WRITES_FILE), ([path, *write] for path, write in writes))
+
+    def close(self, attempt: str, writer: str, outputs: Iterable[str] = ()) -> dict[str, str]:
+        """Record what an attempt that has ended has changed.
+
+        Args:
+            attempt: The name of the attempt.
+            writer: The signature of its call.
+            outputs: The paths that its declared outputs match.
+
+        Returns:
+            The paths that it has changed or returned, each with its use.
+        """
+        lines = read_lines(self._locate(attempt))
+        before: dict[str, Signature] = {}
+        uses: dict[str, str] = {}
+        returned = {}
+        has_spawned = any(use == SPAWNED for _, _, use, _ in lines)
+        for path, _, use, signature in lines:
+            if use == RETURNED:
+                returned[path] = RETURNED
+            elif use != SPAWNED:
+                before.setdefault(path, signature)
+                uses[path] = max(use, uses.get(path, NAMED), key=_USES.index)
+        named = [path for path, use in uses.items() if use == NAMED and not is_file(before[path])]
+        for path in (*_list_new_entries(named, before), *outputs):
+            before.setdefault(path, None)
+            uses.setdefault(path, NAMED)
+        writes = {}
+        for path, use in uses.items():
+            after = get_signature(path)
+            # If the function has only read a file, somebody else has changed it.
+            if after != before[path] and (use != READ or has_spawned):
+                writes[path] = Write(writer, _infer_use(use, before[path], after), after)
+        self.add(writes.items())
+        with suppress(FileNotFoundError):
+            os.unlink(self._locate(attempt))
+        return {**{path: write.use for path, write in writes.items()}, **returned}
+
+    def load(self) -> Writes:
+        """Return what has been written so far, including what running attempts are known to be writing."""
+        running = []
+        with suppress(FileNotFoundError):  # These come first, because an attempt may end meanwhile.
+            for name in os.listdir(self.directory):
+                if name.startswith(_ATTEMPT_PREFIX):
+                    running += read_lines(os.path.join(self.directory, name))
+        by_path: dict[str, list[Write]] = {}
+        for path, *fields in read_lines(os.path.join(self.directory, _WRITES_FILE)):
+            by_path.setdefault(path, []).append(Write(*fields))
+        for path, writer, use, _ in running:
+            if use in (UPDATED, APPENDED, REPLACED):
+                by_path.setdefault(path, []).append(Write(writer, use, STILL_OPEN))
+        return Writes(by_path)
+
+    def _locate(self, attempt: str) -> str:
+        return os.path.join(self.directory, _ATTEMPT_PREFIX + attempt)
+
+
+def _list_new_entries(directories: Iterable[str], known: dict[str, Signature]) -> list[str]:
+    """Return what has appeared in some directories, all of whose earlier entries are `known`."""
+    new: list[str] = []
+    for directory in directories:
+        with suppress(OSError):
+            paths = (os.path.join(directory, name) for name in os.listdir(directory))
+            new += (entry for path in paths if path not in known for entry in iter_tree(path))
+    return new
+
+
+def _infer_use(use: str, before: Signature, after: Signature) -> str:
+    """Return how a path was written, which Python may not have seen."""
+    if use not in (NAMED, READ):
+        return use
+    is_same_file = is_file(before) and is_file(after) and before[0] == after[0]
+    return UPDATED if is_same_file else REPLACED
