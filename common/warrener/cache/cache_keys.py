@@ -16,6 +16,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
+from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT
 from warrener.workflows.planning.job_templates import describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
@@ -187,6 +188,11 @@ def compute_cache_key(
 def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
     """Return the fields of a rendered spec that affect its result, grouped by the name of their part."""
     parts: dict[str, Json] = {}
+    if "function" in body and "kwargs" in body:
+        arguments = {**body["kwargs"]}
+        arguments.pop(STATE_ARGUMENT, None)
+        parts["values of its variables"] = arguments.pop(VARIABLES_ARGUMENT, None)
+        body = {**body, "kwargs": arguments}
     for name, value in body.items():
         if name not in _IGNORED_FIELDS:
             part = parts.setdefault(_PART_BY_FIELD.get(name, "command"), {})

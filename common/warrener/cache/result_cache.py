@@ -71,7 +71,7 @@ def find_stale_reason(
     entry: ResultCacheEntryRow, ttl: timedelta | None, now: datetime, project_outputs: str | None
 ) -> str | None:
     """Return why a computed result is of no use to a task, if so. The arguments are those of `find_miss_reason`."""
-    if project_outputs is not None and project_outputs != parse_task_files(entry.files).output_digest:
+    if not parse_task_files(entry.files).matches_project(project_outputs):
         return CHANGED_OUTPUTS_REASON
     return None if ttl is None or now - entry.at < ttl else "its cached result has expired"
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import redirect_stdout, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from warrener.core.errors import InvalidSettingsError, InvalidWorkflowError
 from warrener.core.json_utils import Json
@@ -18,6 +18,9 @@ from warrener.workflows.loader import load_workflow, set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.sources import find_missing_inputs
 from warrener.workflows.spec.params import ParamSpec
+
+if TYPE_CHECKING:
+    from warrener.packaging.python_definitions import CallerOptions
 
 PYTHON_SUFFIX = ".py"
 
@@ -41,6 +44,10 @@ class LoadedWorkflow:
     """The parameter values to submit with the definition."""
     function: WorkflowFunction[..., Any] | None = None
     """The decorated function of a Python workflow."""
+    work: Json = None
+    """What identifies the work of the definition, if its digest does not; see `PythonDefinition.work`."""
+    project: Path | None = None
+    """The root of its project, if that is not to be looked for from `directory`."""
 
 
 def load_workflow_file(
@@ -159,10 +166,11 @@ def load_python_workflow(
     check: DefinitionCheck = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
     is_remote: bool = False,
+    caller: CallerOptions | None = None,
 ) -> LoadedWorkflow:
     """Load and validate a decorated workflow. The keyword arguments are those of `load_workflow_file`.
 
-    `read_params` may return Python values.
+    `read_params` may return Python values. With `caller`, the workflow starts with the state of this process.
 
     Raises:
         InvalidWorkflowError: If the workflow or its parameters are invalid. Each problem has its file and line.
@@ -171,16 +179,17 @@ def load_python_workflow(
 
     builder = DefinitionBuilder(workflow)
     overrides = dict(overrides or {})
-    built = builder.build(None if read_params is None else read_params(builder.declare_params()), is_remote=is_remote)
+    arguments = None if read_params is None else read_params(builder.declare_params())
+    built = builder.build(arguments, is_remote=is_remote, caller=caller)
     if overrides.pop("code", None) and "directory" not in overrides:
         raise InvalidWorkflowError([f"{builder.locate(())}: the code of tasks is packaged automatically; omit --dir"])
-    directory = builder.directory
+    directory = caller.directory if caller and caller.directory else builder.directory
     fields = built.definition if "directory" in overrides else set_directory(built.definition, directory)
     definition = WorkflowDefinition.parse({**fields, **overrides}, locate=builder.locate)
     missing = [] if read_params is None else check_inputs(definition, built.params, is_remote=is_remote)
     if problems := [*check(definition), *missing]:
         raise InvalidWorkflowError(format_problems(problems, builder.locate))
-    return LoadedWorkflow(definition, built.package, directory, built.params, workflow)
+    return LoadedWorkflow(definition, built.package, directory, built.params, workflow, built.work, builder.directory)
 
 
 def has_driver(definition: Mapping[str, Json]) -> bool:

@@ -99,6 +99,10 @@ class SiteLayout:
         return self.root / "digests"
 
     @property
+    def journals_dir(self) -> Path:
+        return self.root / "journals"
+
+    @property
     def environments_dir(self) -> Path:
         return self.root / "envs"
 

@@ -11,7 +11,7 @@ import json
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import chdir, redirect_stdout
 from queue import SimpleQueue
 from tempfile import TemporaryDirectory
@@ -23,6 +23,7 @@ from warrener.core.json_utils import Json
 from warrener.packaging.python_definitions import DefinitionBuilder
 from warrener.packaging.user_code import convert_user_error, get_code, locate_caller
 from warrener.sdk.call_values import CallValues, Source
+from warrener.sdk.caller_state import Caller, record_baseline
 from warrener.sdk.driver import Call, Driver
 from warrener.sdk.futures import ACTIVE_RUNNER
 from warrener.sdk.job import CATALOG_FILE
@@ -55,6 +56,8 @@ class _SimulatedRun(Driver):
         self._fingerprints = catalog["fingerprints"]
         self._server = server
         self._file = get_code(workflow.function.function).co_filename
+        baseline = record_baseline(workflow.function.__module__)
+        self._caller = Caller(baseline, self._values.store, None)
         self.calls: list[DryRunCall] = []
         self._names = list[str]()
         self._unknown = set[str]()
@@ -145,15 +148,18 @@ class _SimulatedRun(Driver):
     def set_replaying(self, *, is_replaying: bool) -> None:
         """Do nothing, because nothing is replayed."""
 
-    def has_written_files(self) -> bool:
-        return False
+    def is_safe_to_replay(self) -> bool:
+        return True
 
     def locate_caller(self) -> str:
         location = locate_caller(self._file)
         return "" if location == self._file else location  # The function has returned.
 
-    def validate_environment(self, own_variables: Collection[str]) -> None:
-        """Do nothing, because no job runs."""
+    def get_caller(self) -> Caller:
+        return self._caller
+
+    def may_reuse(self, call: Call) -> bool:  # noqa: ARG002
+        return True
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         name = f"{task.__module__}:{task.__qualname__}"

@@ -7,8 +7,9 @@ import inspect
 import linecache
 import sys
 from collections.abc import Mapping
-from contextlib import chdir
+from contextlib import ExitStack
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import FrameType
 from typing import Any
 
@@ -19,7 +20,7 @@ from warrener.local.results import load_run_exception, load_run_result
 from warrener.local.run_progress import ProgressPrinter, RunProgress
 from warrener.local.runner import run_to_end
 from warrener.local.ui_links import is_private_terminal
-from warrener.packaging.python_definitions import DefinitionBuilder
+from warrener.packaging.python_definitions import CallerOptions
 from warrener.packaging.user_code import format_line, locate_caller
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.direct import DirectRunner
@@ -39,9 +40,12 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
         options = dict(workflow.run_options)
         options.pop("in_process", None)
         is_remote = is_target_remote(directory, options.get("profile"), options.get("target"))
-        loaded = load_python_workflow(workflow, read_params=lambda _: params, is_remote=is_remote)
         show = ProgressPrinter()
-        with run_to_end(loaded, on_progress=show, link_stream=sys.stderr, **options) as finished:
+        with ExitStack() as stack:
+            imports_dir = Path(stack.enter_context(TemporaryDirectory(prefix="warrener-imports-")))
+            caller = CallerOptions(Path.cwd(), imports_dir)
+            loaded = load_python_workflow(workflow, read_params=lambda _: params, is_remote=is_remote, caller=caller)
+            finished = stack.enter_context(run_to_end(loaded, on_progress=show, link_stream=sys.stderr, **options))
             # The link stops working with an embedded server. Outside a terminal, it came with this command already.
             if finished.ui_hint and is_private_terminal(sys.stderr):
                 show(RunProgress(notices=[finished.ui_hint]))
@@ -54,9 +58,8 @@ def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kw
 
 
 def run_in_process(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-    """Call a workflow and all of its tasks in this process, in the workflow's directory. It starts without a state."""
-    with chdir(DefinitionBuilder(workflow).directory):
-        return DirectRunner().call(Request("workflow", workflow, {}, args, dict(kwargs)))
+    """Call a workflow and all of its tasks in this process. It starts without a state."""
+    return DirectRunner().call(Request("workflow", workflow, {}, args, dict(kwargs)))
 
 
 def _bind(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:

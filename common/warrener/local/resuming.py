@@ -184,7 +184,7 @@ class RunStarter:
         self._place = _digest(self._owner, workflow.directory.resolve())
         self._work = _digest(
             self._place,
-            workflow.definition.digest,
+            workflow.work or workflow.definition.digest,
             workflow.params,
             options.get("logical_time"),
             bool(options.get("check_inputs")),

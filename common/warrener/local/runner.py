@@ -99,7 +99,7 @@ def run_to_end(
         KeyboardInterrupt: After one of the signals, once the tasks have stopped.
     """
     workflow, connect_options = _prepare(workflow, options)
-    with connect(workflow.directory, **connect_options, slots=jobs) as connection:
+    with connect(workflow.project or workflow.directory, **connect_options, slots=jobs) as connection:
         follower = _create_follower(connection, on_progress, show_output=show_output)
         with _create_starter(connection, follower, workflow, options) as starter, _interrupt_on_signals():
             start = partial(starter.start, jobs=jobs, force=force)
@@ -142,7 +142,7 @@ def start_detached(
 ) -> StartedRun:
     """Start or resume a run like `run_to_end`, but return at once. An embedded server stays up for the run."""
     workflow, connect_options = _prepare(workflow, options)
-    with connect(workflow.directory, **connect_options, slots=jobs) as connection:
+    with connect(workflow.project or workflow.directory, **connect_options, slots=jobs) as connection:
         follower = _create_follower(connection, on_progress)
         with _create_starter(connection, follower, workflow, options) as starter:
             run = starter.start(jobs=jobs, force=force, detach=True)
@@ -155,7 +155,7 @@ def start_detached(
 def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:
     """Return which tasks a new run would execute, and why. The `options` are for `connect` and `Client.dry_run`."""
     workflow, connect_options = _prepare(workflow, options)
-    with connect(workflow.directory, **connect_options, read_only=True) as connection:
+    with connect(workflow.project or workflow.directory, **connect_options, read_only=True) as connection:
         definition = connection.client.upload_workflow(workflow, project=options.get("project"))
         options.setdefault("check_inputs", connection.check_inputs)
         predict = partial(connection.client.dry_run, definition, workflow.params, target=connection.target, **options)
@@ -172,7 +172,9 @@ def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:
 def _prepare(workflow: LoadedWorkflow, options: dict[str, Any]) -> tuple[LoadedWorkflow, dict[str, Any]]:
     """Return the checked workflow with its overrides, and the arguments for `connect`, which leave `options`."""
     connect_options = {name: options.pop(name, None) for name in ("profile", "target", "batch_options", "pilots")}
-    workflow = add_overrides(workflow, load_configuration(workflow.directory, connect_options["profile"]))
+    workflow = add_overrides(
+        workflow, load_configuration(workflow.project or workflow.directory, connect_options["profile"])
+    )
     # Invalid parameters are reported before a server starts.
     workflow.definition.plan(workflow.params, run=RunAttributes(RunId("0" * 16), "local", options.get("logical_time")))
     return workflow, connect_options

@@ -89,7 +89,7 @@ def _get_owner_path(site: SiteLayout, owner: str) -> Path:
 def survey_site(site: SiteLayout, project: str, owner: str) -> SiteSurvey:
     """Return what a cleanup needs to know about a site."""
     runs = {*_list_run_paths(site, project), *(run for path in _list_environments(site) for run in list_uses(path))}
-    runs |= _group_by_run([site.logs_dir]).keys()
+    runs |= _group_by_run([site.logs_dir, site.journals_dir]).keys()
     others = [
         f"{read_regular_file(path, 10_000).decode(errors='replace')} (if that is gone, delete {path})"
         for path in _list(site.owners_dir)
@@ -105,9 +105,7 @@ def clean_site(site: SiteLayout, plan: SiteCleanupPlan) -> SiteCleanupResult:
     for run, paths in _list_run_paths(site, plan.project).items():
         if run in plan.runs and not any(is_running(path) for path in paths if path.parent == site.attempts_dir):
             cleanup.clean_run(run, paths)
-    for run, paths in _group_by_run([site.logs_dir]).items():
-        if plan.runs.get(run) in ("deleted", "unknown"):
-            cleanup.delete("full logs", paths, float("inf"))
+    cleanup.clean_records()
     for directory in _list_environments(site):
         cleanup.clean_environment(directory)
     for path in _list(site.code_dir / plan.project, _CODE_PATTERN):
@@ -156,6 +154,13 @@ class _Cleanup:
         elif paths != [view] or [path.name for path in _list(view)] != [BACKUPS_DIR]:
             own = [*(path for path in paths if path != view), view / CHECKPOINTS_DIR, view / STAGING_DIR]
             self.delete("run directories", own, plan.decided_s, lambda: _remove(own) and self._remove_view(view))
+
+    def clean_records(self) -> None:
+        """Delete the full logs and the journals of deleted runs. A rerun needs the journal, however old the run is."""
+        for kind, directory in (("full logs", self._site.logs_dir), ("journals", self._site.journals_dir)):
+            for run, paths in _group_by_run([directory]).items():
+                if self._plan.runs.get(run) in ("deleted", "unknown"):
+                    self.delete(kind, paths, float("inf"))
 
     def _remove_view(self, view: Path) -> bool:
         update_run_directory(view, Manifest(), self.store)  # This keeps the files that people have written there.

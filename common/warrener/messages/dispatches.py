@@ -92,6 +92,8 @@ class Dispatch(AttemptScopedModel):
     """The previous attempt's last progress, as a line that `warrener.scheduling.attempt_progress` parses."""
     first_run: RunIdText | None = None
     """For a task of a linked run, the first run of its chain."""
+    call_signature: ShortString = ""
+    """For a job that a workflow function has called, see `NewCall.signature`."""
     checkpoint_owner: tuple[RunIdText, Annotated[int, Field(ge=0, le=MAX_INT32)]] | None = None
     """The task of an earlier run from whose checkpoint the job continues."""
     layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)

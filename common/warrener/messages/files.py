@@ -11,7 +11,7 @@ from pydantic import Field, StringConstraints
 
 from warrener.core.field_types import MAX_INT32, MessageText, SanitizeForStorage, ShortString
 from warrener.core.json_utils import Json
-from warrener.messages.base import DigestText, MessageModel
+from warrener.messages.base import DigestText, MessageModel, RunIdText
 
 MAX_KEY_FILES = 100
 MAX_KEY_FILE_NAME_CHARS = 200
@@ -55,6 +55,7 @@ class TaskFiles(NamedTuple):
         input_digest: The `InputDigests.digest` of what the job got.
         written: The first paths that a function has written in the workflow's directory, one on each line.
         found: Those of its optional outputs and the files of its splits that exist, one on each line.
+        left: For a cached function, the digest of the files that it has left in the project and of its outputs.
     """
 
     outputs: _OptionalDigest = ""
@@ -63,6 +64,11 @@ class TaskFiles(NamedTuple):
     input_digest: _ShortDigest = ""
     written: Annotated[str, Field(max_length=_MAX_WRITTEN_LENGTH)] = ""
     found: Annotated[str, Field(max_length=MAX_FOUND_LENGTH)] = ""
+    left: _ShortDigest = ""
+
+    def matches_project(self, project_outputs: str | None) -> bool:
+        """Return whether the project still has what the attempt has left there. See `InputDigests`."""
+        return project_outputs == self.left if self.left else project_outputs in (None, self.output_digest)
 
     @property
     def found_paths(self) -> list[str]:
@@ -72,7 +78,7 @@ class TaskFiles(NamedTuple):
     @property
     def text(self) -> str:
         """The form in which the database keeps this."""
-        return json.dumps(self if self.written or self.found else self[:-2], separators=(",", ":"))
+        return json.dumps(self if self.written or self.found or self.left else self[:-3], separators=(",", ":"))
 
 
 @lru_cache(maxsize=256)
@@ -106,10 +112,8 @@ class InputQuery(MessageModel):
     """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
     is_linked: bool = False
     """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
-    returned: dict[Annotated[str, Field(max_length=4_096)], DigestText] = Field(default={}, max_length=10_000)
-    """With `is_linked`, the paths in the project that a function has returned, with the digests of their trees."""
-    run_ended_s: UnixTime | None = None
-    """When the earlier run ended. Until then, its later calls may have changed those paths on purpose."""
+    chain: RunIdText | None = None
+    """With `time_s`, the first run of the task's chain. What the jobs of that chain have written is no change."""
 
 
 class InputDigests(MessageModel):
@@ -123,7 +127,7 @@ class InputDigests(MessageModel):
     )
     """A digest for each of those, by name. Too many files are combined by directory."""
     project_outputs: _ShortDigest | None = None
-    """For a job that writes its outputs in the workflow's directory, the `content_digest` of what is there now."""
+    """For a job that leaves files in the workflow's directory, the present `left`, or else `output_digest`."""
     missing: list[LayerTask] = Field(default=[], max_length=MAX_MISSING_TASKS)
     """The upstream tasks whose manifests are missing."""
     change: MessageText | None = None

@@ -9,6 +9,7 @@ function, is pickled with cloudpickle. Only the job unpickles it.
 from __future__ import annotations
 
 import ast
+import dis
 import hashlib
 import importlib.util
 import inspect
@@ -20,7 +21,6 @@ import sysconfig
 import time
 import types
 import warnings
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
@@ -32,7 +32,6 @@ from warrener.core import system
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
-from warrener.packaging.changed_globals import JobCode
 from warrener.packaging.source_trees import list_tree_files
 from warrener.packaging.uploads import Upload
 from warrener.sdk import pickling
@@ -41,6 +40,7 @@ from warrener.sdk.decorators import DecoratedFunction
 from warrener.sdk.job import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
 from warrener.sdk.serialization import get_class_tag
 from warrener.sdk.storage import ConstantStore
+from warrener.sdk.variables import reduce_code
 
 Function = Callable[..., Any]
 
@@ -112,7 +112,7 @@ class FunctionPackage:
         locate = cache(partial(_locate_module, directory if entry is None else entry.absolute().parent))
         start = dict(_iter_start_files([function] if function and name else [], entry, locate))
         if function and name is None:
-            name, content, pickled = pickle_function(function)
+            name, content, pickled = pickle_function(function, has_state=isinstance(function, DecoratedFunction))
             self._files[name.replace(":", "/")] = content
             used = used | pickled
         self.name = name or ""
@@ -126,7 +126,6 @@ class FunctionPackage:
         for name, module in modules.items():
             _check_unchanged(name, module)
         self._fingerprints = _Fingerprints(modules, files)
-        self._fingerprints.check_globals(self.name, used)
         sources = data | {name: module.path for name, module in paths.items()}
         origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
         self._files |= files | {name: module.source for name, module in paths.items()}
@@ -162,8 +161,18 @@ class FunctionPackage:
         )
         fingerprints = {name: self._fingerprints.for_name(name) for name in decorated}
         fingerprints[""] = self.fingerprint
-        catalog = json.dumps({"fingerprints": fingerprints, "software": software or {}}, sort_keys=True).encode()
-        files = self._files | {CATALOG_FILE: catalog} | (constants.files if constants else {})
+        sources = b" ".join(module.source for module in self._modules.values())
+        catalog = {
+            "fingerprints": fingerprints,
+            "software": software or {},
+            "top_level": self._fingerprints.for_top_levels(),
+            "words": sorted({*re.findall(r"[A-Z_][A-Z0-9_]+", sources.decode(errors="replace").upper())}),
+        }
+        files = (
+            self._files
+            | {CATALOG_FILE: json.dumps(catalog, sort_keys=True).encode()}
+            | (constants.files if constants else {})
+        )
         return Upload.from_contents(files, python=f"{system.get_host_name()}:{sys.executable}")
 
 
@@ -292,7 +301,7 @@ def _get_loaded_module(name: str) -> types.ModuleType | None:
 
 
 def _check_unchanged(name: str, module: LocalModule) -> None:
-    """Raise `InvalidRequestError` if a loaded module's functions or literal constants differ from those in its file."""
+    """Raise `InvalidRequestError` if a loaded module's functions differ from those in its file."""
     if (loaded := _get_loaded_module(name)) is None:
         return
     if module.path.stat().st_ctime < _get_process_start_s():
@@ -302,38 +311,38 @@ def _check_unchanged(name: str, module: LocalModule) -> None:
         return
     try:
         with warnings.catch_warnings(action="ignore"):
-            current = {*_iter_code(compile(module.source, module.path, "exec", dont_inherit=True))}
+            current = {*map(_describe_code, _iter_code(compile(module.source, module.path, "exec", dont_inherit=True)))}
     except (SyntaxError, ValueError):
         current = set()
     edited = [
         (function.__code__.co_firstlineno, function.__qualname__)
         for function in _iter_functions(loaded)
-        if function.__code__.co_filename == loaded.__file__ and function.__code__ not in current
+        if function.__code__.co_filename == loaded.__file__ and _describe_code(function.__code__) not in current
     ]
-    for line, edited_name in [*edited, *_iter_edited_constants(parse_source(module.source), vars(loaded))]:
+    for line, edited_name in edited:
         raise InvalidRequestError(
             f"{module.path}:{line}: {edited_name} has been edited since it was imported, so its workflow may be out "
             "of date; restart Python, or reload the module"
         )
 
 
-def _iter_edited_constants(tree: ast.Module, namespace: Mapping[str, Any]) -> Iterator[tuple[int, str]]:
-    """Yield the line and the name of each top-level `NAME = literal` whose loaded value is different."""
-    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
-    assignments = Counter(node.id for node in names if isinstance(node.ctx, ast.Store))
-    for node in tree.body:
-        match node:
-            case (
-                ast.Assign(targets=[ast.Name(id=name)], value=ast.Constant(value=value))
-                | ast.AnnAssign(target=ast.Name(id=name), value=ast.Constant(value=value))
-            ) if assignments[name] == 1 and repr(namespace.get(name, value)) != repr(value):
-                yield node.lineno, name
-
-
 def _get_process_start_s() -> float:
     """Return a Unix time shortly before this process started."""
     age_s = system.get_uptime_s() - system.ProcessStatus(os.getpid()).started_s
     return time.time() - age_s - _CLOCK_SKEW_S
+
+
+def _describe_code(code: types.CodeType) -> str:
+    """Return what some code does, wherever it stands. IPython's `%autoreload` compiles a function on its own."""
+    steps = list[object]()
+    for instruction in dis.get_instructions(code):
+        if isinstance(instruction.argval, types.CodeType):
+            steps.append(_describe_code(instruction.argval))
+        elif instruction.opcode in dis.hasname:  # How it is loaded depends on whether it is known to be a module.
+            steps.append((instruction.opname.partition("_")[0], instruction.argval))
+        elif instruction.opname not in ("PUSH_NULL", "EXTENDED_ARG", "NOP"):
+            steps.append((instruction.opname, None if instruction.opcode in dis.hasjrel else instruction.argval))
+    return repr([code.co_name, steps])
 
 
 def _iter_code(code: types.CodeType) -> Iterator[types.CodeType]:
@@ -358,8 +367,10 @@ def _iter_functions(module: types.ModuleType) -> Iterator[types.FunctionType]:
 # ── Functions without a file ─────────────────────────────────────────────────────────────────────────────────
 
 
-def pickle_function(function: Function) -> tuple[str, bytes, frozenset[str]]:
+def pickle_function(function: Function, *, has_state: bool = False) -> tuple[str, bytes, frozenset[str]]:
     """Pickle a function with the classes that its values may have.
+
+    With `has_state`, the variables of a notebook are left out, because the job gets them as its caller's state.
 
     Returns:
         Its name for a job, the content of the file with that name, and the modules that it needs.
@@ -382,7 +393,8 @@ def pickle_function(function: Function) -> tuple[str, bytes, frozenset[str]]:
             used.add(script)
         elif isinstance(item, DecoratedFunction):
             used.add(item.__module__)
-        return NotImplemented
+        is_bare = has_state and isinstance(item, types.FunctionType) and item.__module__ == script == "__main__"
+        return reduce_code(item) if is_bare else NotImplemented
 
     dump = partial(pickling.dump, reduce=reduce)
     classes = {}
@@ -461,24 +473,10 @@ class _Fingerprints:
         code = [(name, [*map(self._dump, body)]) for name, body in sorted(covered.items())]
         return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
 
-    def check_globals(self, function: str, imports: Iterable[str]) -> None:
-        """Raise `InvalidRequestError` if a function can read a variable that has been changed since it was imported.
-
-        `imports` are the modules that it uses if it is pickled.
-        """
-        module, _, qualname = function.partition(":")
-        covered, _ = self._select({module: qualname.partition(".")[0]}, [*imports, *list_with_parents(module)[:-1]])
-        statements = {name: [node for node in body if not _is_main_block(node)] for name, body in covered.items()}
-        code = JobCode(frozenset(node for body in statements.values() for node in body))
-        for name, body in statements.items():
-            if (loaded := _get_loaded_module(name)) is None:
-                continue
-            blocks = [*filter(_is_main_block, self.trees[name].body)] if loaded.__name__ == "__main__" else []
-            for line, variable in code.iter_changed(body, blocks, vars(loaded)):
-                raise InvalidRequestError(
-                    f"{self._modules[name].path}:{line}: {variable} has been changed since the import, but tasks "
-                    "import the module in another process and would not see that; pass the value as an argument"
-                )
+    def for_top_levels(self) -> str:
+        """Return the fingerprint of the code that importing the modules can execute."""
+        code = [[*map(self._dump, _select_statements(tree, None))] for _, tree in sorted(self.trees.items())]
+        return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
 
 
 def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]:

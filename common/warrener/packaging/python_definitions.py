@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
@@ -21,7 +21,13 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_path, format_problems, suggest_name
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.packaging.function_packages import FunctionPackage, find_project_root
-from warrener.packaging.python_parameters import WorkflowParameter, get_main_type, list_parameters
+from warrener.packaging.python_parameters import (
+    WorkflowParameter,
+    get_main_type,
+    list_computed_defaults,
+    list_parameters,
+)
+from warrener.packaging.run_state import RunState, capture_run_state
 from warrener.packaging.uploads import Upload
 from warrener.packaging.user_code import locate_function
 from warrener.sdk.decorators import WorkflowFunction
@@ -64,6 +70,20 @@ class PythonDefinition:
     package: Upload
     params: dict[str, Json]
     """The parameter values of the run, including the defaults."""
+    work: Json = None
+    """If the definition has a program's state, what identifies its work in place of its digest."""
+
+
+class CallerOptions(NamedTuple):
+    """How a workflow gets the state of the program that has it. See `warrener.sdk.caller_state`.
+
+    Attributes:
+        directory: The directory in which its run works, instead of the project's root.
+        imports_dir: A private directory that exists until the run has started, for the values of the program's imports.
+    """
+
+    directory: Path | None = None
+    imports_dir: Path | None = None
 
 
 class DefinitionBuilder:
@@ -112,21 +132,34 @@ class DefinitionBuilder:
         """Convert the parameter values of a run to the arguments of the function."""
         return self._convert_each(resolve_params(self.declare_params(), params), WorkflowParameter.from_json)
 
-    def build(self, arguments: Mapping[str, Any] | None, *, is_remote: bool = False) -> PythonDefinition:
+    def build(
+        self, arguments: Mapping[str, Any] | None, *, is_remote: bool = False, caller: CallerOptions | None = None
+    ) -> PythonDefinition:
         """Return the definition, with the parameter values of one run if `arguments` are given.
 
-        `is_remote` says whether the jobs run on another host than the workflow function.
+        `is_remote` says whether the jobs run on another host than the workflow function. With `caller`, the function
+        starts with the state of this process.
         """
         constants = ConstantStore()
         fixed = self._encode_constants(arguments or {}, constants)
         declarations = {name: fields for name, fields in self._declarations.items() if name not in fixed}
+        # A deployed workflow computes such a default in each run, as a script would.
+        computed = list_computed_defaults(self._workflow.function) & declarations.keys() if arguments is None else set()
+        for name in computed:
+            declarations[name] = {**declarations[name], "required": False}
+            del declarations[name]["default"]
         params: dict[str, Json] = {}
         if arguments is not None:
             given = self.to_params({name: value for name, value in arguments.items() if name not in fixed})
             declared = {name: spec for name, spec in self.declare_params().items() if name in declarations}
             params = resolve_params(declared, given)
             self._convert_each(params, WorkflowParameter.from_json)
-        package = FunctionPackage(self._workflow, entry=self.file, directory=self.directory)
+        state = RunState({}, frozenset(), None)
+        if caller is not None:
+            with self._locate_errors():
+                state = capture_run_state(self._workflow, constants, caller.imports_dir)
+        directory = caller.directory if caller and caller.directory else self.directory
+        package = FunctionPackage(self._workflow, entry=self.file, directory=directory, imports=state.modules)
         software = self._read_software_files(package)
         self._check_task_options(package, software)
         with self._locate_errors():
@@ -138,10 +171,14 @@ class DefinitionBuilder:
             for name, parameter in self._parameters.items()
             if name in declarations
         }
+        for name in computed:
+            kwargs[name]["is_computed"] = True
         upload = package.build(constants, software)
         driver = {**fields, **_DRIVER_FIELDS, "function": package.name, "kwargs": kwargs | fixed}
         definition = {**header, **drop_empty({"params": declarations}), **triggers, "code": upload.code}
-        return PythonDefinition(definition | {"tasks": {DRIVER_TASK: driver}}, upload, params)
+        work = [definition, driver, state.identity] if caller is not None else None
+        driver = {**driver, "kwargs": driver["kwargs"] | state.arguments}
+        return PythonDefinition(definition | {"tasks": {DRIVER_TASK: driver}}, upload, params, work)
 
     def locate(self, path: JsonPath) -> str:
         """Format a field of the definition as the line of the workflow and the name of its option."""

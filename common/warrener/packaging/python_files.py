@@ -87,6 +87,8 @@ def import_file(path: Path) -> ModuleType:
     spec = importlib.util.spec_from_file_location(name, file, loader=_UncachedLoader(name, str(file)))
     assert spec is not None
     assert spec.loader is not None
+    command_line = sys.argv
+    sys.argv = [str(path)]  # The file may parse its options, and must not get those of the command.
     try:
         if package := name.rpartition(".")[0]:
             importlib.import_module(package)
@@ -95,4 +97,6 @@ def import_file(path: Path) -> ModuleType:
     except (Exception, SystemExit) as error:  # noqa: BLE001 - the user's code can raise anything
         sys.modules.pop(name, None)
         raise (error if isinstance(error, InvalidWorkflowError) else convert_user_error(error, str(file))) from None
+    finally:
+        sys.argv = command_line
     return module

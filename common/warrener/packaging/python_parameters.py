@@ -6,6 +6,8 @@ or from a schedule. A value that would not survive that, such as a data frame, b
 
 from __future__ import annotations
 
+import ast
+import builtins
 import dataclasses
 import inspect
 import typing
@@ -113,6 +115,42 @@ def list_parameters(function: Callable[..., Any]) -> dict[str, WorkflowParameter
         hint = hints.get(name, Any if default is parameter.empty or default is None else type(default))
         found[name] = WorkflowParameter(name, typing.Optional[hint] if default is None else hint, default)  # noqa: UP045
     return found
+
+
+def list_computed_defaults(function: Callable[..., Any]) -> set[str]:
+    """Return the parameters whose defaults may differ in another import, such as `date.today()`."""
+    plain = inspect.unwrap(function)
+    try:
+        module = ast.parse("".join(inspect.findsource(plain)[0]))
+    except (OSError, SyntaxError):
+        return set()
+    assigned = {}
+    for statement in module.body:
+        match statement:
+            case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
+                assigned[name] = value
+
+    def is_constant(node: ast.AST, unseen: dict[str, ast.expr]) -> bool:
+        match node:
+            case ast.Name(name) if name in unseen:
+                return is_constant(unseen[name], {key: value for key, value in unseen.items() if key != name})
+            case ast.Name(name):
+                return isinstance(plain.__globals__.get(name, getattr(builtins, name, None)), type)
+            case ast.Attribute(ast.Name(owner), name):  # It may be a member of an enum, or a class of a module.
+                return isinstance(getattr(plain.__globals__.get(owner), name, None), (type, Enum))
+            case ast.Attribute():
+                return False
+        return all(is_constant(child, unseen) for child in ast.iter_child_nodes(node))
+
+    computed = set()
+    for node in ast.walk(module):
+        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef)) and node.name == plain.__name__:
+            positional = [*node.args.posonlyargs, *node.args.args]
+            pairs = [*zip(reversed(positional), reversed(node.args.defaults), strict=False)]
+            optional = zip(node.args.kwonlyargs, node.args.kw_defaults, strict=True)
+            pairs += ((argument, default) for argument, default in optional if default)
+            computed |= {argument.arg for argument, default in pairs if not is_constant(default, assigned)}
+    return computed
 
 
 def list_alternatives(hint: Any) -> list[Any]:

@@ -3,8 +3,9 @@
 A call's arguments are encoded when the call is made, so that later changes to them have no effect. A future among them
 is a placeholder until the call is sent, and its value then goes to the task without being decoded here.
 
-Files stay where their tasks have left them. The outputs of a command are copied to the function's directory only when
-the function uses one of their paths, or when an older file is there that could be mistaken for them.
+In the project, a path is only a name, and nothing here copies or restores what a function has written there. The
+outputs of a command are copied to the function's directory only when the function uses one of their paths, or when an
+older file is there that could be mistaken for them.
 """
 
 from __future__ import annotations
@@ -18,9 +19,11 @@ from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar
 
 from warrener.sdk.encoding import (
+    STATE_ARGUMENT,
     TAG,
     VALUE,
     SerializationError,
+    drop_hidden_arguments,
     get_digest,
     get_tag,
     has_pickle,
@@ -30,7 +33,7 @@ from warrener.sdk.encoding import (
 )
 from warrener.sdk.futures import Future
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, UNLIMITED, Decoder, Encoder, Placeholder
-from warrener.sdk.storage import ConstantStore, ValueStore, hash_tree, list_tree
+from warrener.sdk.storage import ConstantStore, ValueStore, build_reference
 from warrener.sdk.task_fields import escape, iter_leaves
 
 T = TypeVar("T")
@@ -39,8 +42,6 @@ Source = tuple[int, str]
 
 MAX_STATE_BYTES = 48 * 1024
 _MAX_WORD_LENGTH = 1_000
-_UNSTABLE_FORMATS = ("pickle", "pandas", "polars", "pyarrow")
-"""The formats in which equal values can have different bytes."""
 
 
 class ValueHost(Protocol):
@@ -118,17 +119,10 @@ class _RecordingStore(ValueStore):
 
 
 class _ResultDecoder(Decoder):
-    """Gives the function the path at which a task has written a file in the project, or else the stored copy."""
-
-    def __init__(self, store: ValueStore, pickle_key: str, adopt: Callable[[dict[str, Any]], object]) -> None:
-        super().__init__(store, pickle_key=pickle_key)
-        self._adopt = adopt
+    """Gives the function the stored copy of a file from a task's private directory."""
 
     def _get_file(self, node: dict[str, Any]) -> Any:
-        if node.get("is_shared"):
-            self._adopt(node)
-            return Path(node["path"])
-        return Path(self._store.locate(node[VALUE]))
+        return super()._get_file(node) if node.get("is_shared") else Path(self._store.locate(node[VALUE]))
 
 
 class CallValues:
@@ -150,8 +144,6 @@ class CallValues:
         self.pickle_key = pickle_key
         self._store = _RecordingStore(directory, fetched_dir)
         self._fetched = ValueStore(fetched_dir)
-        self._shared: dict[str, tuple[object, dict[str, Any]] | None] = {}
-        """The paths in the project that tasks have returned, each with its version and its form as an argument."""
         self.provide_path: Callable[[str], None] = lambda _: None
         owner = self
 
@@ -217,16 +209,24 @@ class CallValues:
         self._store.written = []
         return {"nodes": nodes, "paths": paths, "values": values}
 
+    def store(self, data: bytes) -> dict[str, Any]:
+        """Store some bytes for `add_hidden_arguments`, and return the reference to them."""
+        return build_reference(self._store.write(lambda file: file.write(data)), "bytes")
+
+    def add_hidden_arguments(self, arguments: dict[str, Any], nodes: Mapping[str, Any]) -> None:
+        """Add some encoded values to the result of `encode_arguments`."""
+        arguments["nodes"].update(nodes)
+        arguments["values"] += map(get_digest, iter_references([*nodes.values()]))
+
     def identify(self, arguments: Mapping[str, Any]) -> Any:
-        """Return the part of some encoded arguments that is the same whenever the arguments are equal."""
+        """Return what must be equal in the encoded arguments of two calls that do the same work."""
+        nodes = {name: node for name, node in arguments["nodes"].items() if name != STATE_ARGUMENT}
+        return _replace_tags(nodes, lambda node: node["signature"] if node[TAG] == "future" else None)
 
-        def simplify(node: dict[str, Any]) -> Any:
-            if node[TAG] == "future":
-                return node["signature"]
-            is_unstable = node.get("nested") or node.get("format", node[TAG]) in _UNSTABLE_FORMATS
-            return node.get("class", "") if is_unstable else None
-
-        return _replace_tags(arguments["nodes"], simplify)
+    def has_pickles(self, arguments: Mapping[str, Any]) -> bool:
+        """Return whether some encoded arguments may contain a pickle."""
+        text = json.dumps(arguments["nodes"])
+        return '"pickle"' in text or '"nested"' in text
 
     def describe(self, arguments: Mapping[str, Any]) -> str:
         """Return some encoded arguments as a short text."""
@@ -235,7 +235,8 @@ class CallValues:
 
     def list_words(self, arguments: Mapping[str, Any]) -> list[str]:
         """Return the possible paths in some encoded arguments."""
-        nodes = _replace_tags(arguments["nodes"], lambda node: [] if node[TAG] == "future" else None)
+        nodes = drop_hidden_arguments(arguments["nodes"])
+        nodes = _replace_tags(nodes, lambda node: [] if node[TAG] == "future" else None)
         texts = (leaf for leaf in iter_leaves(nodes) if isinstance(leaf, str) and len(leaf) <= _MAX_WORD_LENGTH)
         return [*arguments["paths"], *(text for text in texts if "*" not in text and "\0" not in text)]
 
@@ -262,67 +263,19 @@ class CallValues:
         if not is_inline:
             encoder = Encoder(self._store)
             self._store.written = values
-            nodes = {name: encoder.shrink(self._attach_files(node), INLINE_BYTES) for name, node in nodes.items()}
+            nodes = {name: encoder.shrink(node, INLINE_BYTES) for name, node in nodes.items()}
             self._store.written = []
         return {name: {TAG: "result", VALUE: _escape_templates(node)} for name, node in nodes.items()}, values
 
-    def _attach_files(self, node: Any) -> Any:
-        """Add their present contents to the paths that tasks have returned, for a job that cannot see the project."""
-
-        def attach(tag: dict[str, Any]) -> Any:
-            path = tag[VALUE]
-            if tag[TAG] != "Path" or not isinstance(path, str) or path not in self._shared or not os.path.exists(path):
-                return None
-            full = os.path.abspath(path)
-            stats = (os.stat(os.path.join(os.path.dirname(full), name)) for name in list_tree(full))
-            version = [(one.st_ino, one.st_size, one.st_ctime_ns) for one in stats]
-            known = self._shared[path]
-            if known is None or known[0] != version:
-                known = self._shared[path] = version, self._store.add_path(full, link=False)
-            self._store.written.append(get_digest(known[1]))
-            return {TAG: "file", VALUE: known[1], "path": path}
-
-        return _replace_tags(node, attach) if self._shared else node
-
     # ── Results ──
 
-    def adopt(self, node: Any, source: Source | None, *, restore: bool) -> Any:
-        """Return an encoded result in which the files that its task has written in the project are plain paths.
-
-        With `restore`, these files are first given the task's contents, as the task would have done if it had run.
-        """
-
-        def convert(tag: dict[str, Any]) -> Any:
-            if tag[TAG] != "file" or not tag.get("is_shared"):
-                return None
-            path = tag["path"]
-            if restore and source is not None and path not in self._shared:
-                self._restore(tag, source)
-            self._shared.setdefault(path, None)
-            return {TAG: "Path", VALUE: path}
-
-        return _replace_tags(node, convert)
-
-    def _restore(self, node: dict[str, Any], source: Source) -> None:
-        path = os.path.abspath(node["path"])
-        if not os.path.exists(path) or hash_tree(path) != get_digest(node[VALUE]):
-            self._host.fetch(node, source)
-            os.makedirs(os.path.dirname(path), exist_ok=True)
-            stored = self._fetched.locate(node[VALUE])
-            if os.path.isdir(stored):
-                shutil.copytree(stored, path, copy_function=shutil.copyfile, dirs_exist_ok=True)
-            else:
-                shutil.copyfile(stored, path)
-
-    def decode(self, node: Any, source: Source | None, *, restore: bool) -> Any:
-        """Return the Python value of a task's result. See `adopt` for `restore`."""
-        node = self.adopt(node, source, restore=restore)
+    def decode(self, node: Any, source: Source | None) -> Any:
+        """Return the Python value of a task's result."""
         references = [*iter_references(node)]
         if references and source is not None:
             self._host.fetch(node, source)
         try:
-            adopt = lambda tag: self.adopt(tag, source, restore=restore)  # noqa: E731
-            return _ResultDecoder(self._fetched, self.pickle_key, adopt).decode(node)
+            return _ResultDecoder(self._fetched, pickle_key=self.pickle_key).decode(node)
         finally:
             for reference in (one for one in references if one.get("format") != "file"):
                 shutil.rmtree(os.path.join(self._fetched_dir, get_digest(reference)), ignore_errors=True)
@@ -335,7 +288,7 @@ class CallValues:
         for path in encoded["paths"]:
             self.provide_path(path)
         self._store.written = encoded["values"]
-        node = Encoder(self._store).shrink(self._attach_files(encoded["nodes"][""]), INLINE_BYTES)
+        node = Encoder(self._store).shrink(encoded["nodes"][""], INLINE_BYTES)
         add_previews(node, value)
         return {"result": node, "values": encoded["values"]}
 

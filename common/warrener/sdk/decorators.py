@@ -17,6 +17,7 @@ library.
 
 from __future__ import annotations
 
+import os
 import sys
 from functools import update_wrapper
 from importlib import import_module
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping
     from typing import ParamSpec, Unpack
 
+    from warrener.sdk.caller_state import Baseline
     from warrener.sdk.futures import FutureList
     from warrener.sdk.options import Files
 
@@ -64,14 +66,22 @@ class DecoratedFunction(Generic[P, R_co]):
     __name__: str
     __qualname__: str
     settings: Any
+    _instance: tuple[Any, ...] = ()
+    """The first argument of a method that has been looked up on an object."""
 
     def __init__(self, function: Callable[..., Any], settings: Any) -> None:
         update_wrapper(self, function)  # type: ignore[arg-type]
         self.function = function
         self.settings = settings
 
+    def __get__(self, instance: object, owner: object = None) -> Any:
+        """Bind a method to its object, of which each call gets a copy."""
+        return self if instance is None or self._instance else _bind(self, (instance,))
+
     def __reduce__(self) -> str | tuple[Any, ...]:
         """Pickle this by its name if another process can import it, and otherwise by its function."""
+        if self._instance:
+            return _bind, (type(self)(self.function, self.settings), self._instance)
         is_importable = getattr(sys.modules.get(self.__module__), self.__qualname__, None) is self
         if is_importable and self.__module__ != "__main__":
             return self.__qualname__
@@ -109,7 +119,7 @@ class DecoratedFunction(Generic[P, R_co]):
     def _submit_map(self, items: Iterable[Any], kwargs: dict[str, Any]) -> list[Future[Any]]:
         import inspect
 
-        parameters = inspect.signature(self.function).parameters.values()
+        parameters = [*inspect.signature(self.function).parameters.values()][len(self._instance) :]
         free = (one for one in parameters if one.name not in kwargs and one.kind is not one.VAR_KEYWORD)
         if (parameter := next(free, None)) is None:
             raise TypeError(f"{self.__name__} has no parameter left for the items; leave out a keyword argument")
@@ -137,9 +147,8 @@ class TaskFunction(DecoratedFunction[P, R_co]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """In a workflow, run the task and wait for its value or its exception. Anywhere else, call the function."""
         runner = find_runner()
-        result: R_co = (
-            self.function(*args, **kwargs) if runner is None else runner.call(self._build_request(args, kwargs))
-        )
+        request = self._build_request(args, kwargs)
+        result: R_co = self.function(*request.args, **kwargs) if runner is None else runner.call(request)
         return result
 
     def options(self, **options: Unpack[TaskOptions]) -> TaskFunction[P, R_co]:
@@ -151,10 +160,10 @@ class TaskFunction(DecoratedFunction[P, R_co]):
         validate_option_names(options, TaskOptions)
         if "isolate" in options:
             raise _build_error("the worker decides whether a function is isolated; set isolate in @task")
-        return TaskFunction(self.function, _check_option_kinds({**self.settings, **options}))
+        return _bind(TaskFunction(self.function, _check_option_kinds({**self.settings, **options})), self._instance)
 
     def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
-        return Request("task", self, self.settings, args, kwargs)
+        return Request("task", self, self.settings, (*self._instance, *args), kwargs)
 
 
 class WorkflowFunction(DecoratedFunction[P, R_co]):
@@ -164,6 +173,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         settings: The options from the decorator.
         name: The name of the workflow.
         run_options: The arguments of `options`.
+        baseline: The variables of the user's modules when the workflow was defined, unless that was in a job.
     """
 
     settings: WorkflowOptions
@@ -172,6 +182,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         super().__init__(function, settings)
         self.name: str = settings.get("name") or function.__name__.strip("_").lower()
         self.run_options: dict[str, Any] = {}
+        self.baseline: Baseline | None = None
 
     def __repr__(self) -> str:
         return f"<workflow {self.name}>"
@@ -209,7 +220,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         """
         given: dict[str, object] = {"target": target, "batch_options": batch_options, "pilots": pilots, "jobs": jobs}
         given |= {"profile": profile, "force": force, "check_inputs": check_inputs, "in_process": in_process}
-        result: WorkflowFunction[P, R_co] = WorkflowFunction(self.function, self.settings)
+        result = _bind(self, self._instance)
         result.run_options = self.run_options | {name: value for name, value in given.items() if value is not None}
         return result
 
@@ -233,11 +244,11 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         if (runner := find_runner()) is not None:
             result = runner.call(self._build_request(args, kwargs))
         else:
-            result = load_launcher("workflow")(self, args, kwargs)
+            result = load_launcher("workflow")(self, (*self._instance, *args), kwargs)
         return result
 
     def _build_request(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Request:
-        return Request("workflow", self, {}, args, kwargs)
+        return Request("workflow", self, {}, (*self._instance, *args), kwargs)
 
 
 class _TaskDecorator(Protocol):
@@ -301,7 +312,10 @@ def workflow(function: Any = None, /, **options: Unpack[WorkflowOptions]) -> Any
             f"the workflow {function.__name__} cannot use async or yield; "
             "write a plain def, call async tasks without await, and use submit for concurrency"
         )
-    return WorkflowFunction(function, options)
+    decorated: WorkflowFunction[..., Any] = WorkflowFunction(function, options)
+    if "WARRENER_TASK" not in os.environ:  # A run can then tell what the program has changed since its imports.
+        decorated.baseline = import_module("warrener.sdk.caller_state").record_baseline(function.__module__)
+    return decorated
 
 
 class Shell:
@@ -395,6 +409,13 @@ class Shell:
 
 
 shell = Shell({})
+
+
+def _bind(decorated: T, instance: tuple[Any, ...]) -> T:
+    """Return a copy of a task or a workflow whose calls get the objects in `instance` as their first arguments."""
+    bound: T = object.__new__(type(decorated))
+    vars(bound).update(vars(decorated), _instance=instance)
+    return bound
 
 
 def _list_items(items: Any) -> list[Any]:

@@ -35,7 +35,7 @@ import sys
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from copy import deepcopy
@@ -44,11 +44,11 @@ from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost, to_relative
-from warrener.sdk.encoding import SerializationError
+from warrener.sdk.caller_state import Caller
+from warrener.sdk.encoding import SerializationError, drop_hidden_arguments
 from warrener.sdk.exceptions import add_note, build_exception
 from warrener.sdk.file_access import is_declared
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
-from warrener.sdk.job import FUNCTION_ARGUMENT
 from warrener.sdk.random_streams import is_generator
 from warrener.sdk.task_fields import (
     FieldBuilder,
@@ -96,8 +96,8 @@ class Host(ValueHost, Protocol):
     def set_replaying(self, *, is_replaying: bool) -> None:
         """Note whether the function is repeating what an earlier process has done."""
 
-    def has_written_files(self) -> bool:
-        """Return whether the function itself has written, renamed or deleted a file."""
+    def is_safe_to_replay(self) -> bool:
+        """Return whether a replay would neither write a file again, nor find one changed so far."""
 
     def match_outputs(self, source: Source, pattern: str) -> list[str]:
         """Return the paths of a task's outputs that match a pattern."""
@@ -105,11 +105,14 @@ class Host(ValueHost, Protocol):
     def locate_caller(self) -> str:
         """Return the line of the user's code that is executing."""
 
-    def validate_environment(self, own_variables: Collection[str]) -> None:
-        """Raise `RuntimeError` if the function has changed its process in a way that a job would not see."""
-
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Return the fields that name a task's function, and any further arguments that its job needs for that."""
+        """Return the fields that name a task's function, and any hidden arguments that its job needs for that."""
+
+    def get_caller(self) -> Caller:
+        """Return what captures the state of the function's process for its calls."""
+
+    def may_reuse(self, call: Call) -> bool:
+        """Return whether the files that the same call has written in an earlier run are still there."""
 
 
 class _NotReadyError(Exception):
@@ -303,6 +306,7 @@ class Driver:
         self._coroutine_count = 1
         self._state: Future[Any] | None = None
         self._generators: dict[int, object] = {}
+        self._map_states: dict[tuple[str, bool], tuple[dict[str, Any], dict[str, Any]]] = {}
         self._cleanups: list[tuple[BaseException, str]] = []
         values.provide_path = self._provide_path
 
@@ -573,11 +577,11 @@ class Driver:
         if call.kind in ("workflow", "shell"):
             return call.value if call.kind == "workflow" else output
         if call.kind == "task":
-            return self._values.decode(output, call.source, restore=self._must_restore(call))
+            return self._values.decode(output, call.source)
         if not call.has_succeeded:  # It is an approval that was not given.
             return None
         if call.fields["wait"].get("state"):
-            return self._values.decode(output["state"], None, restore=False)
+            return self._values.decode(output["state"], None)
         return {**output, "time": datetime.fromtimestamp(output["time"], timezone.utc)}  # noqa: UP017 - Python 3.9
 
     def _match_outputs(self, call: Call, pattern: str) -> list[str]:
@@ -592,7 +596,7 @@ class Driver:
             command = call.request.subject if call.kind == "shell" else ""
             manifest = call.end.get("exception_manifest")
             source = (call.n, manifest) if call.n is not None and manifest else None
-            call.error = build_exception(call.end, command, partial(self._values.decode, source=source, restore=False))
+            call.error = build_exception(call.end, command, partial(self._values.decode, source=source))
         return call.error
 
     def cancel(self, call: Call) -> None:
@@ -635,9 +639,6 @@ class Driver:
                 self._host.deliver([call.source for call in writers if call.source], [*new], _list_patterns(writers))
                 self._delivered |= new
                 self._versions |= {path: _read_version(path) for path in new}
-
-    def _must_restore(self, call: Call) -> bool:
-        return call.end is not None and bool(call.end.get("is_cached")) and not self.is_replaying
 
     # ── Making calls ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -717,17 +718,17 @@ class Driver:
         if not all(isinstance(need, Future) for need in needs):
             raise TypeError("needs= takes futures, as in needs=setup.submit(); a plain call has ended when it returns")
         values = given = request.kwargs
-        if call.kind != "wait":
-            self._host.validate_environment(options.get("env") or ())
+        if call.kind == "shell":
+            self._add_changed_environment(options)
         if call.kind == "task":
             given, values = _bind(request.subject.function, request.args, request.kwargs)
-            call.fields, extra = self._host.locate_function(request.subject)
-            given = {**given, **extra}
             self._check_generators(given)
         futures = list[Future[Any]]()
         call.arguments = self._values.encode_arguments(
             given, futures.append, is_stored=call.kind == "task", is_inline=bool(options.get("worker"))
         )
+        if call.kind == "task":
+            self._add_caller_state(call, options)
         replace_futures(options, futures.append)
         call.after = [need.call for need in needs]
         call.needs = [*dict.fromkeys([*(future.call for future in futures), *call.after])]
@@ -750,6 +751,42 @@ class Driver:
         digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:24]
         self._signature_counts[digest] += 1
         call.signature = f"{digest}-{self._signature_counts[digest]}"
+
+    def _add_caller_state(self, call: Call, options: Mapping[str, Any]) -> None:
+        """Give a task its function and its caller's state. The items of a map are made together, and share both."""
+        key = (call.group, self._values.has_pickles(call.arguments))
+        if not call.group or key not in self._map_states:
+            task = call.request.subject
+            fields, hidden = self._host.locate_function(task)
+            own = {name: options.get(name) for name in ("env", "secrets")}
+            hidden |= self._host.get_caller().capture(
+                task.function,
+                own_variables=[name for variables in own.values() for name in variables or ()],
+                has_own_environment=any(value != self._main.defaults.get(name) for name, value in own.items()),
+                has_callbacks=key[1],
+            )
+            self._map_states = {key: (fields, hidden)}
+        call.fields, hidden = self._map_states[key]
+        self._values.add_hidden_arguments(call.arguments, hidden)
+
+    def _add_changed_environment(self, options: dict[str, Any]) -> None:
+        """Give a command the environment variables that the function has set, or raise `RuntimeError`."""
+        caller = self._host.get_caller()
+        if caller.get_changed_directory():
+            raise RuntimeError(
+                "the workflow has changed its current directory, but the paths of a command are relative to the "
+                "workflow's; change back before this call"
+            )
+        own = {*(options.get("env") or ()), *(options.get("secrets") or ())}
+        changed = {name: value for name, value in caller.get_changed_environment().items() if name not in own}
+        for name, value in changed.items():
+            if value is None or any(secret in value for secret in caller.secrets):
+                raise RuntimeError(
+                    f"the workflow has removed the environment variable {name}, or has copied another one into it, "
+                    "which a command cannot be given; do that in the command"
+                )
+        if changed:
+            options["env"] = {**changed, **(options.get("env") or {})}
 
     def _check_generators(self, arguments: Mapping[str, Any]) -> None:
         for name in (name for name, value in arguments.items() if is_generator(value)):
@@ -816,7 +853,7 @@ class Driver:
             fields = builder.build_call_fields(request.subject.__name__)
             fields["call"]["fingerprint"] = call.fields["fingerprint"]
             call.fields = drop_empty({"description": describe(request.subject), **fields, "cache": False})
-            call.arguments["nodes"].pop(FUNCTION_ARGUMENT, None)
+            call.arguments["nodes"] = drop_hidden_arguments(call.arguments["nodes"])
             return
         fields = builder.build_job_fields(self._software)
         if call.kind == "shell":
@@ -1032,7 +1069,7 @@ class Driver:
             "calls": calls,
             "cancels": [call.n for call in self._to_cancel][:_MAX_EDGES],
             "wake_at": self._ends if has_more else self._ends + max(1, is_simple * self._main.missing_ends),
-            "is_kept": has_more or self._keeping_calls > 0 or self._host.has_written_files(),
+            "is_kept": has_more or self._keeping_calls > 0 or not self._host.is_safe_to_replay(),
         }
 
     def _describe(self, call: Call) -> dict[str, Any]:
@@ -1064,7 +1101,7 @@ class Driver:
             "task": task,
             "needs": [*{need.n for need in (*predecessors, call.previous) if need and need.n is not None}][:_MAX_EDGES],
             "after": [need.name for need in after if need.kind != "workflow" and need.outputs is None][:_MAX_EDGES],
-            "may_reuse": not call.follows_new_work,
+            "may_reuse": not call.follows_new_work and self._host.may_reuse(call),
             "sources": [one.source for one in sorted({*sources}, key=lambda one: one.number) if one.source],
             "values": values,
         }
@@ -1075,7 +1112,7 @@ class Driver:
         if call.kind != "task" or is_inline:
             return False, self.get_value(call)
         assert call.end is not None
-        return True, self._values.adopt(call.end.get("output"), call.source, restore=self._must_restore(call))
+        return True, call.end.get("output")
 
 
 def _fingerprint(call: Call) -> int:

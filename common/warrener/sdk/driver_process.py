@@ -14,35 +14,44 @@ When the worker closes its pipe, the process exits without unwinding the stack, 
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import inspect
 import json
 import os
 import sys
 import termios
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from types import FrameType
+from types import ModuleType
 from typing import Any, NoReturn
 
 from warrener.sdk.call_values import CallValues, Source
+from warrener.sdk.caller_state import (
+    IMPORTS_DIR,
+    Baseline,
+    Caller,
+    ImportValues,
+    apply_changes,
+    format_own_variables,
+    format_variables,
+    take_import_values,
+)
 from warrener.sdk.conversion import find_object
-from warrener.sdk.driver import Driver
-from warrener.sdk.encoding import VALUES_DIR, SerializationError
-from warrener.sdk.file_access import FileWatcher, WriteDetector
+from warrener.sdk.driver import Call, Driver
+from warrener.sdk.encoding import FUNCTION_ARGUMENT, STATE_ARGUMENT, VALUES_DIR, VARIABLES_ARGUMENT, SerializationError
+from warrener.sdk.file_access import FileWatcher
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
-from warrener.sdk.global_changes import EnvironmentSnapshot, GlobalsSnapshot
 from warrener.sdk.job import (
     CATALOG_FILE,
-    FUNCTION_ARGUMENT,
     PICKLED_MODULE,
     FunctionCall,
-    bind_positional,
+    find_decorated,
     get_python_tag,
-    is_internal,
 )
 from warrener.sdk.random_streams import seed_workflow
+from warrener.sdk.side_effects import FunctionEffects
 
 REQUESTS_PIPE = "to-driver"
 REPLIES_PIPE = "from-driver"
@@ -54,6 +63,9 @@ _MAX_MESSAGE_LENGTH = 4_000
 
 class DriverProcess:
     """The `Host` of a driver on a worker. `request` is the description of its job."""
+
+    _baseline: Baseline
+    _caller: Caller
 
     def __init__(self, call: FunctionCall, request: dict[str, Any]) -> None:
         self._call = call
@@ -70,31 +82,29 @@ class DriverProcess:
             self._catalog = json.load(file)
         self._streams = (os.dup(1), os.dup(2))
         self._is_muted = False
-        self._values = values = CallValues(
+        self._values = CallValues(
             self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"]
         )
-        self._run_id = request["task"].partition("/")[0]
-        self._driver = Driver(self, values, self._run_id, self._catalog["software"], has_workers=request["has_workers"])
+        self._driver = Driver(
+            self, self._values, request["run"], self._catalog["software"], has_workers=request["has_workers"]
+        )
         self._watcher: FileWatcher | None = None
+        self._effects: FunctionEffects | None = None
+        self._imports: ImportValues | None = None
+        self._reported_paths: set[str] = set()
 
     def run(self) -> NoReturn:
         """Execute the workflow function, report its end, and exit."""
         self._start_turn(self._read())
-        seed_workflow(self._run_id, is_imported=False)
         try:
-            workflow, code, kwargs, self._watcher = self._call.load()
+            workflow, args, kwargs = self._load()
         except BaseException:
             self.set_replaying(is_replaying=False)
             raise
-        self._globals = GlobalsSnapshot(lambda path: str(path).startswith(self._request["code"]))
-        self._environment = EnvironmentSnapshot()
-        seed_workflow(self._run_id, is_imported=True)
-        self._watcher.on_use = self._driver.prepare_access
-        if not self._request["is_strict"]:
-            self._watcher.watch_existence_tests(self._request["code"])
-        self._writes = WriteDetector(self._request["site"], is_private=self._request["is_private"])
         PROCESS_RUNNER.append(self._driver)
-        end, error = self._driver.run(workflow, bind_positional(workflow.function, code, kwargs), kwargs)
+        end, error = self._driver.run(workflow, args, kwargs)
+        if error is None and self._imports is not None:
+            self._imports.delete_unused()
         if error is not None:
             details = self._call.format_traceback(error)
             if not (isinstance(error, CancelledError) or end["failed_calls"]):  # A task's log has its own traceback.
@@ -102,6 +112,79 @@ class DriverProcess:
             end |= self._values.encode_exception(partial(self._call.encode_exception, error, details))
             end["error"] = f"{self._locate_error(error)}{self._call.describe_error(error)}"
         self._finish(end)
+
+    def _load(self) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+        """Import the workflow, and take the state of its caller. Return it with its arguments."""
+        request = self._request
+        seed_workflow(request["chain"], is_imported=False)
+        self._watcher = self._call.prepare(on_import=self._note_import)
+        self._baseline = Baseline(os.getcwd(), is_complete=True)
+        self._effects = FunctionEffects(request, self.locate_caller, self.abort)
+        self._effects.is_replaying = self._driver.is_replaying
+        workflow = self._call.load_function()
+        state = self._call.decode_hidden_argument(STATE_ARGUMENT)
+        self._take_first_import(state)
+        seed_workflow(request["chain"], is_imported=True)
+        self._caller = Caller(self._baseline, self._values.store, self._imports)
+        self._caller.secrets |= {os.environ[name]: name for name in request["secrets"] if os.environ.get(name)}
+        apply_changes(state, is_private=request["is_private"])
+        self._caller.keep_imports(workflow.function)
+        self._caller.start_function()
+        args, kwargs = self._call.load_arguments(workflow, self._watcher)
+        self._effects.start_function()
+        self._watcher.on_use = self._driver.prepare_access
+        self._watcher.on_test = self._effects.note_existence_test
+        if not request["is_strict"]:
+            self._watcher.watch_existence_tests(request["code"])
+        return workflow, args, kwargs
+
+    def _note_import(self, module: ModuleType) -> None:
+        self._baseline.add(module)
+        if self._imports is not None:  # The function imports this module, and an earlier execution may have done so.
+            prefix = f"{module.__name__}:"
+            self._adopt({k: v for k, v in self._imports.digests.items() if k.startswith(prefix)}, self._imports)
+
+    def _take_first_import(self, state: dict[str, Any]) -> None:
+        """Take the values that the modules had in the first execution of this chain, or else in the run's caller."""
+        request = self._request
+        imports = ImportValues(os.path.join(request["journal"], IMPORTS_DIR)) if request["journal"] else None
+        inputs = self._describe_import_inputs()
+        if imports is not None and imports.digests and (self._driver.is_replaying or imports.inputs == inputs):
+            loaded = {name: digest for name, digest in imports.digests.items() if name.partition(":")[0] in sys.modules}
+            if (names := self._adopt(loaded, imports)[True]) and request["run"] != request["chain"]:
+                sys.stderr.write(f"note: {names} keeps its value from run {request['chain']}\n")
+        elif request["run"] == request["chain"]:
+            digests = self._call.decode_hidden_argument(VARIABLES_ARGUMENT)
+            digests = {name: digest for name, digest in digests.items() if name not in state.get("values", ())}
+            source = ImportValues(state["imports"]) if state.get("imports") else None
+            if names := self._adopt(digests, source, keep_in=imports)[False]:
+                sys.stderr.write(f"warning: {format_own_variables(names)}\n")
+        elif imports is not None:
+            imports.digests.clear()
+        if imports is not None:
+            imports.inputs = inputs
+        self._imports = imports
+
+    def _adopt(
+        self, digests: dict[str, str], source: ImportValues | None, keep_in: ImportValues | None = None
+    ) -> dict[bool, str]:
+        """Take the values of another import. Name those that have differed, by whether they have been taken."""
+        taken = take_import_values(digests, source, self._baseline.directory)
+        for name in filter(taken.get, taken):
+            self._baseline.adopt(name, digests[name])
+            if keep_in is not None:
+                keep_in.mark_used(digests[name])
+        return {flag: format_variables(name for name in taken if taken[name] is flag) for flag in (False, True)}
+
+    def _describe_import_inputs(self) -> str:
+        """Return a digest of what the imports have depended on, apart from clocks, chance and other machines."""
+        assert self._effects is not None
+        words = {*self._catalog.get("words", ())}
+        environment = {name: value for name, value in os.environ.items() if name.upper() in words}
+        # Where the project has been uploaded, the name of the code's directory covers its files.
+        files = self._request["code"] if self._request["is_private"] else self._effects.imported
+        inputs = [self._catalog.get("top_level"), files, environment, sys.argv[1:]]
+        return hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).hexdigest()
 
     def _locate_error(self, error: BaseException) -> str:
         location = ""
@@ -114,6 +197,8 @@ class DriverProcess:
         return location
 
     def end_turn(self, turn: dict[str, Any]) -> None:
+        assert self._effects is not None
+        self._effects.end_turn()
         self._start_turn(self._exchange({"turn": turn, "missed": self._list_missed()}))
 
     def abort(self, message: str) -> NoReturn:
@@ -124,10 +209,14 @@ class DriverProcess:
         if "error" in end:
             end["error"] = end["error"].encode("utf-8", "replace").decode()[:_MAX_MESSAGE_LENGTH]
         if os.getpid() == self._pid:
+            if self._effects is not None:
+                self._effects.end_turn()
             self._exchange({"turn": {"end": end}, "missed": self._list_missed()})
         os._exit(0)
 
     def set_replaying(self, *, is_replaying: bool) -> None:
+        if self._effects is not None:
+            self._effects.is_replaying = is_replaying
         if is_replaying != self._is_muted:  # The earlier process has printed the same lines.
             _flush_streams()
             self._is_muted = is_replaying
@@ -135,8 +224,9 @@ class DriverProcess:
                 for number, original in enumerate(self._streams, 1):
                     os.dup2(null.fileno() if is_replaying else original, number)
 
-    def has_written_files(self) -> bool:
-        return self._writes.has_written
+    def is_safe_to_replay(self) -> bool:
+        assert self._effects is not None
+        return self._effects.is_safe_to_replay()
 
     def fetch(self, node: Any, source: Source) -> None:
         self._exchange({"fetch": node, "sources": [source]})
@@ -148,31 +238,31 @@ class DriverProcess:
         return list(self._exchange({"match": pattern, "sources": [source]})["paths"])
 
     def locate_caller(self) -> str:
-        frame: FrameType | None = sys._getframe()  # noqa: SLF001
-        while frame is not None and is_internal(frame.f_code.co_filename):
-            frame = frame.f_back
-        return "" if frame is None else f"{self._call.get_display_name(frame.f_code.co_filename)}:{frame.f_lineno}"
+        return self._call.locate_caller()
 
-    def validate_environment(self, own_variables: Collection[str]) -> None:
-        self._environment.validate(own_variables)
+    def get_caller(self) -> Caller:
+        return self._caller
+
+    def may_reuse(self, call: Call) -> bool:
+        assert self._effects is not None
+        path = self._effects.find_undone_file(call.signature)
+        if path and path not in self._reported_paths:
+            self._reported_paths.add(path)
+            sys.stderr.write(f"note: {call.name} is not reused, because {path} has been changed or deleted\n")
+        return not path
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-        function = task.function
         fingerprints = self._catalog["fingerprints"]
-        plain = inspect.unwrap(function)
+        plain = inspect.unwrap(task.function)
         name = f"{plain.__module__}:{plain.__qualname__}"
         found = None
         with suppress(SerializationError):
             found = None if plain.__module__ == "__main__" else find_object(name, may_import=False)
-        if found is not task.function and getattr(found, "function", None) is not task.function:
-            fields = {"function": f"{PICKLED_MODULE}:{get_python_tag()}", "fingerprint": fingerprints[""]}
-            return fields, {FUNCTION_ARGUMENT: _Pickled((task.function, self._call.notebook_classes))}
-        if variable := self._globals.find_changed(function):
-            raise RuntimeError(
-                f"the workflow has changed the variable {variable}, but the task {task.__name__} runs in another "
-                "process and would not see that; pass the value as an argument"
-            )
-        return {"function": name, "fingerprint": fingerprints.get(name) or fingerprints[""]}, {}
+        if found is task.function or getattr(find_decorated(found), "function", None) is task.function:
+            return {"function": name, "fingerprint": fingerprints.get(name) or fingerprints[""]}, {}
+        data = self._caller.pickle((task.function, self._call.notebook_classes), f"the task {task.__name__}")
+        fields = {"function": f"{PICKLED_MODULE}:{get_python_tag()}", "fingerprint": fingerprints[""]}
+        return fields, {FUNCTION_ARGUMENT: self._values.store(data)}
 
     def _list_missed(self) -> list[str]:
         """Return what the function has looked for in a directory that is not the project's, and no task writes."""
@@ -209,16 +299,6 @@ class DriverProcess:
             os._exit(0)
         message: dict[str, Any] = json.loads(line)
         return message
-
-
-class _Pickled:
-    """Makes the encoder pickle a tuple as a whole, so that its parts keep referring to the same classes."""
-
-    def __init__(self, value: tuple[Any, ...]) -> None:
-        self._value = value
-
-    def __reduce__(self) -> Any:
-        return tuple, ([*self._value],)
 
 
 def _flush_streams() -> None:

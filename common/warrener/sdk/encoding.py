@@ -6,7 +6,7 @@ A dictionary that has the key `$type` is written as a tagged list of pairs, so d
 These tags do not name a Python type:
 
     stored    a reference to `.values/<digest>/` among a task's outputs; see `warrener.sdk.storage`
-    file      a file or directory that a task wrote, with a reference to its content
+    file      a file or directory from a task's private directory, with a reference to its content
     data      plain JSON from an untrusted source, such as a parameter; nothing inside it is interpreted
     parameter a reference to such data, if it is too large for a dispatch message
     result    a value that is in this form, such as a template for the output of a function job
@@ -31,6 +31,12 @@ VALUES_DIR = ".values"
 """The directory of a task's outputs, or of a code package, that holds the stored values."""
 CONTENT_FILE = "value"
 """The name of the file in a stored value's directory, unless the value is a file that has its own name."""
+FUNCTION_ARGUMENT = "__function__"
+"""The hidden argument that has the function itself, if that cannot be imported and is not in the code package."""
+VARIABLES_ARGUMENT = "__variables__"
+STATE_ARGUMENT = "__state__"
+"""See `warrener.sdk.caller_state`."""
+HIDDEN_ARGUMENTS = (FUNCTION_ARGUMENT, VARIABLES_ARGUMENT, STATE_ARGUMENT)
 DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
 PREVIEWED_TAGS = frozenset({"stored", "pickle", "npy", "pandas", "polars", "pyarrow"})
 FAILURE_DIR = "failure"
@@ -83,18 +89,11 @@ def iter_references(node: Any) -> Iterator[dict[str, Any]]:
             pending.extend(item.values())
 
 
-def iter_shared_files(node: Any) -> Iterator[tuple[str, str]]:
-    """Yield the path and the digest of each file in an encoded result that its task has written in the project."""
-    if get_tag(node) == "file" and node.get("is_shared") and isinstance(reference := node.get(VALUE), dict):
-        yield str(node.get("path")), str(reference.get(VALUE))
-    elif isinstance(node, (list, dict)):
-        for item in node.values() if isinstance(node, dict) else node:
-            yield from iter_shared_files(item)
-
-
-def hides_shared_files(node: Any) -> bool:
-    """Return whether an encoded result has such files inside a stored value, where only a job can see them."""
-    return any(reference.get("has_shared") for reference in iter_references(node))
+def drop_hidden_arguments(kwargs: Any) -> Any:
+    """Return the encoded arguments of a function job without those that the function itself does not get."""
+    if not isinstance(kwargs, dict):
+        return kwargs
+    return {name: node for name, node in kwargs.items() if name not in HIDDEN_ARGUMENTS}
 
 
 def has_pickle(node: Any) -> bool:

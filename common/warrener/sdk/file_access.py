@@ -24,18 +24,6 @@ _MAX_REPORT_BYTES = 8_000
 _LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
 _GLOB_EVENTS = frozenset({"glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
 _EVENTS = frozenset({"open", "os.rename", "sqlite3.connect", *_GLOB_EVENTS, *_LISTING_EVENTS})
-_WRITE_EVENTS = frozenset(
-    {
-        "open",
-        "os.rename",
-        "os.remove",
-        "os.rmdir",
-        "os.truncate",
-        "shutil.rmtree",
-        "sqlite3.connect",
-        "tempfile.mkdtemp",
-    }
-)
 _CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info", "__pycache__")
 
 
@@ -88,6 +76,7 @@ class FileWatcher:
 
     Attributes:
         on_use: Is called with a path or a pattern and `is_write` before the function uses it, even after `finish`.
+        on_test: Is called with a path whose existence the user's code tests, after `watch_existence_tests`.
     """
 
     def __init__(self, workflow_dir: str | None, own_dir: str, declared: Sequence[str], inputs: Sequence[str]) -> None:
@@ -106,6 +95,7 @@ class FileWatcher:
         self._phase = "import"
         self._started_s = time.time() - _CLOCK_SLACK_S
         self.on_use: Callable[..., None] | None = None
+        self.on_test: Callable[[str], None] | None = None
         sys.addaudithook(self._record)
 
     def watch_existence_tests(self, code_dir: str) -> None:
@@ -115,13 +105,12 @@ class FileWatcher:
         def stat_and_record(path: Any, *args: Any, **kwargs: Any) -> os.stat_result:
             if self.on_use and isinstance(path, (str, os.PathLike)) and kwargs.get("dir_fd") is None:
                 self.on_use(os.fsdecode(path), is_write=False)
+                if self.on_test and _is_tested_by_user(code_dir):
+                    self.on_test(os.fsdecode(path))
             try:
                 return original(path, *args, **kwargs)
             except FileNotFoundError:
-                frame: Any = sys._getframe(1)  # noqa: SLF001
-                while str(frame.f_globals.get("__name__")).partition(".")[0] in ("genericpath", "pathlib"):
-                    frame = frame.f_back
-                is_own = self._phase == "call" and frame.f_code.co_filename.startswith((code_dir, "<cell"))
+                is_own = self._phase == "call" and _is_tested_by_user(code_dir)
                 if is_own and self._is_private(full := os.path.abspath(os.fsdecode(path))):
                     _add(self._tested, full)
                 raise
@@ -134,8 +123,8 @@ class FileWatcher:
         """Accept what is read until `watch_call`. These are returned files, whose digests are in the arguments."""
         self._phase = "decode"
 
-    def watch_call(self, kwargs: Mapping[str, Any]) -> None:
-        """Record the paths among a function's arguments, and those that it uses from now on."""
+    def watch_call(self, kwargs: Mapping[str, Any]) -> list[str]:
+        """Record the paths among a function's arguments, and those that it uses from now on. Return the former."""
         self._phase = "call"
         for path in map(os.path.abspath, _iter_paths(kwargs)):
             if self._is_private(path):
@@ -143,6 +132,7 @@ class FileWatcher:
             elif not _get_name(path, self._ignored):
                 self._arguments.add(path)
                 self._read.update([path] if os.path.exists(path) else ())
+        return [*self._arguments]
 
     def _record(self, event: str, args: tuple[Any, ...]) -> None:
         if event not in _EVENTS or not (self._phase or self.on_use):
@@ -244,34 +234,12 @@ class FileWatcher:
         return {kind: _truncate(sorted(names)) for kind, names in found.items() if names}
 
 
-class WriteDetector:
-    """Notices whether this process writes, renames or deletes a file that does not belong to Warrener or Python.
-
-    Args:
-        own_dir: The site's directory, whose files belong to Warrener.
-        is_private: Whether the current directory is a private one. Its files count, although it is in `own_dir`.
-    """
-
-    def __init__(self, own_dir: str, *, is_private: bool) -> None:
-        self.has_written = False
-        self._private = [os.getcwd()] if is_private else []
-        self._ignored = [own_dir, os.path.realpath(own_dir), "/dev"]
-        sys.addaudithook(self._record)
-
-    def _record(self, event: str, args: tuple[Any, ...]) -> None:
-        if self.has_written or event not in _WRITE_EVENTS or isinstance(args[0], int):
-            return
-        if event == "open" and not args[2] & (os.O_WRONLY | os.O_RDWR):
-            return
-        if event in ("os.remove", "os.rmdir") and args[1] not in (None, -1):
-            return  # This is a step of `shutil.rmtree`, whose own event has the whole path.
-        with suppress(TypeError, ValueError, OSError):
-            name = os.fsdecode(args[0])
-            if event == "sqlite3.connect" and (":memory:" in name or "mode=ro" in name):
-                return
-            path = os.path.abspath(name)
-            if "__pycache__" not in path.split("/"):
-                self.has_written = bool(_get_name(path, self._private)) or not _get_name(path, self._ignored)
+def _is_tested_by_user(code_dir: str) -> bool:
+    """Return whether the user's code has called the caller, directly or through `os.path` or `pathlib`."""
+    frame: Any = sys._getframe(2)  # noqa: SLF001
+    while str(frame.f_globals.get("__name__")).partition(".")[0] in ("genericpath", "pathlib"):
+        frame = frame.f_back
+    return bool(frame.f_code.co_filename.startswith((code_dir, "<cell")))
 
 
 def _add(paths: set[str], path: str) -> None:

@@ -18,10 +18,16 @@ variable is limited to 128 KiB:
     task        the run and the name of the task
     pickle_key  see `warrener.sdk.pickling`
     secrets     the names of the variables that have secrets
+    run, chain  the run, and the first run of its chain
+    journal     the directory of the chain's journal, if this host has it; see `warrener.sdk.journal`
+    attempt     the name of the attempt there
+    writer      the name of the call there
+    is_call     whether a workflow function has called the function
     is_driver   whether the function is a workflow; see `warrener.sdk.driver_process`
 
 The job answers in `WARRENER_OUTPUT`, with `{"result": …, "files": …}` and exit code 0, or with
-`{"error": …, "retry": …, "exception": …}` and exit code 1. `files` comes from `FileWatcher.finish`.
+`{"error": …, "retry": …, "exception": …}` and exit code 1. `files` comes from `FileWatcher.finish`, and also has
+the `own_variables` for which the job has not got its caller's value.
 """
 
 from __future__ import annotations
@@ -32,15 +38,28 @@ import json
 import os
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NoReturn
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
-from warrener.sdk.encoding import FAILURE_DIR, TAG, VALUE, VALUES_DIR, SerializationError, get_tag
+from warrener.sdk.encoding import (
+    FAILURE_DIR,
+    FUNCTION_ARGUMENT,
+    STATE_ARGUMENT,
+    TAG,
+    VALUE,
+    VALUES_DIR,
+    VARIABLES_ARGUMENT,
+    SerializationError,
+    drop_hidden_arguments,
+    get_tag,
+)
 from warrener.sdk.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
 from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
-from warrener.sdk.storage import ValueStore, hash_tree, list_tree
+from warrener.sdk.side_effects import JobEffects, is_user_code
+from warrener.sdk.storage import ValueStore, list_tree
 
 CALL_ENV_PREFIX = "WARRENER_CALL_"
 ORIGINS_FILE = ".origins.json"
@@ -49,8 +68,8 @@ CATALOG_FILE = ".catalog.json"
 """The file of a code package with the `fingerprints` of its functions, and the contents of its `software` files."""
 PICKLED_MODULE = "__pickled__"
 """The directory of a code package with the pickled functions. It takes the place of the module in their names."""
-FUNCTION_ARGUMENT = "__function__"
-"""The argument that has the function itself, if that cannot be imported and is not in the code package either."""
+COMMAND_LINE_FILE = ".command-line"
+"""The file of a code package with the pickled `sys.argv` of the program that has started the run, if one has."""
 BOOTSTRAP = """\
 import sys
 sys.path[:] = filter(None, sys.path)
@@ -93,18 +112,35 @@ class _PackageFinder:
         self._origins = origins
         self._directory = directory
         self._is_private = is_private
+        self.on_import: Callable[[Any], None] | None = None
 
     def find_spec(self, name: str, path: Any = None, _target: Any = None) -> Any:
         base = name.replace(".", "/")
         file = next((file for file in (f"{base}/__init__.py", f"{base}.py") if file in self._origins), None)
-        spec = file and importlib.machinery.PathFinder.find_spec(name, path or [self._code])
+        spec: Any = file and importlib.machinery.PathFinder.find_spec(name, path or [self._code])
         if spec and file and not (self._is_private and "/" in file):
             spec.origin = os.path.normpath(os.path.join(self._directory, self._origins[file]))
+        if spec and self.on_import is not None:
+            spec.loader = _ReportingLoader(name, spec.loader.path, self.on_import)
         return spec
 
 
+class _ReportingLoader(importlib.machinery.SourceFileLoader):
+    """Calls a function with each module that it has executed."""
+
+    def __init__(self, name: str, path: str, on_import: Callable[[Any], None]) -> None:
+        super().__init__(name, path)
+        self._on_import = on_import
+
+    def exec_module(self, module: Any) -> None:
+        super().exec_module(module)
+        self._on_import(module)
+
+
 class FunctionCall:
-    """One call of a function. `load` prepares the process for it."""
+    """One call of a function."""
+
+    _effects: JobEffects
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request = request
@@ -122,40 +158,80 @@ class FunctionCall:
         self.is_retryable = True
         self._secrets = [os.environ.get(name, "") for name in request["secrets"]]
         self._returned: list[str] = []
+        self._inputs: list[str] = []
+        self._argument_paths: list[str] = []
         self.notebook_classes: dict[str, Any] = {}
 
-    def load(self) -> tuple[Any, Any, dict[str, Any], FileWatcher]:
-        """Import the function and decode its arguments. Return it, its code, these, and the watcher of its files."""
+    def prepare(self, on_import: Callable[[Any], None] | None = None) -> FileWatcher:
+        """Prepare the process for the user's code, and return the watcher of its files.
+
+        `on_import` is called with each of the user's modules when it has been imported.
+        """
         request = self._request
-        self._prepare_imports()
+        self._prepare_imports(on_import)
         with open(os.path.join(request["support"], "inputs"), "rb") as file:
-            declared = [*request["inputs"], *request["outputs"]]
-            watcher = FileWatcher(
-                request["directory"], request["site"], declared, [*json.load(file), *self._origins.values()]
-            )
+            self._inputs = json.load(file)
+        declared = [*request["inputs"], *request["outputs"]]
+        watcher = FileWatcher(request["directory"], request["site"], declared, [*self._inputs, *self._origins.values()])
         if request["is_strict"]:
             watcher.watch_existence_tests(self._code)
+        return watcher
+
+    def load_function(self) -> Any:
+        """Import the function, and return it."""
         function = self._load_function()
-        plain = getattr(function, "function", function)
-        while hasattr(plain, "__wrapped__"):
-            plain = plain.__wrapped__
+        if self._request["is_call"]:  # The caller has executed the decorators above `@task`.
+            function = getattr(find_decorated(function), "function", function)
+        plain = _unwrap(function)
         if (code := getattr(plain, "__code__", None)) is not None:
             self._location = f"{self.get_display_name(code.co_filename)}:{code.co_firstlineno}: {plain.__name__}()"
+        return function
+
+    def decode_hidden_argument(self, name: str) -> dict[str, Any]:
+        """Return the value of `STATE_ARGUMENT` or `VARIABLES_ARGUMENT`."""
+        value: dict[str, Any] = self._decode_argument(None, name, self._request["kwargs"].get(name, {}))
+        return value
+
+    def load_arguments(self, function: Any, watcher: FileWatcher) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return the positional and the keyword arguments of the call."""
+        plain = _unwrap(function)
+        code = getattr(plain, "__code__", None)
         watcher.allow_reads()
-        kwargs = {name: self._decode_argument(plain, name, node) for name, node in self._request["kwargs"].items()}
-        watcher.watch_call(kwargs)
+        nodes = drop_hidden_arguments(self._request["kwargs"])
+        kwargs = {
+            name: self._decode_argument(plain, name, node) for name, node in nodes.items() if not _is_left_out(node)
+        }
+        self._argument_paths = watcher.watch_call(kwargs)
         if code is not None and "logging" in code.co_names:
             importlib.import_module("logging")
         _configure_logging()
-        return function, code, kwargs, watcher
+        return bind_positional(getattr(function, "function", function), code, kwargs), kwargs
+
+    def _take_caller_state(self) -> list[str]:
+        """Give this process the state of its caller. Return the variables for which it keeps another value."""
+        if self._request["kwargs"].keys().isdisjoint({STATE_ARGUMENT, VARIABLES_ARGUMENT}):
+            return []
+        from warrener.sdk.caller_state import take_state
+
+        digests = self.decode_hidden_argument(VARIABLES_ARGUMENT)
+        try:
+            return take_state(digests, self.decode_hidden_argument(STATE_ARGUMENT), is_private=self._is_private)
+        except SerializationError as error:
+            self.is_retryable = False
+            raise SerializationError(f"{self._location}: {error}") from None
 
     def run(self) -> dict[str, Any]:
         """Call the function, and return the job's answer."""
         request = self._request
         placed = list_file_versions(self._directory) if request["is_strict"] else {}
-        function, code, kwargs, watcher = self.load()
+        given = list_file_versions(self._arguments)
+        watcher = self.prepare()
+        self._effects = JobEffects(request, self.locate_caller, _refuse)
+        function = self.load_function()
+        own_variables = self._take_caller_state()
+        args, kwargs = self.load_arguments(function, watcher)
         separate_streams(request["task"].partition("/")[2], self._list_variables(function))
-        args = bind_positional(function, code, kwargs)
+        self._effects.start_call([os.path.join(self._directory, name) for name in self._inputs], self._argument_paths)
         result = function(*args, **kwargs)
         del args, kwargs
         if hasattr(type(result), "__await__"):
@@ -172,11 +248,12 @@ class FunctionCall:
             raise SerializationError(f"{self._location}: {error}") from None
         if request["is_strict"]:
             self._check_left_files(placed)
+        self._check_given_files(given)
         if isinstance(node, (list, dict)):
             from warrener.sdk.previews import add_previews
 
             add_previews(node, result, limit // 4)
-        return {"result": node, "files": files}
+        return {"result": node, "files": {**files, "own_variables": own_variables}}
 
     def _list_variables(self, function: Any) -> list[object]:
         """Return the global variables of the user's modules, and those that a pickled function has brought along."""
@@ -190,7 +267,7 @@ class FunctionCall:
         return variables
 
     def _check_left_files(self, placed: dict[str, str]) -> None:
-        kept = [*self._request["outputs"], *self._returned]
+        kept = [*self._request["outputs"], *(os.path.relpath(path, self._directory) for path in self._returned)]
         if left := [name for name in list_written_files(self._directory, placed) if not is_declared(name, kept)]:
             self.is_retryable = False
             more = f" and {len(left) - _MAX_NAMED_FILES:,} more" if len(left) > _MAX_NAMED_FILES else ""
@@ -198,6 +275,27 @@ class FunctionCall:
                 f"{self._location} wrote {', '.join(left[:_MAX_NAMED_FILES])}{more}, but its host cannot see the "
                 "workflow's directory; return the Path, add it to outputs, or delete the file"
             )
+
+    def _check_given_files(self, given: dict[str, str]) -> None:
+        """Raise `UndeclaredFileError` if the function has written to its copy of a file from a private directory."""
+        directory = os.path.realpath(self._arguments)
+        for name in list_written_files(directory, given):
+            if not any(_is_inside(os.path.join(directory, name), path) for path in self._returned):
+                self.is_retryable = False
+                raise UndeclaredFileError(
+                    f"{self._location} wrote {name.partition('/')[2]}, but has only a copy of what another task has "
+                    "returned from its private directory; write to a path of its own, and return that"
+                )
+
+    def locate_caller(self) -> str:
+        """Return the line of the user's code that is executing."""
+        frames = []
+        frame: Any = sys._getframe()  # noqa: SLF001
+        while frame is not None and not is_user_code(frame.f_code.co_filename, self._code):
+            frames += [] if is_internal(frame.f_code.co_filename) else [frame]
+            frame = frame.f_back
+        frame = frame or next(iter(frames), None)  # The workflow may come from an installed package.
+        return "" if frame is None else f"{self.get_display_name(frame.f_code.co_filename)}:{frame.f_lineno}"
 
     def describe_error(self, error: BaseException) -> str:
         """Return an exception's message, in which the paths of a private directory are relative."""
@@ -211,7 +309,7 @@ class FunctionCall:
         encoder = Encoder(store, pickle_key=self._request["pickle_key"])
         return encode_exception(error, traceback_text, encoder, secrets=self._secrets)
 
-    def _prepare_imports(self) -> None:
+    def _prepare_imports(self, on_import: Callable[[Any], None] | None) -> None:
         if not self._is_private:
             os.chdir(self._request["directory"])
             self._directory = os.environ["PWD"] = os.getcwd()
@@ -224,7 +322,22 @@ class FunctionCall:
             for name in [name for name in sys.modules if name.partition(".")[0] == package]:
                 del sys.modules[name]
         sys.path.insert(1, self._code)
-        sys.meta_path.insert(0, _PackageFinder(self._code, self._origins, self._directory, is_private=self._is_private))
+        finder = _PackageFinder(self._code, self._origins, self._directory, is_private=self._is_private)
+        finder.on_import = on_import
+        sys.meta_path.insert(0, finder)
+        sys.argv[:] = self._read_command_line()
+
+    def _read_command_line(self) -> list[str]:
+        if not os.path.exists(path := os.path.join(self._code, COMMAND_LINE_FILE)):
+            return [self._request["function"].partition(":")[0] + ".py"]
+        from warrener.sdk.pickling import load_with_references
+
+        with open(path, "rb") as file:
+            try:
+                return [*load_with_references(file.read())]
+            except SerializationError as error:
+                self.is_retryable = False
+                raise SerializationError(f"the command line of the run cannot be loaded: {error}") from None
 
     def _load_function(self) -> Any:
         module, _, name = self._request["function"].partition(":")
@@ -239,7 +352,10 @@ class FunctionCall:
                 "use an environment with the same version, or move the function to the top level of a module"
             )
         if FUNCTION_ARGUMENT in self._request["kwargs"]:
-            function, classes = self._decode_argument(None, "function", self._request["kwargs"].pop(FUNCTION_ARGUMENT))
+            from warrener.sdk.pickling import load_with_references
+
+            data = self._decode_argument(None, "function", self._request["kwargs"][FUNCTION_ARGUMENT])
+            function, classes = load_with_references(data)
         else:
             with open(os.path.join(self._code, PICKLED_MODULE, name), "rb") as file:
                 function, classes = importlib.import_module("pickle").load(file)
@@ -255,53 +371,23 @@ class FunctionCall:
             raise SerializationError(f"{self._location}: argument {name}: {error}") from None
 
     def _capture_path(self, path: Any) -> dict[str, Any] | None:
-        """Store the file or directory at a returned path, unless it existed before the task and will outlast it."""
+        """Store the file or directory at a returned path if the caller cannot see it. Any other is only a name."""
         full = os.path.abspath(path)
         if not (os.path.isfile(full) or os.path.isdir(full)) or _is_inside(self._directory, full):
             return None
         if any(_is_inside(full, os.path.realpath(store)) for store in (self._store.directory, self._arguments)):
+            self._returned.append(full)
             return {TAG: "file", VALUE: self._store.add_path(full, link=True)}
-        is_private = self._is_private and _is_inside(full, self._directory)
-        shared = {} if self._is_private else {"is_shared": True}  # Later tasks can change such a file.
-        if not (is_private or self._is_new(full)):
-            if (reference := self._store.originals.get(full)) is None or hash_tree(full) != reference[VALUE]:
-                return None
-            # An upstream task has returned it. A cache hit of this task must not depend on the original either.
-            return {
-                TAG: "file",
-                VALUE: self._store.add_path(self._store.locate(reference), link=True),
-                "path": str(path),
-                **shared,
-            }
-        if is_private:
-            self._returned.append(os.path.relpath(full, self._directory))
-        elif other := self._find_concurrent_writer(full):
-            raise SerializationError(
-                f"the task {other} has written and returned {path} at the same time, so each may have got the other's "
-                "file; give every call its own path, or set workdir='private'"
-            )
-        # An absolute path in the private directory would differ in every attempt, and so would cache keys.
-        original = {} if is_private and os.path.isabs(path) else {"path": str(path)}
-        return {TAG: "file", VALUE: self._store.add_path(full, link=is_private), **original, **shared}
-
-    def _find_concurrent_writer(self, path: str) -> str:
-        """Record that this task returns a shared path, and name any other that has done so while this one ran."""
-        import fcntl
-        import hashlib
-
-        directory = os.path.join(self._request["site"], "digests")
-        task = self._request["task"]
-        with suppress(OSError):  # A container may not see the site.
-            os.makedirs(directory, mode=0o700, exist_ok=True)
-            name = f"returned-{hashlib.sha256(os.fsencode(os.path.realpath(path))).hexdigest()}"
-            with open(os.path.join(directory, name), "a+", encoding="utf-8") as file:
-                fcntl.flock(file, fcntl.LOCK_EX)
-                file.seek(0)
-                time_s, _, other = file.read().partition(" ")
-                file.truncate(0)
-                file.write(f"{time.time()} {task}")
-            return other if other not in ("", task) and float(time_s) > self._started_s + _CLOCK_SLACK_S else ""
-        return ""
+        if self._is_private and _is_inside(full, self._directory):
+            self._returned.append(full)
+            # An absolute path in the private directory would differ in every attempt, and so would cache keys.
+            original = {} if os.path.isabs(path) else {"path": str(path)}
+            return {TAG: "file", VALUE: self._store.add_path(full, link=True), **original}
+        sees_project = self._request["directory"] and os.path.isdir(self._request["directory"])
+        if not sees_project and self._is_new(full):
+            return {TAG: "file", VALUE: self._store.add_path(full, link=False), "path": str(path)}
+        self._effects.note_returned(full)
+        return None
 
     def _is_new(self, path: str) -> bool:
         """Return whether the task has written a file, or everything in a directory."""
@@ -341,6 +427,36 @@ def decode_argument(function: Any, name: str, node: Any, decoder: Decoder) -> An
     if function is not None and get_tag(node) in ("data", "parameter") and "as" not in node:
         node = {**node, "as": describe_type(get_field_types(function).get(name))}
     return decoder.decode_definition(node)
+
+
+def _is_left_out(node: Any) -> bool:
+    """Return whether an argument is a parameter without a value, whose default the function computes."""
+    return get_tag(node) == "data" and node.get("is_computed", False) and node[VALUE] is None
+
+
+def find_decorated(found: Any) -> Any:
+    """Return the task or the workflow inside the decorators above it, or None if there is none."""
+    while found is not None and type(found).__module__ != "warrener.sdk.decorators":
+        found = getattr(found, "__wrapped__", None) or getattr(found, "__func__", None)
+    return found
+
+
+def _unwrap(function: Any) -> Any:
+    while hasattr(function, "__wrapped__"):
+        function = function.__wrapped__
+    return function
+
+
+def _refuse(message: str) -> NoReturn:
+    """Fail the job at once. The user's code could catch an exception."""
+    sys.stderr.write(f"{message}\n")
+    _write_answer({"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": False})
+    os._exit(1)
+
+
+def _write_answer(answer: dict[str, Any], path: str = "") -> None:
+    with open(path or os.environ["WARRENER_OUTPUT"], "wb") as file:
+        file.write(json.dumps(answer, separators=(",", ":")).encode())
 
 
 def get_python_tag() -> str:
@@ -429,8 +545,7 @@ def main() -> None:
         directory = os.path.join(os.path.dirname(request["values"]), FAILURE_DIR, VALUES_DIR)
         answer["exception"] = call.encode_exception(error, details, ValueStore(directory))
     if os.getpid() == process:
-        with open(output, "wb") as file:
-            file.write(json.dumps(answer, separators=(",", ":")).encode())
+        _write_answer(answer, output)
     if details:
         sys.stderr.write(details)
         sys.exit(1)

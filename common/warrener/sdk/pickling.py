@@ -13,13 +13,15 @@ import io
 import os
 import sys
 from collections.abc import Callable
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import Any
 
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
 
 ALLOW_VARIABLE = "WARRENER_ALLOW_PICKLE"
+DIRECTORY_REFERENCE = "."
+"""Stands for the workflow's directory where other references name an environment variable."""
 _MAC_BYTES = 32
 
 
@@ -29,6 +31,13 @@ def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) ->
     Raises:
         Exception: Whatever the value's classes raise.
     """
+    buffer = io.BytesIO()
+    create_pickler(buffer, reduce).dump(value)
+    return buffer.getvalue()
+
+
+def create_pickler(file: Any, reduce: Callable[[Any], Any], refer: Callable[[Any], Any] | None = None) -> Any:
+    """Return a pickler with the `reduce` of `dump`. `refer` is its `persistent_id`."""
     script = get_module_name("__main__")
 
     class Pickler(importlib.import_module("cloudpickle").Pickler):  # type: ignore[misc]
@@ -40,13 +49,15 @@ def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) ->
             reduced = reduce(item)
             if isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
                 return find_object, (f"{script}:{item.__qualname__}",)
+            if reduced is NotImplemented and _is_notebook_method(item):
+                reduced = importlib.import_module("warrener.sdk.variables").reduce_code(item)
             if reduced is NotImplemented and isinstance(item, CodeType):
                 return _restore_code, (self.dispatch_table[CodeType](item)[1], *_get_source(item))
             return super().reducer_override(item) if reduced is NotImplemented else reduced
 
-    buffer = io.BytesIO()
-    Pickler(buffer, protocol=5).dump(value)
-    return buffer.getvalue()
+    if refer is not None:
+        Pickler.persistent_id = staticmethod(refer)
+    return Pickler(file, protocol=5)
 
 
 def has_own_format(error: BaseException) -> bool:
@@ -62,6 +73,13 @@ def create_exception(cls: Any, args: tuple[Any, ...]) -> BaseException:
     if args:  # The built-in constructor of `UnicodeError` needs some.
         builtin.__init__(error, *args)
     return error
+
+
+def _is_notebook_method(item: Any) -> bool:
+    """Return whether a job has got a method from a notebook. It must not take this job's variables along."""
+    if not isinstance(item, FunctionType) or item.__globals__ is not vars(sys.modules["__main__"]):
+        return False
+    return "WARRENER_TASK" in os.environ and "." in item.__qualname__ and "<" not in item.__qualname__
 
 
 def _get_source(code: CodeType) -> tuple[str, int, list[str]]:
@@ -130,3 +148,29 @@ def load(signed: bytes, key: str, *, is_trusted: bool) -> Any:
             f"the pickled value cannot be loaded with the packages of this Python {version} "
             f"({type(error).__name__}: {error}); use the same environment as the task that returned it"
         ) from error
+
+
+def load_with_references(data: bytes, directory: str = "") -> Any:
+    """Return the value of a pickle from `warrener.sdk.variables.dump`, which is a part of the workflow's code.
+
+    Raises:
+        Exception: If the value's classes or environment variables are missing here.
+    """
+
+    class Unpickler(importlib.import_module("pickle").Unpickler):  # type: ignore[misc]
+        def persistent_load(self, reference: tuple[str, str, list[str]]) -> str:
+            name, digest, parts = reference
+            text = directory if name == DIRECTORY_REFERENCE else os.environ.get(name, "")
+            if name != DIRECTORY_REFERENCE and hash_secret(text) != digest:
+                raise SerializationError(
+                    f"it contains the environment variable {name}, which Warrener never stores, and which is not the "
+                    "same here; set that with the option env or secrets"
+                )
+            return text.join(parts)
+
+    return Unpickler(io.BytesIO(data)).load()
+
+
+def hash_secret(text: str) -> str:
+    """Return enough of a digest to notice another value, but not to confirm a guess."""
+    return str(importlib.import_module("hashlib").sha256(os.fsencode(text)).hexdigest()[:4])

@@ -50,8 +50,6 @@ UNLIMITED = 2**62
 _LINE_BYTES = 1024 * 1024
 """The size above which an item of a stored list gets a file of its own."""
 _REFERENCE_BYTES = 160
-_SHARED_KEY_END = '_shared":'
-"""Occurs in JSON that has `is_shared` or `has_shared`."""
 _MAX_INLINE_DEPTH = 32
 """A value with deeper JSON is stored, because templates and messages limit the depth."""
 _MAX_SAFE_INTEGER = 2**53
@@ -92,7 +90,7 @@ class Encoder:
     Args:
         store: Where large parts are stored.
         get_placeholder: Returns the placeholder for an object of an unsupported type, if it is a future.
-        capture_path: Stores the file at a path, if the task wrote it, and returns the `file` tag.
+        capture_path: Stores the file at a path if that must travel, and returns the `file` tag.
         for_definition: Whether the result becomes part of a workflow definition, where strings could be taken for
             templates and the order of keys is not kept.
         pickle_key: Signs the pickles.
@@ -203,22 +201,20 @@ class Encoder:
         item_limit = max(limit, _LINE_BYTES)
         length = 0
         is_nested = False
-        has_shared = False
         is_pickled = False
 
         def write(file: IO[bytes]) -> None:
-            nonlocal length, is_nested, has_shared, is_pickled
+            nonlocal length, is_nested, is_pickled
             for node in itertools.chain(nodes, (node for node, _ in encoded)):
                 line = _dump(node)
                 length = length + 1
                 is_nested = is_nested or '"stored"' in line
-                has_shared = has_shared or _SHARED_KEY_END in line
                 is_pickled = is_pickled or (PICKLE_MARK in line and has_pickle(node))
                 file.write(line.encode() + b"\n")
 
         digest = self._store.write(write)
         return build_reference(
-            digest, "lines", length=length, nested=is_nested, has_shared=has_shared, has_pickle=is_pickled
+            digest, "lines", length=length, nested=is_nested, has_pickle=is_pickled
         ), _REFERENCE_BYTES
 
     def _encode_dict(self, value: dict[Any, Any], limit: int) -> Sized:
@@ -260,7 +256,7 @@ class Encoder:
         nested = any(iter_references(node))
         is_list = isinstance(node, list)
         text = "".join(f"{_dump(item)}\n" for item in node) if is_list else _dump(node)
-        details = {"length": is_list and len(node), "nested": nested, "has_shared": _SHARED_KEY_END in text}
+        details = {"length": is_list and len(node), "nested": nested}
         details["has_pickle"] = PICKLE_MARK in text and has_pickle(node)
         return self._write("lines" if is_list else "json", lambda file: file.write(text.encode()), **details)
 
@@ -534,9 +530,10 @@ class Decoder:
         from pathlib import Path
 
         original = node.get("path")
+        if node.get("is_shared"):  # Version 0.2 also stored the files that a task had written in the project.
+            return Path(node["path"])
         is_present = isinstance(original, str) and (os.path.isfile(original) or os.path.isdir(original))
         if is_present and hash_tree(os.path.abspath(node["path"])) == get_digest(node[VALUE]):
-            self._store.originals[os.path.abspath(node["path"])] = node[VALUE]
             return Path(node["path"])
         return Path(self._store.locate(node[VALUE]))
 

@@ -6,10 +6,9 @@ these directories like any other output of the task.
 
 A reference is `{"$type": "stored", "value": <digest>, "format": …}`. The formats are `lines` (a list with one encoded
 item on each line), `json` (one encoded value), `text`, `bytes`, `pickle`, the `arrays.FORMATS`, and `file` for
-a file or directory that a task wrote.
+a file or directory from a task's private directory.
 
-`"nested": true` means that the content has references of its own, and `"has_shared": true` that some of them
-are files in the project.
+`"nested": true` means that the content has references of its own.
 
 `"has_pickle": true` means that there is a pickle in the content, or in a value to which that refers.
 """
@@ -68,13 +67,9 @@ class ValueStore:
     Args:
         directory: The `.values` directory, which is created when it is needed.
         fallbacks: Other such directories that are only read, such as the one in the code package.
-
-    Attributes:
-        originals: The references of the files that were decoded to their original paths, by absolute path.
     """
 
     def __init__(self, directory: str | os.PathLike[str], fallbacks: Sequence[str | os.PathLike[str]] = ()) -> None:
-        self.originals: dict[str, dict[str, Any]] = {}
         self.directory = os.path.abspath(directory)
         self._search_path = [self.directory, *map(os.path.abspath, fallbacks)]
 

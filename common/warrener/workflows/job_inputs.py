@@ -49,6 +49,7 @@ from warrener.files.manifest import (
 from warrener.files.workspace import iter_project_files
 from warrener.fs.python_imports import find_local_imports
 from warrener.fs.safe_io import open_regular_fd, open_resolved_fd, read_regular_file
+from warrener.sdk.encoding import drop_hidden_arguments
 from warrener.workflows.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
 
 if TYPE_CHECKING:
@@ -304,7 +305,7 @@ class InputResolver:
             elif not self._add_declared(name) and not missing_ok:
                 raise self._build_missing_error(name)
         words = self._add_named(list_job_words(spec))
-        for text, is_path in dict.fromkeys(_iter_argument_texts([*spec.kwargs.values()])) if spec.kwargs else ():
+        for text, is_path in dict.fromkeys(_iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
         if conflict := next(filter(_is_conflict, self._found.values()), None):

@@ -27,7 +27,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.local.results import load_run_result
 from warrener.local.run_progress import read_log_tail
 from warrener.local.run_summary import summarize_run
-from warrener.packaging.python_definitions import DefinitionBuilder
+from warrener.packaging.python_definitions import CallerOptions, DefinitionBuilder
 from warrener.packaging.uploads import Upload, read_directory
 from warrener.packaging.user_code import is_user_file
 from warrener.sdk.decorators import TaskFunction, WorkflowFunction
@@ -131,7 +131,7 @@ class WorkflowTestRunner:
 
     def _load_function(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
         builder = DefinitionBuilder(workflow)
-        built = builder.build(params)
+        built = builder.build(params, caller=CallerOptions())
         fields = set_directory(built.definition, self._root if builder.file is None else builder.directory)
         definition = WorkflowDefinition.parse(fields, locate=builder.locate)
         namespace = inspect.unwrap(workflow.function).__globals__

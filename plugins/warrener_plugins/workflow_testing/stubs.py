@@ -35,9 +35,9 @@ from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.decorators import TaskFunction
-from warrener.sdk.encoding import FAILURE_DIR, VALUES_DIR, SerializationError
+from warrener.sdk.encoding import FAILURE_DIR, VALUES_DIR, SerializationError, drop_hidden_arguments
 from warrener.sdk.exceptions import encode_exception
-from warrener.sdk.job import FUNCTION_ARGUMENT, PICKLED_MODULE
+from warrener.sdk.job import PICKLED_MODULE
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder, to_plain_json
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_file
 from warrener.worker.executor import AssignedAttempt
@@ -338,7 +338,7 @@ class StubbingJobExecutor(JobExecutor):
         readable = (self._get_inputs_dir(dispatch), self._functions.get_code_dirs(dispatch, spec)["code"])
         store = ValueStore(self._functions.get_values_dir(dispatch), [path / VALUES_DIR for path in readable])
         decode = Decoder(store, trusts_all=True).decode_definition
-        nodes = {key: node for key, node in spec.kwargs.items() if key != FUNCTION_ARGUMENT}
+        nodes = drop_hidden_arguments(spec.kwargs)
         arguments = await run_in_thread(lambda: {key: decode(node) for key, node in nodes.items()})
         failure_dir = self._functions.get_values_dir(dispatch).parent / FAILURE_DIR / VALUES_DIR
         try:

@@ -38,9 +38,10 @@ from warrener.packaging.function_packages import find_project_root
 from warrener.packaging.python_files import find_module_file, import_file
 from warrener.packaging.user_code import format_user_traceback, is_user_file
 from warrener.runtime.logs import configure_logs
+from warrener.sdk.caller_state import apply_changes
 from warrener.sdk.decorators import TaskFunction
-from warrener.sdk.encoding import SerializationError
-from warrener.sdk.job import PICKLED_MODULE, bind_positional, decode_argument, is_internal
+from warrener.sdk.encoding import STATE_ARGUMENT, SerializationError, drop_hidden_arguments
+from warrener.sdk.job import PICKLED_MODULE, bind_positional, decode_argument, find_decorated, is_internal
 from warrener.sdk.serialization import Decoder
 from warrener.sdk.storage import ValueStore
 from warrener.worker.executor import AssignedAttempt
@@ -205,11 +206,15 @@ def _debug_function(client: Client, task: TaskDetailView, spec: Mapping[str, Any
         os.environ.update(spec.get("env", {}))
     if absent := [name for name in (*spec.get("env", ()), *spec.get("secrets", ())) if name not in os.environ]:
         sys.stderr.write(f"warning: the task had these variables, which are not set here: {', '.join(absent)}\n")
-    with TemporaryDirectory(prefix="warrener-debug-") as scratch, chdir(find_project_root(file)):
+    directory = spec["directory"] if is_own and Path(spec.get("directory") or "-").is_dir() else find_project_root(file)
+    with TemporaryDirectory(prefix="warrener-debug-") as scratch, chdir(directory):
         try:
             download_arguments(client, task.run, task.name, spec["kwargs"], Path(scratch))
             decoder = Decoder(ValueStore(scratch), may_import=is_own, trusts_all=is_own)
-            kwargs = {name: decode_argument(plain, name, node, decoder) for name, node in spec["kwargs"].items()}
+            nodes = drop_hidden_arguments(spec["kwargs"])
+            kwargs = {name: decode_argument(plain, name, node, decoder) for name, node in nodes.items()}
+            if is_own:  # The state of another user's task could make this process run any code.
+                apply_changes(decoder.decode(spec["kwargs"].get(STATE_ARGUMENT, {})), is_private=False)
         except SerializationError as error:
             raise InvalidRequestError(f"the arguments of {task.name} cannot be loaded: {error}") from None
         args = bind_positional(function.function, getattr(plain, "__code__", None), kwargs)
@@ -229,6 +234,7 @@ def _import_task(name: str, *, is_own: bool) -> tuple[Path, TaskFunction[..., An
     found: Any = import_file(file)
     for attribute in qualname.split("."):
         found = getattr(found, attribute, None)
+    found = find_decorated(found)
     if not isinstance(found, TaskFunction):
         raise InvalidRequestError(f"{file} has no task {qualname}; has it been renamed?")
     return file, found

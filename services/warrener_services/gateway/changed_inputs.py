@@ -70,7 +70,8 @@ async def describe_changed_inputs(
     changes = defaultdict[str, list[_Check]](list)
     for task_queue, group in groups.items():
         try:
-            answers = await client.query_inputs([check.query for check in group], task_queue, run)
+            queries = [check.query.model_copy(update={"chain": run.first_run or run.id}) for check in group]
+            answers = await client.query_inputs(queries, task_queue, run)
         except NoWorkerError as error:
             raise _build_error(run, group[0], str(error)) from error
         for check, answer in zip(group, answers, strict=True):

@@ -3,10 +3,13 @@
 A path that a command or an argument merely names may just as well be an output, as in `sort -o sorted.txt`. If the job
 can write to it, then its deletion and any change while the job ran are attributed to the job. Otherwise a resumed run
 would repeat such a job every time. Declared inputs, scripts, and the files of a private directory always count.
+
+What a later job of the same chain of runs has written in the project is no change either; see `warrener.sdk.journal`.
 """
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -15,9 +18,15 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import is_url
 from warrener.files.base import UploadedFiles
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import Entry, FileView, PathPatterns
+from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns
+from warrener.sdk.journal import Writes
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
+
+
+def is_script(entry: Entry) -> bool:
+    """Return whether a file is a program, which jobs do not write to."""
+    return entry.kind == "file" and bool(entry.path.endswith((".py", ".sh")) or entry.mode & 0o100)
 
 
 class ChangeFinder:
@@ -27,10 +36,12 @@ class ChangeFinder:
         spec: The job.
         time_s: The Unix time at which it ended or, if it is still running, was dispatched.
         is_in_project: Whether it works in the workflow's directory.
+        writes: What the jobs of its chain have written.
         is_local: Whether it runs on this host's file system.
     """
 
-    def __init__(self, spec: JobSpec, time_s: float, *, is_in_project: bool, is_local: bool) -> None:
+    def __init__(self, spec: JobSpec, time_s: float, writes: Writes, *, is_in_project: bool, is_local: bool) -> None:
+        self._writes = writes
         self._spec = spec
         self._time_s = time_s
         self._is_in_project = is_in_project
@@ -50,7 +61,10 @@ class ChangeFinder:
         others = {name: value for name, value in parts.items() if name not in now}
         old, new = ({name: entry.identity for name, entry in files.items()} for files in (before, now))
         for name in [name for name in old.keys() | new.keys() if old.get(name) != new.get(name)]:
-            if self._may_write(now.get(name) or before[name]) and not (name in now and self._is_newer(now[name])):
+            is_by_job = self._may_write(now.get(name) or before[name]) and not (
+                name in now and self._is_newer(now[name])
+            )
+            if is_by_job or self._is_by_chain(now.get(name) or before[name]):
                 new.pop(name, None)
                 new |= {name: old[name]} if name in old else {}
         return others | old, others | new
@@ -59,7 +73,7 @@ class ChangeFinder:
         """Name a file that a function was seen to read and that has another content now, or return nothing."""
         for entry in entries:
             now = reader.list_optional(entry.path, Path(self._spec.directory or "/", entry.path), is_fast=True)
-            if now and now[0].identity != entry.identity:
+            if now and now[0].identity != entry.identity and not self._is_by_chain(entry):
                 return f"{entry.path} changed"
         return ""
 
@@ -79,8 +93,12 @@ class ChangeFinder:
         return ""
 
     def _may_write(self, entry: Entry) -> bool:
-        is_script = entry.kind == "file" and (entry.path.endswith((".py", ".sh")) or entry.mode & 0o100)
-        return (self._is_in_project or entry.path[0] == "/") and not is_script and entry.path not in self._declared
+        is_in_place = self._is_in_project or entry.path[0] == "/"
+        return is_in_place and not is_script(entry) and entry.path not in self._declared
+
+    def _is_by_chain(self, entry: Entry) -> bool:
+        path = os.path.realpath(Path(self._spec.directory or "/", entry.path))
+        return entry.task == NO_TASK and self._writes.is_left_by_calls(path)
 
     def _is_newer(self, entry: Entry) -> bool:
         if not entry.source or not (self._is_local or entry.path[0] != "/") or entry.kind != "file":

@@ -353,6 +353,7 @@ class JobExecutor:
                 await _await_uninterrupted(self._finish(handle, log_follower, progress, lambda: None))
             assignment.usage = _build_usage(ended, job)
             if isinstance(ended, JobLost) or ended.stop_reason is not None or ended.error is not None:
+                await _await_uninterrupted(self._record_writes(assignment, job))
                 await _await_uninterrupted(self._checkpoints.save(assignment))
                 raise
             # The job had already finished, perhaps while this host was suspended, so report its result anyway.
@@ -367,9 +368,10 @@ class JobExecutor:
         progress.stop_timeout()
         assignment.warning = ended.warning if isinstance(ended, JobFinished) else ""
         try:
+            written = await _shield_from_stop(assignment, self._record_writes(assignment, job))
             finishing = self._finish(handle, log_follower, progress, read_result)
             output, used = await _shield_from_stop(assignment, finishing)
-            await _limit_after_stop(assignment, self._collect_outputs(assignment, job, used))
+            await _limit_after_stop(assignment, self._collect_outputs(assignment, job, used, written))
         except TaskFailedError as error:
             if error.cause is not FailureCause.LOST:
                 errors = log_follower.stderr_tail.replace(f"{job.directory}/", "")
@@ -386,7 +388,12 @@ class JobExecutor:
         if not self.enforces_lease and assignment.ref not in self._handles:
             report_job(assignment, JobActive("queued"))
 
-    async def _collect_outputs(self, assignment: AssignedAttempt, job: Job, used: UsedFiles) -> None:
+    async def _record_writes(self, assignment: AssignedAttempt, job: Job) -> dict[str, str]:
+        return await self._files.record_writes(assignment.dispatch, assignment.parse_spec(JobSpec), job.directory)
+
+    async def _collect_outputs(
+        self, assignment: AssignedAttempt, job: Job, used: UsedFiles, written: Mapping[str, str]
+    ) -> None:
         spec = assignment.parse_spec(JobSpec)
         last_progress = assignment.progress
         problem, warnings = await self._check_inputs(assignment.dispatch, spec, job)
@@ -395,6 +402,8 @@ class JobExecutor:
         warnings += await self._files.collect(assignment, spec, assignment.report_wait, used.written)
         if spec.function is not None:
             warnings += await self._functions.check_used_files(assignment, spec, job, used)
+        if spec.function is not None and assignment.dispatch.is_cached:
+            await self._files.record_left(assignment, spec, written)
         if assignment.progress is not last_progress:  # The last message of a transfer must not stay visible.
             assignment.progress = last_progress or AttemptProgressSample(None, "", 0.0)
         for warning in warnings:

@@ -40,6 +40,7 @@ from warrener.files.workspace import format_names, get_job_dir
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
+from warrener.sdk.caller_state import format_own_variables
 from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
 from warrener.sdk.storage import ValueStore
@@ -51,6 +52,7 @@ from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
 from warrener_services.job_submission.outcome import UsedFiles
 from warrener_services.job_submission.preloading import list_preloaded_modules
+from warrener_services.job_submission.project_writes import get_writer
 from warrener_services.job_submission.url_inputs import replace_url_arguments
 
 PRIVATE_DIRECTORY_WARNING = (
@@ -90,6 +92,8 @@ class FunctionJobs:
         """Install the SDK, and return a job's spec with the command that calls its function. This blocks."""
         with translate_os_errors("cannot install the modules that call the function"):
             _install_sdk(self._site.code_dir)
+            if spec.is_in_container and (journal := self._get_journal_dir(dispatch)):  # It is mounted.
+                Path(journal).mkdir(mode=0o700, parents=True, exist_ok=True)
         host = self._files.host
         support = self.get_support_dir(dispatch)
         project_dir = self._files.get_project_dir(spec)
@@ -110,6 +114,12 @@ class FunctionJobs:
             "task": f"{dispatch.run}/{dispatch.task_name}",
             "pickle_key": dispatch.pickle_key,
             "secrets": [*spec.secrets],
+            "run": dispatch.run,
+            "chain": dispatch.chain_id,
+            "journal": self._get_journal_dir(dispatch),
+            "attempt": dispatch.ref.file_name,
+            "writer": get_writer(dispatch),
+            "is_call": spec.gets_upstream,
             "is_driver": spec.is_driver,
             "has_workers": self.has_workers,
         }
@@ -120,6 +130,11 @@ class FunctionJobs:
         env = {"PYTHONHASHSEED": "0", **spec.env, **{f"{CALL_ENV_PREFIX}{n}": part for n, part in enumerate(parts)}}
         argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(code["sdk"]))
         return spec.model_copy(update={"argv": argv, "env": env})
+
+    def _get_journal_dir(self, dispatch: Dispatch) -> str:
+        """Return the directory of a job's journal, or nothing if the job cannot reach the site."""
+        is_reachable = self._files.host.is_local and self._files.sandbox is None and not dispatch.is_confined
+        return self._files.writes.open_journal(dispatch.chain_id).directory if is_reachable else ""
 
     async def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
         """Return the `preload` of a job with installed code, or None if it needs a new interpreter."""
@@ -141,7 +156,8 @@ class FunctionJobs:
         code_dirs = self.get_code_dirs(dispatch, spec).values() if self._files.host.is_local else ()
         results = str(self.get_values_dir(dispatch).parent)
         readable = (ContainerMount(path, path) for path in map(str, (self.get_support_dir(dispatch), *code_dirs)))
-        return [*readable, ContainerMount(results, results, is_writable=True)]
+        writable = filter(None, (results, self._get_journal_dir(dispatch)))
+        return [*readable, *(ContainerMount(path, path, is_writable=True) for path in writable)]
 
     def _choose_interpreter(self, spec: JobSpec) -> str:
         if spec.is_in_container:
@@ -220,6 +236,8 @@ class FunctionJobs:
         project_dir = None if is_private else Path(job.directory)
         if lacks_project := _lacks_project(spec, project_dir):
             warnings.append(PRIVATE_DIRECTORY_WARNING)
+        if used.own_variables:
+            warnings.append(format_own_variables(format_names(sorted(used.own_variables))))
         if used.read and dispatch.is_cached:
             warnings.append(f"not cached, because it used {format_names(used.read)}; add that to inputs")
         assignment.is_uncacheable |= bool(used.read)

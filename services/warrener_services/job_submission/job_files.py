@@ -18,7 +18,7 @@ from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
@@ -63,7 +63,7 @@ from warrener.messages.files import (
 )
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.sdk.encoding import VALUE, iter_references
-from warrener.sdk.storage import hash_tree, list_tree
+from warrener.sdk.journal import Writes
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.targets.shell_setup import wrap_with_setup
@@ -79,6 +79,7 @@ from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.changed_inputs import ChangeFinder
 from warrener_services.job_submission.job_builder import apply_default_image
+from warrener_services.job_submission.project_writes import ProjectWrites
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 if TYPE_CHECKING:
@@ -138,6 +139,8 @@ class _Batch:
         self.reader = reader
         self.env = env
         self.manifests: dict[str, Manifest] = {}
+        self.writes: dict[str, Writes] = {}
+        """The journals that have been read, by the first run of their chains."""
         self.uploads: dict[str | None, UploadedFiles | Exception | None] = {}
         self.program_names: set[str] = set()
         """The possible programs of the jobs that have been selected. The host is asked about them together."""
@@ -188,6 +191,7 @@ class JobFiles:
         self.stores = stores
         self.access = access
         self.sandbox = sandbox
+        self.writes = ProjectWrites(stores.site)
         self._url_inputs = url_inputs
         self._default_image = default_image
 
@@ -292,11 +296,11 @@ class JobFiles:
             if query.time_s is None or query.recorded is None:
                 return now.to_answer(query.n)
             change = await self._find_change(batch, query, query.time_s, now)
-            if query.returned and not change:
-                change = await run_in_thread(self._find_replaced_result, query, selected.project_dir)
             is_hidden = change and now.digest == query.recorded.input_digest  # The file is not an input.
             digest = _hash(change) if is_hidden else now.digest if change else query.recorded.input_digest
-            return now.to_answer(query.n, digest).model_copy(update={"change": change[:_MAX_PROBLEM_LENGTH]})
+            outputs = await self._discount_own_changes(batch, query, selected)
+            fields = {"change": change[:_MAX_PROBLEM_LENGTH], "project_outputs": outputs}
+            return now.to_answer(query.n, digest).model_copy(update=fields)
         assert query.time_s is not None
         try:
             change = await self._find_change(batch, query, query.time_s)
@@ -306,17 +310,24 @@ class JobFiles:
             change = str(error)
         return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
 
-    def _find_replaced_result(self, query: InputQuery, project_dir: Path | None) -> str:
-        """Name a file that a function has returned, if it is gone or has changed since the run ended. This blocks."""
-        for name, digest in query.returned.items():
-            with suppress(OSError, TaskFailedError, ValueError):
-                if project_dir is not None:
-                    path = self.access.resolve(project_dir / name)
-                    changed_s = max((path.parent / one).stat().st_ctime for one in list_tree(str(path)))
-                    if changed_s <= (query.run_ended_s or 0) or hash_tree(str(path)) == digest:
-                        continue
-            return f"{name} changed"
-        return ""
+    async def _discount_own_changes(self, batch: _Batch, query: InputQuery, selected: _Selected) -> str | None:
+        """Return the `project_outputs` of a finished job, as if the later jobs of its chain had not written there."""
+        recorded = query.recorded
+        assert recorded is not None
+        if selected.project_dir is None or recorded.matches_project(selected.project_outputs):
+            return selected.project_outputs
+        writes = await self._load_writes(batch, query)
+        is_intact = await run_in_thread(
+            self.writes.has_only_own_changes, selected.spec, selected.project_dir, writes, query.time_s or 0.0
+        )
+        return (recorded.left or recorded.output_digest) if is_intact else selected.project_outputs
+
+    async def _load_writes(self, batch: _Batch, query: InputQuery) -> Writes:
+        if query.chain is None:
+            return Writes({})
+        if query.chain not in batch.writes:
+            batch.writes[query.chain] = await run_in_thread(self.writes.open_journal(query.chain).load)
+        return batch.writes[query.chain]
 
     async def _find_change(self, batch: _Batch, query: InputQuery, time_s: float, now: _Resolved | None = None) -> str:
         """Say how the inputs of a task have changed, if so. Without `now`, it gets the same upstream outputs."""
@@ -329,7 +340,8 @@ class JobFiles:
             return "" if digest == recorded.input_digest else f"{subject} changed"
         spec = JobSpec.model_validate(query.job)
         is_in_project = await run_in_thread(self.get_project_dir, spec) is not None
-        changes = ChangeFinder(spec, time_s, is_in_project=is_in_project, is_local=self.host.is_local)
+        writes = await self._load_writes(batch, query)
+        changes = ChangeFinder(spec, time_s, writes, is_in_project=is_in_project, is_local=self.host.is_local)
         if recorded is None:
             upload = None if is_in_project else await batch.files.load_upload(spec.code)
             return await run_in_thread(changes.find_newer_source, self.access, upload)
@@ -373,6 +385,8 @@ class JobFiles:
         resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
         inputs = resolver.resolve(is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast)
         outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
+        if project_dir and spec.function:
+            outputs = self.writes.digest_left(spec, outputs or "") or outputs
         names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
         batch.program_names |= names
         return _Selected(spec, inputs, upstream, project_dir, outputs, names)
@@ -494,6 +508,8 @@ class JobFiles:
         for _ in range(_MAX_FILL_ROUNDS):
             if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
                 mounts = self._list_mounts(dispatch, spec, entries, selected.project_dir)
+                if selected.project_dir is not None and (entries or spec.outputs) and not spec.is_driver:
+                    await run_in_thread(self.writes.begin, dispatch, spec, selected.project_dir, entries)
                 if selected.project_dir is not None and spec.is_in_container:
                     mounts += await run_in_thread(self._hide_own_directories, selected.project_dir)
                 return mounts
@@ -585,6 +601,26 @@ class JobFiles:
             advice = "to keep a file, add it to outputs" if spec.outputs else "only files and links to them are kept"
             assignment.log("stderr", f"note: discarded {names}; {advice}\n")
         return warnings
+
+    async def record_writes(self, dispatch: Dispatch, spec: JobSpec, directory: PurePath) -> dict[str, str]:
+        """Record what a job that has ended in a directory has changed, if that is the project. See `Journal.close`."""
+        if not self.host.is_local or directory == get_job_dir(self.host.site, dispatch.ref, spec.inputs):
+            return {}
+        with translate_os_errors("cannot record which files the job has written"):
+            return await run_in_thread(self.writes.end, dispatch, spec, Path(directory))
+
+    async def record_left(self, assignment: AssignedAttempt, spec: JobSpec, uses: Mapping[str, str]) -> None:
+        """Add the files that a cached function has left in the project to `assignment.files`."""
+        assert assignment.files is not None
+        batch = self._start_batch(assignment.dispatch, {}, assignment.report_wait)
+
+        def record() -> str:
+            directory = self.get_project_dir(spec)
+            outputs = _hash_project_outputs(directory, spec, batch) if directory and spec.outputs else ""
+            return self.writes.record_left(spec, uses, outputs) if directory else ""
+
+        with translate_os_errors("cannot record which files the function has left"):
+            assignment.files = assignment.files._replace(left=await run_in_thread(record))
 
     async def keep_failed(self, assignment: AssignedAttempt, tails: Collection[str]) -> FailedOutputs:
         """Keep what a failed job has written, and tell `assignment` where. This raises no error."""

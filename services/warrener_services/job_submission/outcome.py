@@ -119,6 +119,8 @@ class UsedFiles(BaseModel):
     read: list[str] = []
     missed: list[str] = []
     written: list[str] = []
+    own_variables: list[str] = []
+    """The variables for which it has not got its caller's value. See `warrener.sdk.caller_state`."""
 
 
 def get_used_files(output: Json) -> UsedFiles:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 import json
 import pickle
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -132,10 +131,6 @@ def test_module_that_was_edited_after_its_import_is_rejected(load: Loader, tmp_p
     (tmp_path / "src/lab/maths.py").write_text("def fit(x):\n    return -x\n")
     with pytest.raises(InvalidRequestError, match=r"maths\.py:1: fit has been edited since it was imported"):
         build(module)
-    module = load()
-    (tmp_path / "etl.py").write_text(ETL.replace("LIMIT = 1", "LIMIT = 2"))
-    with pytest.raises(InvalidRequestError, match=r"etl\.py:3: LIMIT has been edited"):
-        build(module)
 
 
 def test_function_that_cannot_be_imported_is_pickled_with_its_modules(load: Loader) -> None:
@@ -146,63 +141,6 @@ def test_function_that_cannot_be_imported_is_pickled_with_its_modules(load: Load
 
     package = FunctionPackage(inner)
     assert {package.name.replace(":", "/"), "lab/maths.py"} <= {*package.build().modules}
-
-
-SCRIPT = """\
-import os
-import settings
-from warrener.packaging.function_packages import FunctionPackage
-from warrener.core.errors import InvalidRequestError
-
-LIMIT = 1
-OPTIONS = {"scale": 1}
-FROM_ENV = os.environ.get("NO_SUCH_VARIABLE")
-UNUSED = 1
-CACHE = {}
-connection = None
-FILLED = {"a": 1}
-FILLED["b"] = 2
-
-def reads_limit(): return LIMIT
-def reads_options(): return OPTIONS["scale"]
-def reads_from_env(): return FROM_ENV
-def reads_filled(): return FILLED["b"]
-def has_own_variable(UNUSED): return UNUSED
-def fills_cache(): return CACHE.setdefault("a", 1)
-
-def connects():
-    global connection
-    connection = connection or object()
-
-def report(*functions):
-    for function in functions:
-        try:
-            FunctionPackage(function).build()
-        except InvalidRequestError as error:
-            print(function.__name__, os.path.basename(str(error).partition(" has been")[0]))
-
-if __name__ == "__main__":
-    fills_cache(), connects()
-    LIMIT = UNUSED = 2
-    OPTIONS["scale"] = 2
-    FROM_ENV = "given"
-    report(reads_limit, reads_options, reads_from_env, reads_filled, has_own_variable, fills_cache, connects)
-    report(settings.get_url)
-    settings.URL = "test"
-    report(settings.get_url)
-"""
-
-
-def test_variable_that_a_job_would_see_with_another_value_is_an_error(tmp_path: Path) -> None:
-    (tmp_path / "script.py").write_text(SCRIPT)
-    (tmp_path / "settings.py").write_text('URL = "production"\ndef get_url(): return URL\n')
-    done = subprocess.run([sys.executable, "script.py"], cwd=tmp_path, check=True, capture_output=True, text=True)
-    assert done.stdout.splitlines() == [
-        "reads_limit script.py:35: LIMIT",
-        "reads_options script.py:36: OPTIONS",
-        "reads_from_env script.py:37: FROM_ENV",
-        "get_url settings.py:1: URL",
-    ]
 
 
 def test_pickled_function_reads_the_environment_of_its_job(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,6 +26,7 @@ from warrener import File, InvalidWorkflowError, shell, task, workflow
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
 from warrener.messages.turns import NewCall
 from warrener.sdk.call_values import CallValues
+from warrener.sdk.caller_state import Baseline, Caller
 from warrener.sdk.driver import Driver
 from warrener.sdk.futures import ACTIVE_RUNNER
 from warrener.sdk.options import TaskOptions, WorkflowOptions
@@ -63,14 +64,17 @@ class CallRecorder:
     def set_replaying(self, *, is_replaying: bool) -> None:
         pass
 
-    def has_written_files(self) -> bool:
-        return False
+    def is_safe_to_replay(self) -> bool:
+        return True
 
     def locate_caller(self) -> str:
         return ""
 
-    def validate_environment(self, own_variables: object) -> None:
-        pass
+    def get_caller(self) -> Caller:
+        return Caller(Baseline("", is_complete=False), lambda _: None, None)
+
+    def may_reuse(self, call: object) -> bool:
+        return True
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         return {"function": f"{task.__module__}:{task.__name__}"}, {}

@@ -342,7 +342,10 @@ def _load(
     attachments = attachments or SubmissionCodeAndValues()
     fields = attachments.workflow_fields
     if not isinstance(workflow, (str, Path)):
-        return load_python_workflow(workflow, read_params=read_params, overrides=fields)
+        from warrener.packaging.python_definitions import CallerOptions
+
+        caller = CallerOptions(None if read_params is None else Path.cwd())  # A deployment outlives this directory.
+        return load_python_workflow(workflow, read_params=read_params, overrides=fields, caller=caller)
     if not is_python_workflow(workflow):
         path = attachments.resolve_path(workflow)
         definition = load_workflow(path, str(workflow), overrides=fields)

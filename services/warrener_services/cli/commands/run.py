@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from contextlib import chdir
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -203,7 +204,8 @@ def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> in
     builder = DefinitionBuilder(workflow)
     arguments = builder.to_arguments(read_params(builder.declare_params(), pairs, params_file))
     try:
-        value = run_in_process(workflow, (), arguments)
+        with chdir(builder.directory):
+            value = run_in_process(workflow, (), arguments)
     except Exception as error:  # noqa: BLE001 - the user's code can raise anything
         sys.stderr.write(format_user_traceback(error))
         return 1

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, parse_json_object
 from warrener.db.rows.run_graphs import TaskValues
+from warrener.sdk.encoding import drop_hidden_arguments
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.web.previews import simplify_value
 
@@ -69,7 +70,8 @@ def _get_cells(task: TaskValues, *, is_item: bool) -> dict[str, Json]:
     result = None
     with suppress(ValueError):
         result = simplify_value(json.loads(task.output or "null"))
-    arguments = simplify_value(spec.get("item") or spec.get("template", spec).get("kwargs") or {})
+    kwargs = drop_hidden_arguments(spec.get("template", spec).get("kwargs") or {})
+    arguments = simplify_value(spec.get("item") or kwargs)
     cells = dict(_flatten("argument", arguments, depth=2))
     return cells if result in (None, {"exit_code": 0}) else cells | dict(_flatten("result", result, depth=2 * is_item))
 

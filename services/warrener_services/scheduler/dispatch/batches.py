@@ -189,6 +189,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"history":{serialize_page(tick, row)}'
     if claim and row.kind == TaskKind.JOB:
         own_fields += _serialize_secrets(tick, row, spec) if SECRET_PREFIX in spec else ""
+        own_fields += _serialize_call_signature(row)
         if not has_fast_inputs(row):
             own_fields += ',"is_fast":false'
         own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""
@@ -197,6 +198,11 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
+
+
+def _serialize_call_signature(row: TaskRow) -> str:
+    call = row.wait_state.call if row.policy.is_call else None
+    return "" if call is None else f',"call_signature":{dump_json(call.signature)}'
 
 
 def _serialize_chain(tick: Tick, row: TaskRow) -> str:

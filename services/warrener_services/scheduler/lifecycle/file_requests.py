@@ -34,7 +34,6 @@ from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import CHECKING_CACHE, MergedManifest, MissingFiles
-from warrener.sdk.encoding import iter_shared_files
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, reads_resources, resolve_spec
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec
 from warrener_services.scheduler.lifecycle.environments import check_environment, load_environment_task
@@ -189,9 +188,8 @@ def request_input_digests(
             "time_s": earlier.finished_at.timestamp(),
             "is_linked": True,
         }
-        if earlier.policy.is_call and (returned := dict(iter_shared_files(json.loads(earlier.output or "null")))):
-            ended_at = tick.runs.read_many({earlier.run})[earlier.run].finished_at or earlier.finished_at
-            fields |= {"returned": returned, "run_ended_s": ended_at.timestamp()}
+    if earlier is not None:
+        fields["chain"] = tick.runs.read(row.run).first_run
     query = dump_json(fields)
     placement = row.task_queue, row.site, row.priority, build_file_helper_policy(row.policy)
     group = (row.run, placement, job.get("code"), job.get("resources", {}).get("gpus"))

@@ -43,7 +43,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
-from warrener.sdk.encoding import hides_shared_files, is_pickled_output
+from warrener.sdk.encoding import is_pickled_output
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
@@ -315,8 +315,6 @@ def _check_predecessor(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
 
 def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     """Give a task the result of its predecessor if that still holds, and return whether the task must go on."""
-    if row.policy.is_call and hides_shared_files(json.loads(earlier.output or "null")):
-        return True  # Nothing could check that the files which it has returned are unchanged.
     body = _render(tick, row)
     reads_live_state = row.kind == TaskKind.WAIT and (body.get("state") or row.wait_state.last_await)
     if row.wait_state.is_uncacheable or (row.policy.is_call and reads_live_state):
@@ -508,7 +506,8 @@ def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
         return describe_key_change(before.parts, after.parts)
     if before.digest != after.digest:
         return state.input_change or "its inputs changed"
-    return "" if state.project_outputs in (None, recorded.output_digest) else CHANGED_OUTPUTS_REASON
+    is_unexamined = state.input_digest is None
+    return "" if is_unexamined or recorded.matches_project(state.project_outputs) else CHANGED_OUTPUTS_REASON
 
 
 def _render(tick: Tick, row: TaskRow) -> dict[str, Json]:

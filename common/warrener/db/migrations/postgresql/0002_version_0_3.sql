@@ -243,3 +243,6 @@ ALTER TABLE tasks
     ADD CONSTRAINT tasks_tries_check CHECK (tries BETWEEN 0 AND 2147483647),
     ADD CONSTRAINT tasks_flags_check CHECK (flags BETWEEN 0 AND 2147483647),
     ADD CONSTRAINT tasks_minus_path_s_check CHECK (minus_path_s <= 0);
+
+-- Version 0.2 restored the files that a cached function had returned in the project. Such a call now runs again.
+DELETE FROM results WHERE output LIKE '%s_shared"%';

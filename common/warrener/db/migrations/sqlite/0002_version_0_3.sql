@@ -438,3 +438,6 @@ CREATE INDEX tasks_in_flight ON tasks (shard) WHERE state IN ('dispatched', 'que
 CREATE INDEX tasks_late ON tasks (deadline_at) WHERE deadline_at < 253370764800000000 AND finished_at IS NULL;
 CREATE INDEX tasks_ready ON tasks (shard, scheduling_key, level, deadline_at, queued_at, minus_path_s, ready_at, (substr(run, 6) || substr(run, 1, 5)), n) WHERE state = 'ready';
 CREATE INDEX tasks_unsuccessful ON tasks (run, state, cause) WHERE finished_at IS NOT NULL AND state <> 'succeeded';
+
+-- Version 0.2 restored the files that a cached function had returned in the project. Such a call now runs again.
+DELETE FROM results WHERE output LIKE '%s_shared"%';

@@ -1,0 +1,469 @@
+"""Starts a task with its caller's state: the command line, the directory, the environment and the modules' variables.
+
+A job imports its function's module afresh, so it gets connections and other values that cannot be pickled from its own
+import. The caller then supplies what that import cannot know. The same holds for a workflow function, whose caller is
+the program that has started the run. Only the variables that the function can read count (`warrener.sdk.variables`).
+
+    a variable that                  travels as                  and the job
+    has changed since the import     a stored value              always takes it
+    is as the import has left it     only its digest             takes it if its own differs, as a timestamp does
+
+In the second case the job finds the value among the `ImportValues` on the caller's host. On another host, or with its
+own environment, it keeps its own value, as it must for `DEVICE = "cuda" if …`, and reports the name.
+
+A call has two hidden arguments. `VARIABLES_ARGUMENT` has the digests, which are a part of the call's key.
+`STATE_ARGUMENT` has the rest:
+
+    values      for each changed variable, its pickle and whether it was changed in place
+    process     the pickle of the command line, the environment variables and the directory, if they have changed
+    seeds       see `warrener.sdk.random_streams`
+    imports     the directory of the `ImportValues`, unless the job is to keep its own
+
+No pickle has the value of an environment variable, which may be a secret, but only a reference to it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from types import ModuleType
+from typing import Any, NamedTuple
+
+from warrener.sdk import variables
+from warrener.sdk.conversion import get_module_name
+from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
+from warrener.sdk.pickling import load_with_references
+from warrener.sdk.random_streams import apply_seeds, read_seeds
+from warrener.sdk.variables import MISSING, NOTEBOOK, Digest, ReadFinder, Variable
+
+IMPORTS_DIR = "imports"
+"""The directory of a journal that has the `ImportValues` of its workflow function."""
+_INDEX_FILE = "index"
+_USED_SUFFIX = ".used"
+_COMMAND_LINE_NAMES = frozenset({"argv", "parse_args", "parse_known_args"})
+_RANDOM_NAMES = frozenset({"random", "torch"})
+
+
+class _Known(NamedTuple):
+    """A variable as it was examined. `value` is `MISSING` unless its identity says something about its content."""
+
+    value: Any
+    identity: int
+    digest: Digest
+
+
+class Read(NamedTuple):
+    """A variable that a function can read.
+
+    Attributes:
+        is_changed: Whether it differs from what the import has left.
+        is_same_object: Whether it is still the object that the import has left.
+    """
+
+    name: str
+    value: Any
+    digest: str
+    is_changed: bool
+    is_same_object: bool
+
+
+class Baseline:
+    """The variables of the user's modules as their imports have left them.
+
+    Args:
+        directory: The workflow's directory.
+        is_complete: Whether the modules are added when their imports have ended. Otherwise a variable that is not known
+            may come from the rest of an import.
+    """
+
+    def __init__(self, directory: str, *, is_complete: bool) -> None:
+        self.directory = directory
+        self._is_complete = is_complete
+        self._modules = {NOTEBOOK}
+        self._known: dict[str, _Known] = {}
+        self._latest: dict[str, _Known] = {}
+        self._adopted: dict[str, str] = {}
+        """The digests under which the values of an earlier import are known. A copy may have another."""
+
+    def add(self, module: ModuleType) -> None:
+        """Record the present variables of a module, unless that has been done."""
+        name = get_module_name(module.__name__)
+        if name not in self._modules:
+            self._modules.add(name)
+            for variable in variables.iter_variables(module):
+                self._record(variable)
+
+    def adopt(self, name: str, digest: str) -> None:
+        """Count the present value of a variable as that of the import, which has another digest for it."""
+        self._record(Variable(name, variables.read(name)))
+        self._adopted[name] = digest
+
+    def _record(self, variable: Variable) -> None:
+        if variables.is_code(variable.value):
+            self._known[variable.name] = _Known(variable.value, id(variable.value), Digest(""))
+            return
+        known = self._known[variable.name] = self._examine(variable)
+        for part in () if known.digest.text else variables.iter_parts(variable):
+            self._record(part)
+
+    def _examine(self, variable: Variable) -> _Known:
+        latest = self._latest.get(variable.name)
+        if latest is not None and latest.value is variable.value and variables.is_immutable(variable.value):
+            return latest
+        digest = variables.compute_digest(variable.value, self.directory)
+        is_kept = variables.is_immutable(variable.value) or not digest.text
+        known = _Known(variable.value if is_kept else MISSING, id(variable.value), digest)
+        if not variables.is_code(variable.value):  # A closure can change.
+            self._latest[variable.name] = known
+        return known
+
+    def list_reads(self, function: Any, finder: ReadFinder, *, has_callbacks: bool = False) -> list[Read]:
+        """Return the variables that a function can read.
+
+        Its arguments may be instances of any of the user's classes. With `has_callbacks`, they may also have functions.
+
+        Raises:
+            SerializationError: If it names a variable that has changed, but cannot be pickled.
+        """
+        reads = [*self._iter_reads([function], finder, is_certain=True)]
+        values = [value for module in [*finder.modules.values()] for value in [*vars(module).values()]]
+        if get_module_name("__main__") == NOTEBOOK:
+            values += (value for value in vars(sys.modules["__main__"]).values() if issubclass(type(value), type))
+        others = [value for value in values if issubclass(type(value), type) or (has_callbacks and _is_helper(value))]
+        return [*reads, *self._iter_reads(others, finder, is_certain=False)]
+
+    def _iter_reads(self, roots: list[Any], finder: ReadFinder, *, is_certain: bool) -> Iterator[Read]:
+        while roots:
+            found = [*finder.iter_reads(roots)]
+            roots = []
+            for module in finder.modules.values():
+                self.add(module)
+            for variable in found:
+                yield from self._compare(variable, roots, is_certain=is_certain)
+
+    def _compare(self, variable: Variable, code: list[Any], *, is_certain: bool) -> Iterator[Read]:
+        """Yield a variable, or else its parts that can be pickled. Add the functions and classes in it to `code`."""
+        name, value = variable
+        module = name.partition(":")[0]
+        if module not in self._modules and module in sys.modules:
+            self.add(sys.modules[module])
+        before = self._known.get(name)
+        is_same_object = before is not None and before.identity == id(value)
+        if is_same_object and variables.is_code(value):
+            return
+        digest = self._examine(variable).digest
+        code += digest.code
+        if digest.text:
+            is_changed = before is None or before.digest.text != digest.text
+            text = digest.text if is_changed else self._adopted.get(name, digest.text)
+            yield Read(name, value, text, is_changed, is_same_object)
+            return
+        parts = [*variables.iter_parts(variable)]
+        if before is None:
+            is_imported = not self._is_complete and module != NOTEBOOK
+        else:
+            is_imported = is_same_object and bool(parts or not before.digest.text)
+        if is_certain and not is_imported:
+            raise _build_unsendable_error(name, digest.problem)
+        for part in parts if is_same_object else ():
+            yield from self._compare(part, code, is_certain=is_certain)
+
+
+def record_baseline(module: str) -> Baseline:
+    """Return the variables of a module that is being imported, and of the user's modules that it uses."""
+    baseline = Baseline(os.getcwd(), is_complete=False)
+    for related in variables.list_related_modules(sys.modules[module]) if module in sys.modules else ():
+        baseline.add(related)
+    return baseline
+
+
+class ImportValues:
+    """The values of a caller's import, in a private directory on its host. They never enter a store or a message.
+
+    Attributes:
+        digests: The digest of each variable.
+        inputs: Identifies what the import has depended on.
+        is_from_here: Whether the import has happened on this host and in this Python environment.
+    """
+
+    def __init__(self, directory: str) -> None:
+        self.directory = directory
+        index: dict[str, Any] = {}
+        with suppress(OSError, ValueError), open(os.path.join(directory, _INDEX_FILE), "rb") as file:
+            if os.fstat(file.fileno()).st_uid == os.geteuid():
+                index = json.load(file)
+        self.is_from_here = index.get("origin") == _describe_origin()
+        self.digests: dict[str, str] = index.get("digests", {})
+        self.inputs: str = index.get("inputs", "")
+
+    def keep(self, reads: Iterable[Read], secrets: Mapping[str, str], directory: str) -> None:
+        """Add the unchanged ones of some variables. `directory` is that of the workflow."""
+        new = [read for read in reads if not read.is_changed and self.digests.get(read.name) != read.digest]
+        for read in new:
+            self.digests[read.name] = read.digest
+            if not os.path.exists(os.path.join(self.directory, read.digest)):
+                with suppress(SerializationError):  # It has a secret, so a job keeps its own value.
+                    self._write(read.digest, variables.dump(read.value, secrets, directory=directory))
+        if new:
+            index = {"origin": _describe_origin(), "inputs": self.inputs, "digests": self.digests}
+            self._write(_INDEX_FILE, json.dumps(index).encode())
+
+    def restore(self, name: str, digest: str, directory: str) -> bool:
+        """Give a variable the value with a digest, and return whether that was possible here."""
+        if not self.is_from_here:
+            return False
+        try:
+            with open(os.path.join(self.directory, digest), "rb") as file:
+                value = load_with_references(file.read(), directory)
+        except Exception:  # noqa: BLE001 - the value's classes can raise anything
+            return False
+        if not _is_equal(variables.read(name), value):
+            variables.assign(name, value, in_place=True)
+            self.mark_used(digest)
+        return True
+
+    def mark_used(self, digest: str) -> None:
+        """Record that a value has differed between two imports."""
+        with suppress(OSError):
+            self._write(digest + _USED_SUFFIX, b"")
+
+    def delete_unused(self) -> None:
+        """Delete the values that every import has computed alike."""
+        with suppress(FileNotFoundError):
+            names = {*os.listdir(self.directory)}
+            for name in names - {_INDEX_FILE}:
+                if not name.endswith(_USED_SUFFIX) and name + _USED_SUFFIX not in names:
+                    os.unlink(os.path.join(self.directory, name))
+
+    def _write(self, name: str, content: bytes) -> None:
+        os.makedirs(self.directory, mode=0o700, exist_ok=True)
+        path = os.path.join(self.directory, name)
+        temporary = f"{path}.{os.getpid()}"
+        with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            file.write(content)
+        os.rename(temporary, path)
+
+
+class Caller:
+    """Captures the state of this process for the functions that it calls. Create it when the imports have ended.
+
+    Args:
+        baseline: The variables as the imports have left them.
+        store: Stores a pickle, and returns the reference to it.
+        imports: Where the values of the imports are kept, if anywhere.
+
+    Attributes:
+        secrets: The texts that no pickle may contain, each with the name of its environment variable.
+        code: The functions, classes and modules to which the stored pickles refer.
+    """
+
+    def __init__(self, baseline: Baseline, store: Callable[[bytes], Any], imports: ImportValues | None) -> None:
+        self._baseline = baseline
+        self._store = store
+        self._imports = imports
+        self._environment = dict(os.environ)
+        self._argv = [*sys.argv]
+        self._directory = os.getcwd()
+        self.secrets = variables.list_secrets(self._environment)
+        self._references: dict[str, Any] = {}
+        self._imported_seeds = self._initial_seeds = read_seeds()
+        self.code: list[Any] = []
+
+    def keep_imports(self, function: Any) -> None:
+        """Keep the values of the imports that a function can read, before it changes them."""
+        if self._imports is not None:
+            self._imports.keep(
+                self._baseline.list_reads(function, ReadFinder()), self.secrets, self._baseline.directory
+            )
+
+    def start_function(self) -> None:
+        """Note the state of the random generators. From here on, a change to it is a part of a call's key."""
+        self._initial_seeds = read_seeds()
+
+    def get_changed_environment(self) -> dict[str, str | None]:
+        """Return the environment variables that have been set or removed since the imports."""
+        now = dict(os.environ)
+        return {name: now.get(name) for name, _ in sorted(now.items() ^ self._environment.items())}
+
+    def get_changed_directory(self) -> str:
+        """Return the current directory relative to that of the imports, or nothing if it is the same."""
+        return "" if os.getcwd() == self._directory else os.path.relpath(os.getcwd(), self._directory)
+
+    def capture(
+        self, function: Any, *,
+        own_variables: Collection[str] = (), has_own_environment: bool = False, has_callbacks: bool = False,
+    ) -> dict[str, Any]:  # fmt: skip
+        """Return the hidden arguments for a call, in encoded form. Those that would be empty are left out.
+
+        Args:
+            function: The function that is called.
+            own_variables: The environment variables that the call's options set.
+            has_own_environment: Whether the job keeps what its own import computes.
+            has_callbacks: Whether the call's arguments may contain functions.
+
+        Raises:
+            SerializationError: If a variable has changed, but cannot be sent.
+        """
+        finder = ReadFinder()
+        reads = self._baseline.list_reads(function, finder, has_callbacks=has_callbacks)
+        digests = {read.name: read.digest for read in reads}
+        values = {read.name: [self._refer(read), read.is_same_object] for read in reads if read.is_changed}
+        state: dict[str, Any] = {"values": values}
+        if len(values) < len(reads) and self._imports is not None:
+            self._imports.keep(reads, self.secrets, self._baseline.directory)
+            state["imports"] = "" if has_own_environment else self._imports.directory
+        changed = self.get_changed_environment()
+        process = _drop_empty({
+            "argv": [*sys.argv] if sys.argv != self._argv else None,
+            "environment": {name: value for name, value in changed.items() if name not in own_variables},
+            "directory": self.get_changed_directory(),
+        })  # fmt: skip
+        if process:
+            digests["process"] = self._hash(process)
+            state["process"] = self._refer(Read("the environment", process, digests["process"], True, False))
+        if not finder.names.isdisjoint(_COMMAND_LINE_NAMES):
+            digests["command line"] = self._hash(sys.argv[1:])
+        seeds = read_seeds()
+        state["seeds"] = dict(sorted(seeds.items() - self._imported_seeds.items()))
+        own_seeds = [(name, seed) for name, seed in seeds.items() if self._initial_seeds.get(name) != seed]
+        if own_seeds and not finder.names.isdisjoint(_RANDOM_NAMES):
+            digests["seeds"] = self._hash(own_seeds)
+        return _drop_empty({VARIABLES_ARGUMENT: digests, STATE_ARGUMENT: _drop_empty(state)})
+
+    def pickle(self, value: Any, name: str) -> bytes:
+        """Return the pickle of a value, for `load_with_references`. Its functions have no variables in it.
+
+        Raises:
+            SerializationError: If it cannot be pickled. The message calls it `name`.
+        """
+        try:
+            return variables.dump(value, self.secrets, on_code=self.code.append)
+        except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
+            raise _build_unsendable_error(name, str(error)) from None
+
+    def _refer(self, read: Read) -> Any:
+        if read.digest not in self._references:
+            self._references[read.digest] = self._store(self.pickle(read.value, read.name))
+        return self._references[read.digest]
+
+    def _hash(self, value: Any) -> str:
+        return variables.compute_digest(repr(value), self._baseline.directory).text
+
+
+def take_state(digests: Mapping[str, str], state: Mapping[str, Any], *, is_private: bool = False) -> list[str]:
+    """Give this process its caller's state, after its imports. Return the variables for which it keeps its own value.
+
+    Args:
+        digests: The decoded `VARIABLES_ARGUMENT`.
+        state: The decoded `STATE_ARGUMENT`.
+        is_private: Whether the current directory is a private one, and not the workflow's.
+
+    Raises:
+        SerializationError: If a change of the caller's cannot be made here.
+    """
+    source = ImportValues(state["imports"]) if state.get("imports") else None
+    is_elsewhere = is_private and not (source and source.is_from_here)
+    unchanged = {name: digest for name, digest in digests.items() if name not in state.get("values", ())}
+    taken = take_import_values(unchanged, source, "" if is_elsewhere else os.getcwd())
+    apply_changes(state, is_private=is_private)
+    return [format_variables([name]) for name, has_value in taken.items() if not has_value]
+
+
+def take_import_values(digests: Mapping[str, str], source: ImportValues | None, directory: str) -> dict[str, bool]:
+    """Give this process the values of another import, where its own differ.
+
+    Args:
+        digests: The digests of the other import's variables.
+        source: Their values, or None to keep all.
+        directory: What stands for the workflow's directory here, if anything.
+
+    Returns:
+        For each variable that has differed, whether it has got the other value.
+    """
+    taken = {}
+    for name, digest in digests.items():
+        if ":" in name:
+            with suppress(ImportError, LookupError):  # If the function really needs it, it gets the error itself.
+                if variables.compute_digest(variables.read(name), directory).text != digest:
+                    taken[name] = source is not None and source.restore(name, digest, directory)
+    return taken
+
+
+def apply_changes(state: Mapping[str, Any], *, is_private: bool) -> None:
+    """Give this process what its caller has changed. `state` is the decoded `STATE_ARGUMENT`.
+
+    Raises:
+        SerializationError: If that is not possible here.
+    """
+    values = {name: _load(name, data) for name, (data, _) in state.get("values", {}).items()}
+    process = _load("the environment", state["process"]) if "process" in state else {}
+    for name in sorted(values):  # A class or a dictionary comes before its parts.
+        with suppress(LookupError):  # The job has no such class or dictionary yet, and so has got it as a whole.
+            variables.assign(name, values[name], in_place=state["values"][name][1])
+    apply_seeds(state.get("seeds", {}))
+    sys.argv[:] = process.get("argv", sys.argv)
+    for name, value in process.get("environment", {}).items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+    if "directory" in process and is_private:
+        raise SerializationError(
+            f"its caller has changed to the directory {process['directory']}, but it works in a private one; "
+            "pass paths as arguments, or change the directory in the task"
+        )
+    if "directory" in process:
+        os.chdir(process["directory"])
+        os.environ["PWD"] = os.getcwd()
+
+
+def format_variables(names: Iterable[str]) -> str:
+    """Return the names of some variables as the user's code has them."""
+    return ", ".join(sorted({name.partition(":")[2] or name for name in names}))
+
+
+def format_own_variables(names: str) -> str:
+    """Return the warning for a process that has not got its caller's values of some variables."""
+    return (
+        f"it has used its own value of {names}, which differs from its caller's, because it has imported the module on "
+        "another host or with another environment; to share a value, pass it as an argument"
+    )
+
+
+def _load(name: str, data: bytes) -> Any:
+    try:
+        return load_with_references(data)
+    except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
+        raise SerializationError(
+            f"the caller's value of {format_variables([name])} cannot be loaded: {error}"
+        ) from None
+
+
+def _build_unsendable_error(name: str, problem: str) -> SerializationError:
+    return SerializationError(
+        f"{format_variables([name])} does not come from the import of a module, and cannot be sent to the process "
+        f"that uses it ({problem}); create it at the top level of a module, or in the task"
+    )
+
+
+def _is_helper(value: Any) -> bool:
+    """Return whether a value is a plain function, and neither a task nor a workflow."""
+    return variables.is_code(value) and type(value).__module__ != "warrener.sdk.decorators"
+
+
+def _is_equal(first: Any, second: Any) -> bool:
+    """Return whether two containers are equal, although the order of a set in them has made their digests differ."""
+    with suppress(Exception):
+        return type(first) is type(second) and type(first) in (list, tuple, dict) and (first == second) is True
+    return False
+
+
+def _describe_origin() -> list[str]:
+    return [os.uname().nodename, os.path.realpath(sys.prefix)]
+
+
+def _drop_empty(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value}

@@ -1,0 +1,265 @@
+"""A task starts with its caller's state. Each script must print what it prints without Warrener's decorators."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+
+import pytest
+
+from tests.support.terminal import Terminal
+
+PLAIN_WARRENER = """
+def task(function):
+    function.map = lambda items: [*map(function, items)]
+    return function
+
+def workflow(function):
+    function.run = function
+    return function
+"""
+SETTINGS = """
+import os, threading
+LEVEL = 1
+PLUGINS = []
+HEADERS = {"Authorization": f"Bearer {os.environ['SHOP_TOKEN']}"}
+SHARED = {"lock": threading.Lock(), "limit": 1}
+PASSWORD = open("password").read()
+
+def describe():
+    return LEVEL, [*PLUGINS], SHARED["limit"], SHARED["lock"].locked(), len(PASSWORD)
+"""
+SCRIPT = """
+import argparse, dataclasses, functools, os, sys, time
+from pathlib import Path
+from warrener import task, workflow
+import settings
+from settings import PLUGINS
+
+parser = argparse.ArgumentParser()
+parser.add_argument("--rate", type=int, default=1)
+options = parser.parse_args()
+STARTED = time.time_ns()
+OUT = Path(f"out-{STARTED}")
+NOTHING = object()
+MODE = "default"
+PLUGINS.append("top level")
+
+@dataclasses.dataclass
+class Scale:
+    factor: int
+    offset = 0
+
+    def apply(self, x):
+        return self.factor * x + self.offset + options.rate
+
+    @task
+    def remotely(self, x):
+        return self.apply(x)
+
+def fetch():
+    return "real"
+
+def doubled(function):
+    @functools.wraps(function)
+    def wrapper(*args):
+        return 2 * function(*args)
+    return wrapper
+
+@doubled
+@task
+@doubled
+def price():
+    return settings.LEVEL
+
+@task
+def observe(_=NOTHING, since=time.time_ns()):
+    environment = os.getenv("SHOP_STAGE"), settings.HEADERS["Authorization"] == f"Bearer {os.getenv('SHOP_TOKEN')}"
+    seen = MODE, fetch(), settings.describe(), sorted(settings.HEADERS), sys.argv[1:], Path("name").read_text()
+    return (STARTED, since), _ is NOTHING, environment, seen
+
+@task
+def write(n):
+    OUT.mkdir(exist_ok=True)
+    (OUT / str(n)).touch()
+
+@task
+def call(function):
+    return function()
+
+def get_mode():
+    return MODE
+
+@workflow
+def flow():
+    global MODE
+    first = observe()
+    write.map([1, 2])
+    MODE = "workflow"
+    Scale.offset = 100
+    settings.LEVEL = 3
+    settings.SHARED["limit"] = 2
+    settings.HEADERS["Accept"] = "text/csv"
+    PLUGINS.append("workflow")
+    os.environ["SHOP_STAGE"] = "test"
+    step = 5
+
+    @task
+    def nested():
+        return step, MODE, settings.SHARED["lock"].locked()
+
+    results = [price(), Scale(2).remotely(4), nested(), call(get_mode)]
+    os.chdir("sub")
+    second = observe()
+    os.chdir("..")
+    return first[0], first[0] == second[0], first[1:], second[1:], results
+
+if __name__ == "__main__":
+    MODE = "main"
+    options.rate += 1
+    fetch = lambda: "fake"
+    times, *rest = flow.run()
+    print(times[0] == STARTED, len([*OUT.iterdir()]), rest)
+"""
+NOTEBOOK = """
+import os, re
+from warrener import task, workflow
+
+TABLE = os.urandom(2_000_000)
+TOKEN = os.environ["SHOP_TOKEN"]
+count = 0
+
+class Row:
+    def describe(self):
+        return re.sub("a", "b", "a"), count
+
+def factorial(n):
+    return n * factorial(n - 1) if n else 1
+
+@task
+def pick(n):
+    return TABLE[n], TOKEN == os.environ["SHOP_TOKEN"], factorial(3), Row()
+
+@task
+def describe(row):
+    return row.describe()
+
+@workflow
+def flow():
+    global count
+    picked = pick.map(range(4))
+    count = 7
+    return [one[0] for one in picked], picked[0][1:3], describe(picked[0][3])
+
+values, *rest = flow.run()
+print(values == [*TABLE[:4]], rest)
+"""
+RANDOM = """
+import random, sys
+from warrener import task, workflow
+
+@task
+def draw(n):
+    return random.random()
+
+@workflow
+def flow(seed=None):
+    if seed is not None:
+        random.seed(seed)
+    return draw.map([1, 2])
+
+if __name__ == "__main__":
+    runs = [flow.run(1), flow.run(1), flow.run(2), flow.run()]
+    for _ in range(2):
+        random.seed(3)
+        runs.append(flow.run())
+    print([runs.index(run) for run in runs], len({*runs[0]}))
+"""
+OWN_VALUES = """
+import os, sqlite3, time
+from warrener import task, workflow
+
+DEVICE = os.environ.get("SHOP_DEVICE", "cpu")
+LIMIT = 1
+connection = None
+
+@task(env={"SHOP_DEVICE": "gpu"})
+def train(n):
+    return DEVICE, LIMIT
+
+@task
+def query():
+    return connection.execute("select 1").fetchone()
+
+@workflow
+def flow():
+    global LIMIT, connection
+    LIMIT = 2
+    print(train.map([1, 2]))
+    connection = sqlite3.connect(":memory:")
+    query()
+"""
+TOKEN = "a-token-from-the-environment"
+PASSWORD = "a-password-from-a-file"
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[Terminal]:
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        terminal = Terminal.create(Path(directory))
+        with terminal.run_up("--slots", "4"):
+            yield terminal
+
+
+def run_python(server: Terminal, directory: Path, files: Mapping[str, str], *arguments: str) -> str:
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    environment = server.environment | {"SHOP_TOKEN": TOKEN}
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert "warning" not in done.stderr
+    return done.stdout
+
+
+def read_stored_files(server: Terminal) -> list[bytes]:
+    paths = Path(server.environment["WARRENER_STATE"]).rglob("*")
+    return [path.read_bytes() for path in paths if path.is_file() and not {"attempts", "work"} & {*path.parts}]
+
+
+def test_script_gives_the_results_of_plain_python(server: Terminal, tmp_path: Path) -> None:
+    files = {"flow.py": SCRIPT, "settings.py": SETTINGS, "password": PASSWORD, "name": "top", "sub/name": "sub"}
+    expected = run_python(server, tmp_path / "plain", files | {"warrener.py": PLAIN_WARRENER}, "flow.py", "--rate=5")
+    assert run_python(server, tmp_path / "real", files, "flow.py", "--rate=5") == expected
+    assert expected.startswith("True 2 [True, ")
+    stored = read_stored_files(server)
+    assert [secret for secret in (TOKEN, PASSWORD) if any(secret.encode() in content for content in stored)] == []
+
+
+def test_notebook_gives_the_results_of_plain_python_and_stores_a_variable_once(
+    server: Terminal, tmp_path: Path
+) -> None:
+    expected = run_python(server, tmp_path / "plain", {"warrener.py": PLAIN_WARRENER}, "-c", NOTEBOOK)
+    assert run_python(server, tmp_path / "real", {"empty": ""}, "-c", NOTEBOOK) == expected
+    stored = read_stored_files(server)
+    assert not any(TOKEN.encode() in content for content in stored)
+    assert len({content for content in stored if 2_000_000 <= len(content) < 2_001_000}) == 1
+
+
+@pytest.mark.slow
+def test_equal_seeds_give_equal_runs(server: Terminal, tmp_path: Path) -> None:
+    assert run_python(server, tmp_path, {"flow.py": RANDOM}, "flow.py") == "[0, 0, 2, 3, 4, 4] 2\n"
+
+
+@pytest.mark.slow
+def test_variables_that_a_task_does_not_get_are_named(server: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(OWN_VALUES)
+    done = Terminal(tmp_path, server.environment).run("run", "flow.py")
+    output = done.stdout + done.stderr
+    assert "[('gpu', 2), ('gpu', 2)]" in output
+    assert "it has used its own value of DEVICE, which" in output
+    assert "flow.py:23: SerializationError: connection does not come from the import of a module" in output
