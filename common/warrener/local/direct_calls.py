@@ -16,11 +16,13 @@ from typing import Any
 from warrener.core.durations import parse_duration
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
+from warrener.local.prompts import ask_for_values
 from warrener.sdk.futures import Request
 from warrener.sdk.task_fields import FieldBuilder, expand_patterns, iter_leaves, map_leaves, to_json
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.unresolved_spec import resolve_spec
+from warrener.workflows.spec.params import parse_params
 
 _POLL_INTERVAL_S = 1.0
 
@@ -34,6 +36,8 @@ def run(request: Request) -> Any:
     time.sleep(_to_seconds(fields.get("delay", 0)))
     if "approve" in fields and not input(f"{fields['wait']['question']} [y/N] ").strip().lower().startswith("y"):
         return None
+    if declarations := fields["wait"].get("fields"):
+        return ask_for_values(parse_params(declarations, []))
     awaited = [*map(_wait_for_file, builder.build_task_fields().get("awaits", ()))]
     return {"time": datetime.now(UTC), "awaited": awaited}
 

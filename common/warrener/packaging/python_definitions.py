@@ -21,18 +21,14 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_path, format_problems, suggest_name
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.packaging.function_packages import FunctionPackage, find_project_root
-from warrener.packaging.python_parameters import (
-    WorkflowParameter,
-    get_main_type,
-    list_computed_defaults,
-    list_parameters,
-)
+from warrener.packaging.python_parameters import WorkflowParameter, list_computed_defaults, list_parameters
 from warrener.packaging.run_state import RunState, capture_run_state
 from warrener.packaging.uploads import Upload
 from warrener.packaging.user_code import locate_function
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import TAG, VALUE, SerializationError
+from warrener.sdk.parameter_types import get_main_type
 from warrener.sdk.serialization import INLINE_ITEM_BYTES, Encoder
 from warrener.sdk.storage import ConstantStore
 from warrener.sdk.task_fields import (

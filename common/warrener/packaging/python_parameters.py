@@ -11,34 +11,21 @@ import builtins
 import dataclasses
 import inspect
 import typing
-from collections.abc import Callable, Mapping, Sequence
-from collections.abc import Set as AbstractSet
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date, time, timedelta
-from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Any
-from uuid import UUID
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.packaging.user_code import locate_function
 from warrener.sdk.conversion import convert, describe_type, get_field_types
 from warrener.sdk.encoding import SerializationError
+from warrener.sdk.parameter_types import declare_type, get_main_type, list_alternatives
 from warrener.sdk.serialization import to_plain_json
-from warrener.workflows.spec.params import ParamType
-
-_PARAM_TYPES: tuple[tuple[tuple[type, ...], ParamType], ...] = (
-    ((bool,), "boolean"),
-    ((int,), "integer"),
-    ((float, timedelta), "number"),
-    ((str, bytes, date, time, PurePath, UUID, Decimal), "string"),
-    ((Mapping,), "object"),
-    ((Sequence, AbstractSet), "list"),
-)
 
 
 @dataclass(frozen=True)
@@ -59,7 +46,7 @@ class WorkflowParameter:
     def declare(self) -> dict[str, Json]:
         """Return the entry for `params`. Raise `ValueError` if the type or the default is not supported."""
         describe_type(self.hint)
-        fields = _declare_type(get_main_type(self.hint))
+        fields = declare_type(get_main_type(self.hint))
         if self.default is not inspect.Parameter.empty:
             return {**fields, "default": self.to_json(self.default)}
         return {**fields, "required": NoneType not in list_alternatives(self.hint)}
@@ -72,7 +59,7 @@ class WorkflowParameter:
             hints = get_field_types(cls)
             with suppress(SerializationError):
                 names = (field.name for field in dataclasses.fields(cls) if field.init)
-                details["fields"] = [[n, _declare_type(get_main_type(hints.get(n, Any))).get("type")] for n in names]
+                details["fields"] = [[n, declare_type(get_main_type(hints.get(n, Any))).get("type")] for n in names]
         return details
 
     def to_json(self, value: Any) -> Json:
@@ -151,43 +138,3 @@ def list_computed_defaults(function: Callable[..., Any]) -> set[str]:
             pairs += ((argument, default) for argument, default in optional if default)
             computed |= {argument.arg for argument, default in pairs if not is_constant(default, assigned)}
     return computed
-
-
-def list_alternatives(hint: Any) -> list[Any]:
-    """Return the members of a union, or else the type itself, without `Annotated`, `NewType` and aliases."""
-    origin = typing.get_origin(hint)
-    arguments = typing.get_args(hint)
-    if origin is typing.Annotated:
-        return list_alternatives(arguments[0])
-    if origin in (typing.Union, UnionType):
-        return [option for argument in arguments for option in list_alternatives(argument)]
-    if origin is typing.Literal and None in arguments:
-        return [hint, NoneType]
-    inner = getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None)
-    return [hint] if inner is None else list_alternatives(inner)
-
-
-def get_main_type(hint: Any) -> Any:
-    """Return `X` for `X` and for `X | None`, and `Any` for other unions."""
-    options = [option for option in list_alternatives(hint) if option is not NoneType]
-    return options[0] if len(options) == 1 else Any
-
-
-def _declare_type(hint: Any) -> dict[str, Json]:
-    cls = typing.get_origin(hint) or hint
-    if cls is typing.Literal or (isinstance(cls, type) and issubclass(cls, Enum)):
-        choices = [to_plain_json(choice) for choice in typing.get_args(hint) or hint if choice is not None]
-        types = {type(choice) for choice in choices}
-        return {**(_declare_type(types.pop()) if len(types) == 1 else {}), "choices": choices}
-    if cls is date:
-        return {"type": "date"}
-    if cls in (Any, object) or not isinstance(cls, type):
-        return {}
-    if any(hasattr(cls, name) for name in ("__dataclass_fields__", "_fields", "model_fields")):
-        return {} if issubclass(cls, tuple) else {"type": "object"}
-    for classes, name in _PARAM_TYPES:
-        if issubclass(cls, classes) or (name == "list" and issubclass(list, cls)):
-            return {"type": name}
-    raise SerializationError(
-        f"a {cls.__name__} has no form as JSON, so it can be passed only from Python; take a path or a name instead"
-    )

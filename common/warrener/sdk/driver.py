@@ -578,8 +578,8 @@ class Driver:
             return call.value if call.kind == "workflow" else output
         if call.kind == "task":
             return self._values.decode(output, call.source)
-        if not call.has_succeeded:  # It is an approval that was not given.
-            return None
+        if not call.has_succeeded or "fields" in call.fields["wait"]:  # An approval that was not given has no output.
+            return output
         if call.fields["wait"].get("state"):
             return self._values.decode(output["state"], None)
         return {**output, "time": datetime.fromtimestamp(output["time"], timezone.utc)}  # noqa: UP017 - Python 3.9

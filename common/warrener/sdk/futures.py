@@ -10,10 +10,10 @@ from collections import namedtuple
 from contextvars import ContextVar
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeVar, overload
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
     from datetime import datetime
 
     from warrener.sdk.options import Condition, Duration, TaskOptions
@@ -232,13 +232,31 @@ def sleep(duration: Duration) -> None:
     _wait("sleep", {"delay": duration})
 
 
-def approve(question: str, *, timeout: Duration | None = None) -> bool:
+@overload
+def approve(question: str, *, timeout: Duration | None = None) -> bool: ...
+@overload
+def approve(question: str, *, fields: type[R], timeout: Duration | None = None) -> R | None: ...
+@overload
+def approve(question: str, *, fields: Mapping[str, Any], timeout: Duration | None = None) -> dict[str, Any] | None: ...
+def approve(question: str, *, fields: Any = None, timeout: Duration | None = None) -> Any:
     """Wait until a person has answered in the web UI or with `warrener tasks approve`.
 
+    Args:
+        question: What they are asked.
+        fields: The values that they must give, as a dataclass or as a mapping such as `{"threshold": float}`. The
+            types are those that the parameters of a workflow can have.
+        timeout: How long to wait. If nobody answers in time, that counts as a rejection.
+
     Returns:
-        Whether they have approved. If nobody answers within `timeout`, the result is False.
+        Without `fields`, whether they have approved. With `fields`, their values as an instance of the dataclass or
+        as a dictionary, or None after a rejection.
     """
-    return _wait("approve", {"approve": {"timeout": timeout}, "wait": {"question": question}}) is not None
+    form = None if fields is None else import_module("warrener.sdk.parameter_types").ApprovalFields(fields)
+    wait = {"question": question, "fields": None if form is None else form.declare()}
+    output = _wait("approve", {"approve": {"timeout": timeout}, "wait": wait})
+    if form is None:
+        return output is not None
+    return None if output is None else form.convert(output)
 
 
 def wait_for(*conditions: Condition) -> list[Any]:

@@ -42,6 +42,7 @@ from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder,
 from warrener.sdk.storage import ConstantStore, ValueStore, hash_file
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import InputResolver, SourceReader
+from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener.workflows.spec.task_kinds import JobSpec, StageTaskSpec
 from warrener_plugins.workflow_testing.definitions import adapt_task, convert_to_call
 from warrener_plugins.workflow_testing.models import Command, Files
@@ -61,6 +62,8 @@ class _Wait(NamedTuple):
     """`now`, `sleep`, `approve`, `wait` or `state`."""
     skipped_s: float
     """How far the workflow's clock is ahead, because it has not really slept."""
+    fields: dict[str, Json]
+    """The values that an approval asks for."""
 
 
 class Stubs:
@@ -123,7 +126,7 @@ class Stubs:
                 with suppress(ValueError):  # The scheduler rejects an invalid duration.
                     delay_s = parse_duration(task.get("delay", 0)).total_seconds()
                     self._skipped_s = max(self._skipped_s, skipped_s + delay_s)
-                    self.waits[name] = _Wait(subject, skipped_s)
+                    self.waits[name] = _Wait(subject, skipped_s, task["wait"].get("fields", {}))
                     call["task"] = convert_to_call({}, None)
 
     def _list_keys(self, call: Mapping[str, Any], subject: str) -> list[Any]:
@@ -411,5 +414,7 @@ class StubCallExecutor:
             return {"state": _encode(partial(encoder.encode, limit=2**62), value)}
         if wait.kind == "approve" and not value:  # `approve` returns False for any failure.
             raise TaskFailedError(FailureCause.REJECTED, "its stub has not approved")
+        if wait.fields:
+            return resolve_params(parse_params(wait.fields, []), _encode(to_plain_json, value), ("stubs",), "field")
         time_s = value.timestamp() if wait.kind == "now" and value is not None else time.time()
         return {"time": time_s + wait.skipped_s, "awaited": _encode(to_plain_json, value)}

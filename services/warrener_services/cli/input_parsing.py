@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
@@ -19,7 +20,7 @@ from warrener.client.workflow_files import (
     split_workflow_name,
 )
 from warrener.core.durations import parse_duration
-from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, NotFoundError
 from warrener.core.json_utils import Json
 from warrener.core.timezones import to_utc
 from warrener.fs.safe_io import read_text_limited
@@ -157,19 +158,36 @@ def read_params(declared: Mapping[str, ParamSpec], pairs: Sequence[str], file: P
         InvalidRequestError: If the file or a pair is invalid.
     """
     params: dict[str, Json] = {} if file is None else read_mapping(str(file), f"--params {file}", is_params=True)
-    typed: set[str] = set()
+    return params | _parse_declared_pairs(declared, pairs, "-p", "a parameter")
+
+
+def _parse_declared_pairs(
+    declared: Mapping[str, ParamSpec], pairs: Sequence[str], option: str, label: str
+) -> dict[str, Json]:
+    values: dict[str, Json] = {}
     for pair in pairs:
         name, equals, text = pair.partition("=")
         if not equals or not name:
-            raise InvalidRequestError(f"-p {pair!r}: write a parameter as name=value")
-        if name in typed:
-            raise InvalidRequestError(f"-p {pair!r}: {name} is set more than once")
-        typed.add(name)
+            raise InvalidRequestError(f"{option} {pair!r}: write {label} as name=value")
+        if name in values:
+            raise InvalidRequestError(f"{option} {pair!r}: {name} is set more than once")
         try:
-            params[name] = parse_param_text(declared.get(name), text, f"-p {name}={text!r}")
+            values[name] = parse_param_text(declared.get(name), text, f"{option} {name}={text!r}")
         except InvalidWorkflowError as error:
             raise InvalidRequestError(error.problems[0]) from error
-    return params
+    return values
+
+
+def read_answer(client: Client, run: str, task: str, pairs: Sequence[str], *, may_ask: bool) -> dict[str, Json]:
+    """Parse the values for an approval as its fields declare them, or ask for them if there is a terminal."""
+    from warrener.local.prompts import ask_for_values
+
+    asks = may_ask and sys.stdin is not None and sys.stdin.isatty()
+    fields: Mapping[str, Json] = {}
+    with suppress(NotFoundError):  # A later run of the chain may have the task.
+        fields = client.get_task(run, task).approval_fields if pairs or asks else {}
+    declared = {name: ParamSpec.model_validate(spec) for name, spec in fields.items()}
+    return ask_for_values(declared) if asks else _parse_declared_pairs(declared, pairs, "--answer", "a value")
 
 
 def read_run_params(client: Client, run: str, pairs: Sequence[str]) -> dict[str, Json]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,14 +10,15 @@ from pathlib import Path
 import pytest
 
 from tests.support.terminal import Terminal
-from warrener import Client, TaskFailedError
+from tests.support.waiting import wait_until_sync
+from warrener import Client, InvalidWorkflowError, TaskFailedError, approve
 
 pytestmark = pytest.mark.slow
 
 FLOWS = """
-import concurrent.futures, os, time
+import concurrent.futures, dataclasses, datetime, os, time, typing
 from pathlib import Path
-from warrener import as_completed, task, wait, workflow
+from warrener import approve, as_completed, task, wait, workflow
 
 @task
 def hold(name):
@@ -83,6 +85,19 @@ def retries():
     seen = [get_error(flaky, error) for error in (Busy(), ValueError(), BrokenPipeError())]
     crash_once(seen)
     flaky(KeyError())
+
+@dataclasses.dataclass
+class Release:
+    day: datetime.date
+    channel: typing.Literal["beta", "stable"] = "beta"
+
+@workflow
+def questions():
+    first = approve("Publish?", fields={"threshold": float, "comment": str, "copies": typing.Optional[int]})
+    crash_once(first)
+    second = approve("When?", fields=Release)
+    others = [approve("Really?", fields=Release), approve("Still there?", fields=Release, timeout=0.05)]
+    return repr([first, second, *others, get_error(lambda: approve("Valid?", fields={"a b": int}))])
 """
 
 
@@ -126,3 +141,29 @@ def test_only_the_listed_exceptions_and_their_subclasses_are_retried(client: Cli
         client.submit(f"{flows}:retries").result(timeout=100)
     assert (raised.value.cause, type(raised.value.__cause__)) == ("error", KeyError)
     assert flows.with_name("calls").read_text() == "Busy\nBusy\nBusy\nValueError\nBrokenPipeError\nKeyError\n"
+
+
+def test_approval_returns_its_fields_with_their_types(server: Terminal, client: Client, flows: Path) -> None:
+    run = client.submit(f"{flows}:questions")
+
+    def wait_for_question(name: str) -> None:
+        wait_until_sync(lambda: [t for t in run.status().tasks if t.name == name and t.wait_type], timeout_s=60)
+
+    wait_for_question("approve")
+    assert "-a threshold=… -a comment=… -a copies=…" in " ".join(server.check_output("why", run.id).split())
+    with pytest.raises(InvalidWorkflowError, match=r"(?s)answer.threshold.*answer.comment"):
+        client.approve(run.id, "approve", {"threshold": "high"})
+    server.check_output("tasks", "approve", f"{run.id}/approve", "-a", "threshold=1", "-a", "comment=1.10")
+    wait_for_question("approve-2")
+    client.approve(run.id, "approve-2", {"day": "2027-01-04"})
+    wait_for_question("approve-3")
+    client.approve(run.id, "approve-3", rejected=True)
+    assert run.result(timeout=100) == (
+        "[{'threshold': 1.0, 'comment': '1.10', 'copies': None}, "
+        "Release(day=datetime.date(2027, 1, 4), channel='beta'), None, None, 'ValueError']"
+    )
+
+
+def test_approval_asks_for_its_fields_outside_a_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.StringIO("y\nhigh\n\n2\n\n"))
+    assert approve("Publish?", fields={"threshold": float, "note": str | None}) == {"threshold": 2.0, "note": None}

@@ -13,10 +13,16 @@ import pytest
 pytestmark = pytest.mark.slow
 
 PROGRAM = """\
+from dataclasses import dataclass
 from pathlib import Path
-from typing import assert_type
+from typing import Any, assert_type
 
 from warrener import Future, approve, as_completed, current_run, now, shell, sleep, task, wait, workflow
+
+
+@dataclass
+class Release:
+    version: str
 
 
 @task
@@ -80,6 +86,9 @@ def right(n: int) -> None:
     assert_type(add.map(count_to.submit(3)), list[int])
     shell.map("cat {item}", shell.submit_map("echo > {outputs}", ["a"], outputs="{item}"), inputs=Path("x"))
     sleep("1h")
+    assert_type(approve("Publish?"), bool)
+    assert_type(approve("Publish?", fields={"threshold": float}), dict[str, Any] | None)
+    assert_type(approve("Publish?", fields=Release), Release | None)
     current_run().state["approved"] = (approve("Publish?"), now().year)
 
 

@@ -94,10 +94,12 @@ def build_item_spec(
     return spec
 
 
-def get_approval_fields(spec: str) -> dict[str, Json]:
-    """Return the input fields of an approval task. The spec may still be unresolved."""
-    parsed: dict[str, Json] = json.loads(spec)
-    fields: dict[str, Json] = parsed.get("template", parsed)["fields"]
+def get_approval_fields(row: TaskRow) -> dict[str, Json]:
+    """Return the values that a task asks a person for, which is nothing for most. Its spec may still be unresolved."""
+    if row.kind not in (TaskKind.APPROVE, TaskKind.WAIT):
+        return {}
+    parsed = row.parse_spec()
+    fields: dict[str, Json] = parsed.get("template", parsed).get("fields", {})
     return fields
 
 

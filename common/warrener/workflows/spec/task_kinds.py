@@ -40,7 +40,15 @@ from warrener.core.shell_and_paths import build_script_command, is_url, normaliz
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
-from warrener.core.validation_messages import JsonPath, describe_value, format_name, has_scheme, suggest_name
+from warrener.core.validation_messages import (
+    JsonPath,
+    ValidationProblem,
+    describe_value,
+    format_name,
+    format_path,
+    has_scheme,
+    suggest_name,
+)
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, OneOrMany
 from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
@@ -52,6 +60,7 @@ from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
 from warrener.workflows.spec.base import SpecModel, allow_templates, is_unrendered
+from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 
@@ -230,7 +239,7 @@ LITERAL_FIELDS = {
     TaskKind.CALL: set[str](),
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.APPROVE: {"fields"},
-    TaskKind.WAIT: {"question"},
+    TaskKind.WAIT: {"question", "fields"},
     TaskKind.DRIVER: set[str](),
 }
 """The fields of each kind that are never rendered as templates, mostly because source code is full of braces."""
@@ -854,11 +863,24 @@ class ApprovalInputSpec(TaskKindSpec):
     fields: dict[str, Json] = Field(min_length=1, max_length=100)
 
 
+def _validate_fields(fields: dict[str, Json]) -> dict[str, Json]:
+    problems: list[ValidationProblem] = []
+    parse_params(fields, problems, ())
+    if problems:
+        raise ValueError(f"{format_path(problems[0].path)}: {problems[0].message}")
+    return fields
+
+
+_ApprovalFields = Annotated[dict[str, Json], Field(max_length=100), AfterValidator(_validate_fields)]
+
+
 class WaitSpec(TaskKindSpec):
     """A task that does no work. It succeeds when its `delay`, its `awaits` and its `approve` let it start."""
 
     question: str = Field(default="", max_length=2_000)
     """What the person who approves it is asked."""
+    fields: SkipJsonSchema[_ApprovalFields] = Field(default={})
+    """The values that a workflow function asks that person for. They are declared like parameters."""
     state: SkipJsonSchema[bool] = False
     """Whether a workflow function uses it to get its state."""
 

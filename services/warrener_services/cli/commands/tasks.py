@@ -6,6 +6,7 @@ import json
 import os
 from collections.abc import Sequence
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -261,14 +262,16 @@ def approve(
 ) -> None:
     """Approve or reject a task that is waiting for approval.
 
+    In a terminal and without --answer, the command prompts for the values that the task asks for.
+
     Example: warrener tasks approve k7f2/review --answer copies=3
     """
-    from warrener_services.cli.input_parsing import parse_pairs
+    from warrener_services.cli.input_parsing import read_answer
 
     name, task = require_run_and_task(run, task)
-    answers = parse_pairs("--answer", answer or [])
+    read = partial(read_answer, run=name, task=task, pairs=answer or [], may_ask=not (reject or answer))
     send_run_command(
-        lambda client: client.approve(name, task, answers, rejected=reject, reason=reason),
+        lambda client: client.approve(name, task, read(client), rejected=reject, reason=reason),
         "{} continues. To follow it: warrener status {} --watch", as_json=as_json,
     )  # fmt: skip
 

@@ -159,7 +159,7 @@ def explain_function_wait(task: TaskRow, now: datetime) -> Explanation | None:
         return None
     due = format_time(task.due_at, now) if task.due_at else ""
     if task.wait_type is DeferredWaitType.APPROVAL:
-        command = f"warrener tasks approve {shlex.quote(f'{task.run}/{task.name}')}"
+        command = _format_approve_command(task)
         text = f'It asks "{format_one_line(task.message or "")}" For yes, run `{command}`; for no, add `--reject`.'
         return Explanation("Needs approval", text + f" Without an answer by {due}, the answer is no." * bool(due))
     if task.state is not TaskState.WAITING or task.due_at is None:
@@ -353,16 +353,18 @@ def _name_awaited(task: TaskRow, condition: BaseWaitCondition | None) -> str:
             return _AWAITED_BY_WAIT_TYPE.get(task.wait_type, "an event")
 
 
+def _format_approve_command(task: TaskRow) -> str:
+    answers = "".join(f" -a {name}=…" for name in get_approval_fields(task))
+    return f"warrener tasks approve {shlex.quote(f'{task.run}/{task.name}')}{answers}"
+
+
 def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext, now: datetime) -> Explanation:
     """Explain a deferred task that is waiting for its items or for a person's approval."""
     if task.cause == FailureCause.CANCELLED and task.for_each:
         return Explanation("Being cancelled", "It is being cancelled and is waiting for its items to stop.")
-    command = f"warrener tasks approve {shlex.quote(f'{task.run}/{task.name}')}"
     if task.kind == TaskKind.APPROVE or task.wait_type is DeferredWaitType.APPROVAL:
-        awaited = "approval"
-        if task.kind == TaskKind.APPROVE:
-            awaited = "someone to provide input"
-            command += "".join(f" -a {name}=…" for name in get_approval_fields(task.spec))
+        awaited = "someone to provide input" if task.kind == TaskKind.APPROVE else "approval"
+        command = _format_approve_command(task)
         return Explanation(
             "Needs approval", f"It is waiting for {awaited}: `{command}`{_explain_approval_timeout(task, now)}."
         )

@@ -501,9 +501,7 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
 
 
 def _list_approval_fields(row: TaskRow) -> dict[str, Json]:
-    if row.kind != TaskKind.APPROVE:
-        return {}
-    return {name: spec.model_dump() for name, spec in parse_params(get_approval_fields(row.spec), []).items()}
+    return {name: spec.model_dump() for name, spec in parse_params(get_approval_fields(row), []).items()}
 
 
 def _build_suggested_resources(tx: Transaction, row: TaskRow) -> SuggestedResourcesView | None:

@@ -162,11 +162,11 @@ def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalReq
         InvalidWorkflowError: If the answer does not match the task's fields.
     """
     row = get_task(tx, run, request.task)
-    if row.kind != TaskKind.APPROVE:
+    if not get_approval_fields(row):
         if request.answer:
             raise ConflictError(f"answer: {request.task} only needs approval and has no input fields")
         return None
-    return resolve_params(parse_params(get_approval_fields(row.spec), []), request.answer, ("answer",), "field")
+    return resolve_params(parse_params(get_approval_fields(row), []), request.answer, ("answer",), "field")
 
 
 def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest) -> Json:
@@ -179,13 +179,13 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
     row = get_task(tx, run, request.task)
     if row.kind == TaskKind.SWITCH and request.output not in (cases := list_switch_cases(row.parse_spec())):
         raise ConflictError(f"{row.name} is a switch, so its output must be one of its cases: {dump_json(cases[:20])}")
-    if row.kind != TaskKind.APPROVE:
+    if not get_approval_fields(row):
         return request.output
     if not isinstance(request.output, dict | None):
         raise InvalidWorkflowError(
             [f"output: {request.task} has input fields; pass a mapping of field names to values"]
         )
-    return resolve_params(parse_params(get_approval_fields(row.spec), []), request.output or {}, ("output",), "field")
+    return resolve_params(parse_params(get_approval_fields(row), []), request.output or {}, ("output",), "field")
 
 
 def _check_output_size(output: Json, name: str) -> None:

@@ -18,7 +18,6 @@ from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import dump_json, parse_json_object
 from warrener.core.run_states import FINAL_RUN_STATES, RunState, RunTransition
-from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
@@ -34,6 +33,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import CancelRunsMessage
 from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
+from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.scheduling_policy import describe_max_priority
 from warrener_services.scheduler.lifecycle import admission
 from warrener_services.scheduler.lifecycle.cancellation import cancel_task
@@ -174,7 +174,7 @@ def _handle_approval(tick: Tick, run: RunRow, command: RunCommand) -> bool:
         return True
     if row.wait_type is not DeferredWaitType.APPROVAL:
         raise InvalidStateError(f"{row.name} is {row.state}, and is not waiting for approval")
-    if command.action == "approve" and row.kind == TaskKind.APPROVE:
+    if command.action == "approve" and get_approval_fields(row):
         tick.transition(
             row,
             TaskTransition.RESOLVE,

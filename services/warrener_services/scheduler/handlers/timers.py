@@ -70,7 +70,7 @@ def _handle_approval_timeout(tick: Tick, row: TaskRow) -> None:
     """Apply a task's default decision after its approval has timed out."""
     approve = row.policy.approve
     if approve is not None and approve.default == "approve" and row.kind == TaskKind.APPROVE:
-        specs = parse_params(get_approval_fields(row.spec), [])
+        specs = parse_params(get_approval_fields(row), [])
         tick.transition(row, TaskTransition.RESOLVE, message=None, output=dump_json(resolve_params(specs, {})))
     elif approve is not None and approve.default == "approve":
         approve_task(tick, row)
