@@ -32,6 +32,7 @@ _IGNORED_FIELDS = frozenset(
         "target_options",
         "checkpoint",
         "once",
+        "isolate",
         "inputs",
         "produced",
         "upstream_outputs",

@@ -126,8 +126,8 @@ class _SimulatedRun(Driver):
             self.abort(f"it needs the result of {call.name}")
         return super().get_value(call)
 
-    def _get_argument(self, name: str, *, is_inline: bool) -> tuple[bool, Any]:
-        return (True, None) if name in self._unknown else super()._get_argument(name, is_inline=is_inline)
+    def _get_argument(self, name: str) -> tuple[bool, Any]:
+        return (True, None) if name in self._unknown else super()._get_argument(name)
 
     def _provide_path(self, path: str) -> None:
         if self.locate_caller() and any(call.seen_by for call in self.find_outputs(path)):

@@ -165,16 +165,11 @@ class CallValues:
     # ── Arguments ──
 
     def encode_arguments(
-        self,
-        arguments: Mapping[str, Any],
-        on_future: Callable[[Future[Any]], object],
-        *,
-        is_stored: bool,
-        is_inline: bool = False,
+        self, arguments: Mapping[str, Any], on_future: Callable[[Future[Any]], object], *, is_stored: bool
     ) -> dict[str, Any]:
         """Return the `nodes` of some arguments, their `paths` and their stored `values`, and report their futures.
 
-        Unless `is_stored`, the result only serves to identify the call. With `is_inline`, it needs no files.
+        Unless `is_stored`, the result only serves to identify the call.
 
         Raises:
             SerializationError: If an argument cannot be passed on.
@@ -190,8 +185,6 @@ class CallValues:
         def capture_path(path: Any) -> dict[str, Any] | None:
             paths.append(str(path))
             is_copy = str(path).startswith(f"{self._fetched_dir}/") and os.path.exists(str(path))
-            if is_copy and is_inline:
-                raise SerializationError("a worker cannot get a file from a task's private directory; pass its content")
             return {TAG: "file", VALUE: self._store.add_path(str(path), link=False)} if is_copy else None
 
         self._store.written = values = list[str]()
@@ -203,9 +196,10 @@ class CallValues:
             pickle_key=self.pickle_key,
         )
         nodes = {}
-        limit = UNLIMITED if is_inline else INLINE_ITEM_BYTES
         for name, value in arguments.items():
-            nodes[name] = encoder.encode(value, limit, name=f"the argument {name}" if name else "the result")
+            nodes[name] = encoder.encode(
+                value, INLINE_ITEM_BYTES, name=f"the argument {name}" if name else "the result"
+            )
         self._store.written = []
         return {"nodes": nodes, "paths": paths, "values": values}
 
@@ -241,7 +235,7 @@ class CallValues:
         return [*arguments["paths"], *(text for text in texts if "*" not in text and "\0" not in text)]
 
     def complete_arguments(
-        self, arguments: Mapping[str, Any], get_result: Callable[[str], tuple[bool, Any]], *, is_inline: bool
+        self, arguments: Mapping[str, Any], get_result: Callable[[str], tuple[bool, Any]]
     ) -> tuple[dict[str, Any], list[str]]:
         """Return the `kwargs` of a job, and the digests of the values that are stored here for them.
 
@@ -254,17 +248,16 @@ class CallValues:
                 return None
             is_encoded, result = get_result(node[VALUE])
             if not is_encoded:
-                encoded = self.encode_arguments({"result": result}, id, is_stored=True, is_inline=is_inline)
+                encoded = self.encode_arguments({"result": result}, id, is_stored=True)
                 result = encoded["nodes"]["result"]
                 values.extend(encoded["values"])
             return {TAG: "result", VALUE: strip_previews(result)}
 
         nodes = _replace_tags(arguments["nodes"], fill)
-        if not is_inline:
-            encoder = Encoder(self._store)
-            self._store.written = values
-            nodes = {name: encoder.shrink(node, INLINE_BYTES) for name, node in nodes.items()}
-            self._store.written = []
+        encoder = Encoder(self._store)
+        self._store.written = values
+        nodes = {name: encoder.shrink(node, INLINE_BYTES) for name, node in nodes.items()}
+        self._store.written = []
         return {name: {TAG: "result", VALUE: _escape_templates(node)} for name, node in nodes.items()}, values
 
     # ── Results ──

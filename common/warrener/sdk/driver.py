@@ -44,8 +44,8 @@ from functools import partial
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost, to_relative
-from warrener.sdk.caller_state import Caller
-from warrener.sdk.encoding import SerializationError, drop_hidden_arguments
+from warrener.sdk.caller_state import Caller, format_variables
+from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
 from warrener.sdk.exceptions import add_note, build_exception
 from warrener.sdk.file_access import is_declared
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
@@ -265,13 +265,9 @@ class Driver:
         values: Encodes arguments, and decodes results.
         run_id: The ID of the run.
         software: The contents of the requirements files that software options name; see `get_software_key`.
-        has_workers: Whether long-running workers can join the server. Otherwise their tasks run as jobs.
     """
 
-    def __init__(
-        self, host: Host, values: CallValues, run_id: str, software: Mapping[str, Any], *, has_workers: bool = True
-    ) -> None:
-        self._has_workers = has_workers
+    def __init__(self, host: Host, values: CallValues, run_id: str, software: Mapping[str, Any]) -> None:
         self._pid = os.getpid()
         self._host = host
         self._values = values
@@ -307,6 +303,7 @@ class Driver:
         self._state: Future[Any] | None = None
         self._generators: dict[int, object] = {}
         self._map_states: dict[tuple[str, bool], tuple[dict[str, Any], dict[str, Any]]] = {}
+        self._worker_states: dict[str, dict[str, str]] = {}
         self._cleanups: list[tuple[BaseException, str]] = []
         values.provide_path = self._provide_path
 
@@ -724,9 +721,7 @@ class Driver:
             given, values = _bind(request.subject.function, request.args, request.kwargs)
             self._check_generators(given)
         futures = list[Future[Any]]()
-        call.arguments = self._values.encode_arguments(
-            given, futures.append, is_stored=call.kind == "task", is_inline=bool(options.get("worker"))
-        )
+        call.arguments = self._values.encode_arguments(given, futures.append, is_stored=call.kind == "task")
         if call.kind == "task":
             self._add_caller_state(call, options)
         replace_futures(options, futures.append)
@@ -768,6 +763,20 @@ class Driver:
             self._map_states = {key: (fields, hidden)}
         call.fields, hidden = self._map_states[key]
         self._values.add_hidden_arguments(call.arguments, hidden)
+        if worker := options.get("worker"):
+            self._check_worker_state(worker, hidden.get(VARIABLES_ARGUMENT, {}))
+
+    def _check_worker_state(self, worker: str, digests: Mapping[str, str]) -> None:
+        """Raise `RuntimeError` if a call needs another state than the earlier calls of its worker, which share it."""
+        needed = {name: digest for name, digest in digests.items() if ":" in name}
+        needed["the environment, the command line or the directory"] = digests.get("process", "")
+        taken = self._worker_states.setdefault(worker, {})
+        if changed := [name for name, digest in needed.items() if taken.get(name, digest) != digest]:
+            raise RuntimeError(
+                f"the workflow has changed {format_variables(changed)} since an earlier call of the worker {worker}, "
+                "whose process takes its caller's state only once; pass the value as an argument"
+            )
+        taken.update(needed)
 
     def _add_changed_environment(self, options: dict[str, Any]) -> None:
         """Give a command the environment variables that the function has set, or raise `RuntimeError`."""
@@ -849,16 +858,12 @@ class Driver:
         if call.kind == "wait":
             call.fields = {**to_json(request.subject), **builder.build_task_fields()}
             return
-        if call.kind == "task" and request.options.get("worker") and self._has_workers:
-            fields = builder.build_call_fields(request.subject.__name__)
-            fields["call"]["fingerprint"] = call.fields["fingerprint"]
-            call.fields = drop_empty({"description": describe(request.subject), **fields, "cache": False})
-            call.arguments["nodes"] = drop_hidden_arguments(call.arguments["nodes"])
-            return
-        fields = builder.build_job_fields(self._software)
-        if call.kind == "shell":
-            call.fields = {**fields, "shell": builder.build_script(request.subject)}
+        if call.kind == "task" and request.options.get("worker"):
+            call.fields = _build_worker_fields(builder, call)
+        elif call.kind == "shell":
+            call.fields = {**builder.build_job_fields(self._software), "shell": builder.build_script(request.subject)}
         else:  # A function is cached only on request.
+            fields = builder.build_job_fields(self._software)
             fields = drop_empty({"description": describe(request.subject), "cache": False, **fields})
             call.fields = {**fields, **call.fields, "gets_upstream": True}
         declared = [*iter_leaves(builder.get_files("inputs"))]
@@ -1083,9 +1088,7 @@ class Driver:
         values = list[str]()
         try:
             if call.kind == "task":
-                is_inline = bool(call.request.options.get("worker"))
-                get_result = partial(self._get_argument, is_inline=is_inline)
-                arguments, values = self._values.complete_arguments(call.arguments, get_result, is_inline=is_inline)
+                arguments, values = self._values.complete_arguments(call.arguments, self._get_argument)
                 task |= {"call": {**task["call"], "args": arguments}} if "call" in task else {"kwargs": arguments}
         except SerializationError as error:
             return described | {"problem": str(error)}
@@ -1095,6 +1098,8 @@ class Driver:
         sources = [one for need in call.sources for one in (need.coroutine.awaited_files if need.coroutine else [need])]
         if patterns := _list_patterns(sources)[:_MAX_EDGES] if task.keys() & {"shell", "function"} else ():
             task["upstream_outputs"] = patterns
+        if "call" in task and any(one.kind == "shell" or one.outputs for one in sources):
+            task["call"]["upstream_outputs"] = _list_patterns(sources)[:_MAX_EDGES]
         after = dict.fromkeys([*call.after, *(() if "cache" in task else call.effects)])
         predecessors = (need.coroutine.last if need.coroutine else need for need in (*call.needs, *call.sources))
         return described | {
@@ -1106,13 +1111,28 @@ class Driver:
             "values": values,
         }
 
-    def _get_argument(self, name: str, *, is_inline: bool) -> tuple[bool, Any]:
+    def _get_argument(self, name: str) -> tuple[bool, Any]:
         """Return whether the result of the call with this name is encoded, and that result."""
         call = self._calls[name]
-        if call.kind != "task" or is_inline:
+        if call.kind != "task":
             return False, self.get_value(call)
         assert call.end is not None
         return True, call.end.get("output")
+
+
+def _build_worker_fields(builder: FieldBuilder, call: Call) -> dict[str, Any]:
+    """Return the fields of a call to a worker. So far, the call has those from `Host.locate_function`."""
+    task = call.request.subject
+    changed = call.arguments["nodes"].get(STATE_ARGUMENT, {}).get("values", ())
+    fields = builder.build_call_fields(task.__name__)
+    fields["call"] |= drop_empty({
+        "reference": call.fields["function"],
+        "fingerprint": call.fields.get("fingerprint"),
+        "changed_variables": format_variables(changed) or None,
+        "is_async": inspect.iscoroutinefunction(inspect.unwrap(task.function)) or None,
+        "isolate": task.settings.get("isolate") or None,
+    })  # fmt: skip
+    return drop_empty({"description": describe(task), **fields, "cache": False})
 
 
 def _fingerprint(call: Call) -> int:

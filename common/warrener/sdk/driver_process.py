@@ -85,9 +85,7 @@ class DriverProcess:
         self._values = CallValues(
             self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"]
         )
-        self._driver = Driver(
-            self, self._values, request["run"], self._catalog["software"], has_workers=request["has_workers"]
-        )
+        self._driver = Driver(self, self._values, request["run"], self._catalog["software"])
         self._watcher: FileWatcher | None = None
         self._effects: FunctionEffects | None = None
         self._imports: ImportValues | None = None

@@ -126,7 +126,7 @@ class FileWatcher:
     def watch_call(self, kwargs: Mapping[str, Any]) -> list[str]:
         """Record the paths among a function's arguments, and those that it uses from now on. Return the former."""
         self._phase = "call"
-        for path in map(os.path.abspath, _iter_paths(kwargs)):
+        for path in map(os.path.abspath, iter_paths(kwargs)):
             if self._is_private(path):
                 self._missed.update(() if os.path.lexists(path) else [path])
             elif not _get_name(path, self._ignored):
@@ -263,7 +263,7 @@ def _iter_ancestors(path: str) -> Iterator[str]:
         path = path.rpartition("/")[0]
 
 
-def _iter_paths(kwargs: Mapping[str, Any]) -> Iterator[Any]:
+def iter_paths(kwargs: Mapping[str, Any]) -> Iterator[Any]:
     """Yield the `Path` objects in a function's arguments."""
     pathlib: Any = sys.modules.get("pathlib")
     pending = [*kwargs.values()] if pathlib else []

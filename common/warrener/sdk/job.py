@@ -204,7 +204,7 @@ class FunctionCall:
         self._argument_paths = watcher.watch_call(kwargs)
         if code is not None and "logging" in code.co_names:
             importlib.import_module("logging")
-        _configure_logging()
+        configure_logging()
         return bind_positional(getattr(function, "function", function), code, kwargs), kwargs
 
     def _take_caller_state(self) -> list[str]:
@@ -301,6 +301,14 @@ class FunctionCall:
         """Return an exception's message, in which the paths of a private directory are relative."""
         message = _describe_error(error)
         return message.replace(f"{self._directory}/", "") if self._is_private else message
+
+    def describe_failure(self, error: BaseException) -> tuple[dict[str, Any], str]:
+        """Return the answer of a call that has raised an exception, and the text for its log."""
+        message = self.describe_error(error)
+        details = self.format_traceback(error) if self.is_retryable else f"{message}\n"
+        store = ValueStore(os.path.join(os.path.dirname(self._request["values"]), FAILURE_DIR, VALUES_DIR))
+        answer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": self.is_retryable}
+        return {**answer, "exception": self.encode_exception(error, details, store)}, details
 
     def encode_exception(self, error: BaseException, traceback_text: str, store: ValueStore) -> dict[str, Any]:
         """Return the JSON form of an exception, without the job's secrets. Its large parts go to `store`."""
@@ -495,7 +503,7 @@ def is_internal(filename: str) -> bool:
     return _is_inside(filename, _SDK_DIR) or filename.startswith("<frozen importlib") or filename == importlib.__file__
 
 
-def _configure_logging() -> None:
+def configure_logging() -> None:
     """Send log records from the level INFO upwards to stderr, unless the user's code has configured logging.
 
     The handler steps aside if the function configures logging later. Nothing is done if no module has imported
@@ -524,6 +532,8 @@ def main() -> None:
     if "WARRENER_PRELOAD" in os.environ:
         importlib.import_module("warrener.sdk.preload").serve(main)
         os._exit(0)
+    if sys.argv[1:2] == ["worker"]:
+        importlib.import_module("warrener.sdk.worker_process").main()
     parts = list[str]()
     output = os.environ["WARRENER_OUTPUT"]
     process = os.getpid()
@@ -539,11 +549,7 @@ def main() -> None:
     except BaseException as error:
         if os.getpid() != process:
             raise  # This is a child that the function has forked.
-        message = call.describe_error(error)
-        answer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": call.is_retryable}
-        details = call.format_traceback(error) if call.is_retryable else f"{message}\n"
-        directory = os.path.join(os.path.dirname(request["values"]), FAILURE_DIR, VALUES_DIR)
-        answer["exception"] = call.encode_exception(error, details, ValueStore(directory))
+        answer, details = call.describe_failure(error)
     if os.getpid() == process:
         _write_answer(answer, output)
     if details:

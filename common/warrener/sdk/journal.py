@@ -46,6 +46,7 @@ IMPORTED = "imported"
 """Written by the top level of a module, which every job executes."""
 
 _WRITES_FILE = "writes"
+_READS_FILE = "reads"
 _ATTEMPT_PREFIX = "attempt-"
 
 
@@ -171,6 +172,20 @@ class Journal:
     def add(self, writes: Iterable[tuple[str, Write]]) -> None:
         """Record changes to paths."""
         append_lines(os.path.join(self.directory, _WRITES_FILE), ([path, *write] for path, write in writes))
+
+    def add_reads(self, reader: str, signatures: dict[str, Signature]) -> None:
+        """Record the files that a call has read, if its inputs are not recorded like those of a job."""
+        append_lines(os.path.join(self.directory, _READS_FILE), ([reader, *item] for item in signatures.items()))
+
+    def find_outdated_readers(self, writes: Writes) -> dict[str, str]:
+        """Return the calls from `add_reads` with a file that somebody else has changed since, each with that file."""
+        lines = read_lines(os.path.join(self.directory, _READS_FILE))
+        latest = {(reader, path): signature for reader, path, signature in lines}
+        return {
+            reader: path
+            for (reader, path), signature in latest.items()
+            if get_signature(path) != signature and not writes.is_left_by_calls(path)
+        }
 
     def close(self, attempt: str, writer: str, outputs: Iterable[str] = ()) -> dict[str, str]:
         """Record what an attempt that has ended has changed.

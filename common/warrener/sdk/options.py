@@ -76,7 +76,7 @@ class TaskOptions(TypedDict, total=False):
     """The keyword arguments of `@task` and of `options`. None stands for Warrener's default."""
 
     worker: str | None
-    """The name of a long-running worker that has loaded the function. By default, each call gets a new process."""
+    """The name of a long-running worker, which a local run starts if needed. By default, each call gets a process."""
     isolate: bool | None
     """With `worker`, whether the function runs in a subprocess, which can be stopped. Only for `@task`."""
     once: bool | None

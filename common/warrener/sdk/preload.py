@@ -89,13 +89,13 @@ def _run_job(main: Callable[[], None], attempt_env: dict[bytes, bytes], system: 
         sys.excepthook(*sys.exc_info())
     finally:
         try:
-            _finalize()
+            finalize()
             system.flush_c_streams()
         finally:
             os._exit(code)
 
 
-def _finalize() -> None:
+def finalize() -> None:
     """Do what an exiting interpreter does for the job's own threads, exit handlers and open files.
 
     A real exit would also take all libraries apart, which takes several times as long as a short job.

@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import re
 import sys
+from types import ModuleType
 
-_WORKER_MODULE = "warrener.worker.functions.progress"
-"""Handles the progress of `call` tasks. It is looked up and not imported, because only a `Worker` loads it."""
+_WORKER_MODULES = ("warrener.worker.functions.progress", "warrener.sdk.worker_process")
+"""These handle the progress of `call` tasks. They are looked up and not imported, because only workers load them."""
 _LINE_PATTERN = re.compile(r"(?:([01]\.\d{4})(?: |$))?(.*)", re.DOTALL)
 
 
@@ -22,8 +23,7 @@ def progress(fraction: float | None = None, message: str = "") -> None:
     """
     if fraction is not None:
         fraction = round(min(1.0, max(0.0, float(fraction))), 4)
-    worker = sys.modules.get(_WORKER_MODULE)
-    if worker is not None and worker.report_call_progress(fraction, str(message)):
+    if any(worker.report_call_progress(fraction, str(message)) for worker in _list_worker_modules()):
         return
     if path := os.environ.get("WARRENER_PROGRESS"):
         line = format_progress_line(fraction, " ".join(str(message)[:1_000].split()))
@@ -37,12 +37,14 @@ def last_progress() -> tuple[float | None, str] | None:
     Returns:
         The `fraction` and the `message` that were passed to `progress`, or `None` if there are none.
     """
-    worker = sys.modules.get(_WORKER_MODULE)
-    line = None if worker is None else worker.get_previous_call_progress()
-    if line is None:
-        line = os.environ.get("WARRENER_LAST_PROGRESS", "")
+    lines = (worker.get_previous_call_progress() for worker in _list_worker_modules())
+    line = next((line for line in lines if line is not None), os.environ.get("WARRENER_LAST_PROGRESS", ""))
     found = _LINE_PATTERN.fullmatch(line) if line else None
     return None if found is None else (None if found[1] is None else float(found[1]), found[2])
+
+
+def _list_worker_modules() -> list[ModuleType]:
+    return [sys.modules[name] for name in _WORKER_MODULES if name in sys.modules]
 
 
 def format_progress_line(fraction: float | None, message: str) -> str:

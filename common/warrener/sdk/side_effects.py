@@ -55,7 +55,7 @@ _CHANGE_EVENTS = frozenset(
 _SEARCH_EVENTS = frozenset({"os.listdir", "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
 _SYSTEM_DIRS = ("/dev", "/proc", "/sys", "/etc")
 _NO_DESCRIPTOR = (-1, None)
-_UNKNOWN_CALL = "unknown"
+UNKNOWN_CALL = "unknown"
 _REPLAY_ADVICE = "move this line into a task, or continue with `warrener rerun`"
 
 
@@ -81,6 +81,9 @@ class _Watcher:
         self._is_importing = True
         self._written: set[str] = set()
         """The paths that this process has written."""
+        self._listen()
+
+    def _listen(self) -> None:
         sys.addaudithook(self._receive)
 
     def _handle(self, path: str, use: str) -> None:
@@ -228,6 +231,41 @@ class JobEffects(_Watcher):
         )
 
 
+class WorkerCallEffects(JobEffects):
+    """Watches one of the many calls of a process, which has one audit hook and passes the events to `receive`.
+
+    No worker examines the inputs of such a call, so this also records which files of the project it reads.
+    """
+
+    def __init__(
+        self, request: dict[str, Any], locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
+    ) -> None:
+        super().__init__(request, locate_caller, refuse)
+        self._project = request["directory"]  # The process may have changed to its caller's directory.
+        self._read: dict[str, Any] = {}
+
+    def _listen(self) -> None:
+        pass
+
+    def receive(self, event: str, args: tuple[Any, ...]) -> None:
+        """Handle an audit event of the call."""
+        self._receive(event, args)
+
+    def end_call(self) -> None:
+        """Record what the call has read and changed, however it has ended."""
+        if self._journal is not None:
+            with self._unwatched():
+                written = self._journal.close(self._request["attempt"], self._request["writer"]) if self._noted else {}
+                read = {path: one for path, one in self._read.items() if written.get(path, RETURNED) == RETURNED}
+                self._journal.add_reads(self._request["writer"], read)
+
+    def _handle(self, path: str, use: str) -> None:
+        is_input = use in (READ, NAMED) and not self._is_importing and _is_inside(path, self._project)
+        if is_input and path not in self._read and is_file(signature := get_signature(path)):
+            self._read[path] = signature
+        super()._handle(path, use)
+
+
 class FunctionEffects(_Watcher):
     """Watches a workflow function, and the imports before it.
 
@@ -303,8 +341,10 @@ class FunctionEffects(_Watcher):
         if self._must_look_for_undone:
             self._must_look_for_undone = False
             with self._unwatched():
-                self._undone.update(self._load().find_undone_calls())
-        return self._describe(self._undone.get(signature) or self._undone.get(_UNKNOWN_CALL, ""))
+                writes = self._load()
+                self._undone.update(self._journal.find_outdated_readers(writes) if self._journal else {})
+                self._undone.update(writes.find_undone_calls())
+        return self._describe(self._undone.get(signature) or self._undone.get(UNKNOWN_CALL, ""))
 
     def _handle(self, path: str, use: str) -> None:
         if not self._is_users_doing():
@@ -351,7 +391,7 @@ class FunctionEffects(_Watcher):
         if self._is_importing and use in (APPENDED, UPDATED):  # Every job opens this log or database too.
             return
         if path not in self._open and self._signatures.get(path, now) != now:  # A child process of a call may have.
-            self._add(path, REPLACED, now, _UNKNOWN_CALL)
+            self._add(path, REPLACED, now, UNKNOWN_CALL)
             self._written.discard(path)
         if use == UPDATED:
             self._handle_read(path, READ)
@@ -374,7 +414,7 @@ class FunctionEffects(_Watcher):
         for path in (path for path in victims if not self._is_own(path, writes)):
             if self.is_replaying:
                 self._refuse_replay(f"would destroy {self._describe(path)}, which a call may have written")
-            calls = writes.list_calls(path) or [_UNKNOWN_CALL]
+            calls = writes.list_calls(path) or [UNKNOWN_CALL]
             self._undone.update(dict.fromkeys(calls, path))
 
     def _prepare_append(self, path: str, now: Any) -> None:

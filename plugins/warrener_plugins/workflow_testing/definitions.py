@@ -61,9 +61,24 @@ def adapt_task(original: Fields, *, is_stubbed: bool) -> Fields:
         task["retries"] = _adapt_retry(task["retries"])
     if "external" in task:
         task = convert_to_call(_without(task, {"external", "defer"}), task["external"].get("args"))
+    elif "reference" in task.get("call", ()):
+        task = _adapt_worker_call(task, is_stubbed=is_stubbed)
     elif "call" in task:
         task = convert_to_call(task, task["call"].get("args"))
     return _adapt_stubbed_task(task) if is_stubbed else task
+
+
+def _adapt_worker_call(task: Fields, *, is_stubbed: bool) -> Fields:
+    """Return a workflow function's call to a worker as a job that a stub replaces, or as a call to `STUB_APP`."""
+    call = task["call"]
+    if is_stubbed:
+        return {
+            **_without(task, {"call"}),
+            "function": call["reference"],
+            "kwargs": call["args"],
+            "gets_upstream": True,
+        }
+    return {**task, "call": {**call, "function": f"{STUB_APP}._{call['function'].replace('-', '_')}"}}
 
 
 def _adapt_stubbed_task(original: Fields) -> Fields:

@@ -43,6 +43,7 @@ from warrener_services.env_setup import __main__ as env_setup
 from warrener_services.gateway import __main__ as gateway
 from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.local_host import LocalJobHost
+from warrener_services.job_submission.on_demand import MAX_CALLS, OnDemandExecutor
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 from warrener_services.scheduler import __main__ as scheduler
 
@@ -135,7 +136,7 @@ async def _serve(settings: Settings, stubs: Stubs, started: Future[None], stop: 
         partial(_run_job_worker, settings, stubs),
         partial(_run_stage_worker, settings, stubs),
         partial(env_setup.run, settings),
-        partial(run_worker, settings, None, StubCallExecutor(stubs), apps=(STUB_APP,)),
+        partial(_run_call_worker, settings, stubs),
     ]
     # This connection keeps the in-process broker alive while services start and stop.
     async with open_broker(settings.broker_url, name="test"), asyncio.TaskGroup() as services:
@@ -195,6 +196,16 @@ async def _run_job_worker(settings: Settings, stubs: Stubs) -> None:
             await executor.drivers.aclose()
             await stop_all_jobs(site.attempts_dir)
             await urls.close()
+
+
+async def _run_call_worker(settings: Settings, stubs: Stubs) -> None:
+    stores = SiteFiles(get_site(settings), gateway=settings.gateway_url)
+    on_demand = OnDemandExecutor(settings.model_copy(update={"inherit_env": True}), stores)
+    try:
+        settings = settings.model_copy(update={"slots": MAX_CALLS})
+        await run_worker(settings, None, StubCallExecutor(stubs, on_demand), apps=(STUB_APP,))
+    finally:
+        await on_demand.aclose()
 
 
 async def _run_stage_worker(settings: Settings, stubs: Stubs) -> None:

@@ -50,6 +50,7 @@ from warrener_plugins.workflow_testing.stub_files import StubFiles
 from warrener_services.data_staging.executor import StageExecutor
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
 from warrener_services.job_submission.executor import JobExecutor
+from warrener_services.job_submission.on_demand import OnDemandExecutor
 
 
 def get_map_name(name: str) -> str:
@@ -132,7 +133,7 @@ class Stubs:
     def _list_keys(self, call: Mapping[str, Any], subject: str) -> list[Any]:
         """Return the keys that match a call, with the most specific first. `subject` is its function's name."""
         group = re.sub(r"\[[^\[\]]*\]$", "", call["name"])
-        function = call["task"].get("function", "")
+        function = call["task"].get("function") or call["task"].get("call", {}).get("reference", "")
         parts = re.sub(r"-\d+$", "", group).split(".")  # The first ones name the workflows that have made the call.
         names = [call["name"], group, *(".".join(parts[n:]) for n in range(len(parts)))]
         if function:
@@ -264,7 +265,6 @@ class StubbingJobExecutor(JobExecutor):
 
     def __init__(self, stubs: Stubs, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.disable_workers()
         self._stubs = stubs
         self._has_replayed = False
 
@@ -390,14 +390,17 @@ class StubbingStageExecutor(StageExecutor):
 
 
 class StubCallExecutor:
-    """Runs the tasks that only a stub can run in a test, such as calls of a user's worker."""
+    """Runs the calls of a test. Those of a workflow function go to `on_demand`, and all others need a stub."""
 
     kind = TaskKind.CALL
 
-    def __init__(self, stubs: Stubs) -> None:
+    def __init__(self, stubs: Stubs, on_demand: OnDemandExecutor) -> None:
         self._stubs = stubs
+        self._on_demand = on_demand
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
+        if "reference" in assignment.dispatch.body:
+            return await self._on_demand.execute(assignment)
         if (wait := self._stubs.waits.get(assignment.dispatch.task_name)) is not None:
             return await self._answer_wait(assignment, wait)
         if self._stubs.find_name(assignment) is None:

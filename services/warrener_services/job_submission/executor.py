@@ -164,10 +164,6 @@ class JobExecutor:
         self._reader_pool = ThreadPoolExecutor(thread_name_prefix="output-reader") if self._is_remote else None
         """Remote readers get their own pool, because they may wait for a login that needs a shared thread."""
 
-    def disable_workers(self) -> None:
-        """Let workflow functions run the tasks of long-running workers as jobs, because no such worker can join."""
-        self._functions.has_workers = False
-
     def list_drivers(self) -> Sequence[AttemptRef]:
         return self.drivers.list_waiting()
 

@@ -72,8 +72,6 @@ class FunctionJobs:
         self._site = job_files.stores.site
         self._remote_python = remote_python
         self._preloaded = LRUCache[tuple[str | None, str], tuple[str, ...]](256)
-        self.has_workers = True
-        """See `warrener.sdk.driver.Driver`."""
 
     def get_support_dir(self, dispatch: Dispatch) -> Path:
         """Return where a job finds the entries of `list_support`."""
@@ -91,7 +89,7 @@ class FunctionJobs:
     def build_command(self, dispatch: Dispatch, spec: JobSpec) -> JobSpec:
         """Install the SDK, and return a job's spec with the command that calls its function. This blocks."""
         with translate_os_errors("cannot install the modules that call the function"):
-            _install_sdk(self._site.code_dir)
+            install_sdk(self._site.code_dir)
             if spec.is_in_container and (journal := self._get_journal_dir(dispatch)):  # It is mounted.
                 Path(journal).mkdir(mode=0o700, parents=True, exist_ok=True)
         host = self._files.host
@@ -121,7 +119,6 @@ class FunctionJobs:
             "writer": get_writer(dispatch),
             "is_call": spec.gets_upstream,
             "is_driver": spec.is_driver,
-            "has_workers": self.has_workers,
         }
         text = dump_json(request)
         parts = (text[start : start + _ENV_VALUE_CHARS] for start in range(0, len(text), _ENV_VALUE_CHARS))
@@ -166,9 +163,7 @@ class FunctionJobs:
             return spec.environment.python or f"{spec.environment.path}/bin/python"
         if not self._files.host.is_local:
             return self._remote_python
-        host, _, path = spec.python.partition(":")
-        is_visible = host == system.get_host_name() and self._files.sandbox is None
-        return path if is_visible and os.access(path, os.X_OK) else sys.executable
+        return find_own_interpreter(spec.python) if self._files.sandbox is None else sys.executable
 
     async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:
         """Install a function's code, and return what the job needs in its `support/` directory.
@@ -293,6 +288,12 @@ class FunctionJobs:
         return ()
 
 
+def find_own_interpreter(python: str) -> str:
+    """Return the interpreter that `UploadSpec.python` names if this host has it, and otherwise that of this process."""
+    host, _, path = python.partition(":")
+    return path if host == system.get_host_name() and os.access(path, os.X_OK) else sys.executable
+
+
 def _lacks_project(spec: JobSpec, project_dir: Path | None) -> bool:
     """Return whether a function has a private directory only because its host cannot see the workflow's."""
     # A Python workflow always has a project, but no directory if its files have been uploaded.
@@ -353,8 +354,8 @@ def _read_sdk() -> tuple[str, dict[str, bytes]]:
     return f"sdk-{digest.hexdigest()[:16]}", modules
 
 
-def _install_sdk(directory: Path) -> None:
-    """Copy the modules that function jobs import into a directory, unless they are there."""
+def install_sdk(directory: Path) -> Path:
+    """Copy the modules that function jobs import below a directory, unless they are there, and return where."""
     (name, modules) = _read_sdk()
     store = ValueStore(directory)
     if not store.contains(name):
@@ -365,3 +366,4 @@ def _install_sdk(directory: Path) -> None:
                 with open_directory(path.parent) as dir_fd:
                     write_atomically(dir_fd, path.name, source, mode=0o666)
             store.commit(staging, name)
+    return (directory / name).absolute()

@@ -92,10 +92,17 @@ def raise_function_error(status: JobFinished | JobLost, reader: JobOutputReader,
         answer = _read_output(reader, status)
     except TaskFailedError:
         return
-    if isinstance(answer, dict) and isinstance(message := answer.get("error"), str):
-        error = TaskFailedError(FailureCause.ERROR if answer.get("retry") else FailureCause.REJECTED, message)
-        error.exception = _withhold_secrets(answer.get("exception"), redactor)
+    if isinstance(answer, dict) and isinstance(answer.get("error"), str):
+        error = build_function_error(answer)
+        error.exception = _withhold_secrets(error.exception, redactor)
         raise error
+
+
+def build_function_error(answer: dict[str, Json]) -> TaskFailedError:
+    """Return the failure for the answer of a function that has raised an exception."""
+    error = TaskFailedError(FailureCause.ERROR if answer.get("retry") else FailureCause.REJECTED, answer["error"])
+    error.exception = answer.get("exception")
+    return error
 
 
 def _withhold_secrets(exception: Json, redactor: SecretRedactor) -> Json:

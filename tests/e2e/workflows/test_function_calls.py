@@ -94,6 +94,14 @@ def get_pid():
     return os.getpid()
 
 
+SETTINGS = {"size": 1}
+
+
+@task(worker="values")
+def get_size():
+    return SETTINGS["size"]
+
+
 @task
 def make(value):
     return value
@@ -108,14 +116,17 @@ def catch(function, *args):
 
 @workflow
 def flow():
-    values = [(1, {2}), date.max, Fraction(1, 3), b"\\0", "{{ x }}", "secret://a", {"$type": 1}, "x" * 40_000]
+    values = [(1, {2}), date.max, Fraction(1, 3), b"\\0", "{{ x }}", "secret://a", {"$type": 1}, "x" * 600_000]
     for function in (echo, echo_apart):
         assert function.map(values) == function.map(make.submit_map(values)) == values
         assert make(function.submit(Fraction(1, 3))) == Fraction(1, 3)
         error = catch(function, "refuse")
         assert (type(error), error.args) == (RefusedError, ((),))
-    assert "(limit: 409,600)" in str(catch(echo, "x" * 500_000))
-    return [len({get_pid(), get_pid()}), str(catch(echo, "x" * 70_000))[:27]]
+        assert make(function.submit([b"x" * 600_000] * 3)) == [b"x" * 600_000] * 3
+    assert catch(echo, "refuse", "x" * 600_000).args == (("x" * 600_000,),)
+    SETTINGS["size"] = 2
+    assert "has changed SETTINGS, but the worker values" in str(catch(get_size))
+    return get_pid()
 """
 
 
@@ -137,6 +148,11 @@ class UpProcess:
                 env=ours | {"WARRENER_STATE": str(self.directory / "state"), "WARRENER_LOAD_THROTTLE": "false"},
             )  # fmt: skip
         wait_until_sync(lambda: "Ctrl-C to stop" in screen.read_text(), timeout_s=240)
+
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
 
     def kill(self) -> None:
         assert self._process is not None
@@ -276,17 +292,12 @@ def test_task_object_takes_and_returns_python_values(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("is_embedded", "expected"), [(False, [1, "echo-6: the output has 70,0"]), (True, [2, "None"])]
-)
-def test_workflow_calls_worker_task_like_any_other(
-    up: UpProcess, tmp_path: Path, is_embedded: bool, expected: list[object]
-) -> None:
+def test_workflow_passes_values_of_any_size_to_the_worker_that_the_user_runs(up: UpProcess, tmp_path: Path) -> None:
     (tmp_path / "flow.py").write_text(FLOW)
-    env = os.environ | {"WARRENER_STATE": str(tmp_path / ".warrener" if is_embedded else up.directory / "state")}
+    env = os.environ | {"WARRENER_STATE": str(up.directory / "state")}
     command = [sys.executable, "-c", "import flow; print(flow.flow.run())"]
     done = subprocess.run(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, text=True, timeout=200, check=True)
-    assert done.stdout == f"{expected}\n"
+    assert done.stdout == f"{up.pid}\n"
 
 
 @pytest.mark.slow

@@ -68,8 +68,13 @@ def inner():
     except KeyError as error:
         return error.args
 
+@task(worker="images")
+def get_pid():
+    return __import__("os").getpid()
+
 @workflow
 def recover():
+    assert get_pid() == get_pid()
     return [inner(), *fetch.options(worker="images").map(["b"]), shell.submit("scp a b:").exception().returncode]
 
 @workflow
@@ -150,7 +155,8 @@ def test_workflow_function_catches_the_exception_of_a_stub(run_workflow, project
     stubs = {"fetch": Mock(side_effect=KeyError("a")), "fetch[b]": 2, "scp": Mock(side_effect=OSError), "unused": 0}
     run = run_workflow(f"{project}/flows.py:recover", stubs=stubs)
     assert run.result == [("a",), 2, 1]
-    assert run.states == {"inner.fetch[a]": "failed", "fetch[b]": "succeeded", "scp": "failed"}
+    unstubbed = {"get_pid": "succeeded", "get_pid-2": "succeeded"}
+    assert run.states == {"inner.fetch[a]": "failed", "fetch[b]": "succeeded", "scp": "failed", **unstubbed}
 
 
 @pytest.mark.slow

@@ -9,6 +9,7 @@ EXCEPTIONS = {
     "warrener.targets.fork_server": "It is started as a separate process.",
     "warrener.targets.sandbox_runner": "It is started as a separate process.",
     "warrener.sdk.preload": "The entry point of function jobs imports it by name.",
+    "warrener.sdk.worker_process": "The entry point of function jobs imports it by name.",
     "warrener.sdk.driver_process": "The entry point of function jobs imports it by name.",
     "warrener.sdk.global_changes": "It runs in the process of a workflow function.",
     "warrener.local.direct_calls": "A direct call of a workflow imports it by name.",

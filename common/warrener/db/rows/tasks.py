@@ -11,7 +11,7 @@ from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, Ta
 from warrener.core.json_utils import parse_json_object
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_kinds import get_function_name
+from warrener.core.task_kinds import TaskKind, get_function_name
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import (
     AWAITED_RUN_FAILED,
@@ -168,6 +168,11 @@ class TaskRow:
     def visible_attempt(self) -> int:
         """The attempt number that users see. All turns of a workflow function appear as one attempt."""
         return min(self.attempt, 1) if self.policy.is_driver else self.attempt
+
+    @property
+    def is_worker_call(self) -> bool:
+        """Whether it is a workflow function's call to a worker, whose large values are stored like those of a job."""
+        return self.kind == TaskKind.CALL and self.policy.is_call
 
     @property
     def is_file_request(self) -> bool:

@@ -1,7 +1,8 @@
 """Finds the tasks that have the option `worker`, and prepares their calls.
 
 Only these functions can be called, and a message never causes a module to be imported. A call from YAML or by name
-has plain JSON. A call from Python has the values of `warrener.sdk.serialization`, all of them inline.
+has plain JSON. A call from Python has the values of `warrener.sdk.serialization`. Those of `Client.call`
+are all inline, and those of a workflow function are stored if they are large.
 """
 
 from __future__ import annotations
@@ -11,16 +12,18 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager
 from functools import partial
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.sdk.decorators import TaskFunction
-from warrener.sdk.encoding import VALUES_DIR, SerializationError
+from warrener.sdk.encoding import FAILURE_DIR, VALUES_DIR, SerializationError, drop_hidden_arguments
 from warrener.sdk.exceptions import encode_exception
 from warrener.sdk.job import bind_positional
 from warrener.sdk.serialization import UNLIMITED, Decoder, Encoder
 from warrener.sdk.storage import ConstantStore, ValueStore
+from warrener.sdk.worker_process import encode_result
 from warrener.worker.results import format_exception, format_traceback_for_log
 
 WorkerTask = TaskFunction[..., Any]
@@ -64,31 +67,35 @@ class RegisteredFunction:
         self._keywords = frozenset(one.name for one in named if one.kind is not one.POSITIONAL_ONLY)
         self._required = frozenset(one.name for one in named if one.default is one.empty)
 
-    def prepare(self, body: Mapping[str, Json], pickle_key: str) -> Callable[[], Any]:
+    def prepare(
+        self, body: Mapping[str, Json], pickle_key: str, task_name: str, directory: Path | str | None
+    ) -> Callable[[], Any]:
         """Return a function that makes the call of a dispatch. It returns the output, or an awaitable for that.
+
+        `directory` is `CallFiles.directory` for the call of a workflow function, and None for any other call.
 
         Raises:
             TaskFailedError: See `bind`.
         """
-        if body.get("is_encoded"):
-            return partial(self._call_encoded, body.get("args", {}), pickle_key)
-        args, kwargs = self.bind(body.get("args", {}))
-        return partial(self.call, *args, **kwargs)
+        if not body.get("is_encoded"):
+            args, kwargs = self.bind(body.get("args", {}))
+            return partial(self.call, *args, **kwargs)
+        codec = _Codec(pickle_key, None if directory is None else Path(directory), is_item=task_name.endswith("]"))
+        return partial(self._call_encoded, drop_hidden_arguments(body.get("args", {})), codec)
 
-    def _call_encoded(self, nodes: Mapping[str, Json], pickle_key: str) -> Any:
+    def _call_encoded(self, nodes: Mapping[str, Json], codec: _Codec) -> Any:
         def encode(result: Any) -> Json:
             with self._reject_unsupported_values():
-                return Encoder(ConstantStore(), pickle_key=pickle_key).encode(result, UNLIMITED, name="result")
+                return codec.encode_result(result)
 
         async def finish(awaitable: Awaitable[Any]) -> Json:
-            with _attach_exception(pickle_key):
+            with codec.attach_exception():
                 result = await awaitable
             return encode(result)
 
         with self._reject_unsupported_values():
-            decoder = Decoder(_NO_VALUES, may_import=False, pickle_key=pickle_key)
-            kwargs = {name: decoder.decode(node) for name, node in nodes.items()}
-        with _attach_exception(pickle_key):
+            kwargs = codec.decode_arguments(nodes)
+        with codec.attach_exception():
             result = self.call(*bind_positional(self.call, self._code, kwargs), **kwargs)
         return finish(result) if inspect.isawaitable(result) else encode(result)
 
@@ -133,15 +140,40 @@ class RegisteredFunction:
         return f"{self.name}{self.signature} cannot be called with these arguments: {', '.join(faults) or error}"
 
 
-@contextmanager
-def _attach_exception(pickle_key: str) -> Iterator[None]:
-    """Let the report of a failure carry the function's exception, so that a workflow function can raise it again."""
-    try:
-        yield
-    except TaskFailedError:
-        raise
-    except Exception as error:
-        failure = TaskFailedError(FailureCause.ERROR, format_exception(error))
-        encoder = Encoder(ConstantStore(), pickle_key=pickle_key)
-        failure.exception = encode_exception(error, format_traceback_for_log(str(failure)), encoder, limit=UNLIMITED)
-        raise failure from error
+class _Codec:
+    """Converts the values of one call. Without a `directory` for stored values, all of them are inline."""
+
+    def __init__(self, pickle_key: str, directory: Path | None, *, is_item: bool) -> None:
+        self._pickle_key = pickle_key
+        self._directory = directory
+        self._is_item = is_item
+
+    def decode_arguments(self, nodes: Mapping[str, Json]) -> dict[str, Any]:
+        store = _NO_VALUES if self._directory is None else ValueStore(self._directory / "support" / VALUES_DIR)
+        decoder = Decoder(store, may_import=False, pickle_key=self._pickle_key)
+        return {name: decoder.decode(node) for name, node in nodes.items()}
+
+    def encode_result(self, result: Any) -> Json:
+        if self._directory is None:
+            return Encoder(ConstantStore(), pickle_key=self._pickle_key).encode(result, UNLIMITED, name="result")
+        store = ValueStore(self._directory / "results" / VALUES_DIR)
+        return encode_result(result, store, self._pickle_key, is_item=self._is_item)
+
+    @contextmanager
+    def attach_exception(self) -> Iterator[None]:
+        """Let the report of a failure carry the function's exception, so that its caller can raise it again."""
+        try:
+            yield
+        except TaskFailedError:
+            raise
+        except Exception as error:
+            failure = TaskFailedError(FailureCause.ERROR, format_exception(error))
+            failure.exception = self._encode_exception(error, format_traceback_for_log(str(failure)))
+            raise failure from error
+
+    def _encode_exception(self, error: Exception, traceback_text: str) -> Json:
+        if self._directory is None:
+            encoder = Encoder(ConstantStore(), pickle_key=self._pickle_key)
+            return encode_exception(error, traceback_text, encoder, limit=UNLIMITED)
+        store = ValueStore(self._directory / "results" / FAILURE_DIR / VALUES_DIR)
+        return encode_exception(error, traceback_text, Encoder(store, pickle_key=self._pickle_key))

@@ -1,11 +1,10 @@
 """The main module of a subprocess that runs isolated functions, one call at a time.
 
 The process imports the user's modules in the same way as the worker did. It receives calls over a socket as
-length-prefixed JSON frames. The output of a function and its child processes goes through pipes.
+lines of JSON. The output of a function and its child processes goes through pipes.
 
-A watchdog process is forked first. It kills the whole process group when the worker exits for any reason, which it
-detects through a pipe whose other end only the worker holds. It does the same when this process exits, because
-processes that a function has forked keep the socket open, and the worker would wait for them.
+A watchdog process is forked first. It kills the whole process group when the worker exits for any reason. It does the
+same when this process exits, because processes that a function has forked keep the socket open.
 """
 
 from __future__ import annotations
@@ -16,22 +15,19 @@ import io
 import json
 import logging
 import os
-import select
 import signal
 import socket
-import struct
 import sys
 import threading
 import time
 from typing import IO, Any
 
 from warrener.core import system
+from warrener.sdk.worker_process import fork_watchdog
 from warrener.worker import results
 from warrener.worker.functions import progress
 from warrener.worker.functions.log_capture import LOG_FORMAT
 from warrener.worker.functions.registry import RegisteredFunction, list_worker_tasks, register_functions
-
-FRAME_LENGTH = struct.Struct("!I")
 
 MAX_MEMORY_GROWTH_BYTES = 256 * 1024 * 1024
 """A process whose memory usage has grown by more than this is replaced."""
@@ -39,32 +35,14 @@ MAX_MEMORY_GROWTH_BYTES = 256 * 1024 * 1024
 PROGRESS_INTERVAL_S = 1.0
 """The minimum interval between progress messages."""
 
-_WATCHDOG_POLL_S = 0.25
 
-
-def main(channel: int, alive: int) -> None:
+def main() -> None:
     """Serve calls until the worker closes the socket."""
-    _fork_watchdog(alive)
+    channel, liveness_fd = map(int, sys.argv[1:])
+    fork_watchdog(liveness_fd)
     system.set_oom_score(b"500")  # The OOM killer should choose this process rather than its worker.
     with socket.socket(fileno=channel) as sock, sock.makefile("rb") as reader:
         _FunctionCallServer(sock, reader).serve()
-
-
-def _fork_watchdog(liveness_fd: int) -> None:
-    """Start the watchdog with a double fork, so that nobody has to reap it. It keeps only the pipe open."""
-    server = os.getpid(), system.ProcessStatus(os.getpid()).start_time
-    first = os.fork()
-    if first:
-        os.waitpid(first, 0)
-        os.close(liveness_fd)
-        return
-    if os.fork():
-        os._exit(0)
-    os.dup2(liveness_fd, 0)
-    os.closerange(1, 4096)
-    while system.is_running(*server) and not select.select([0], [], [], _WATCHDOG_POLL_S)[0]:
-        pass
-    os.killpg(0, signal.SIGKILL)
 
 
 class _FunctionCallServer:
@@ -106,7 +84,10 @@ class _FunctionCallServer:
         progress.previous_progress_line = request["progress"]
         self._progress = None
         try:
-            output = functions[request["body"]["function"]].prepare(request["body"], request["pickle_key"])()
+            function = functions[request["body"]["function"]]
+            output = function.prepare(
+                request["body"], request["pickle_key"], request["task_name"], request["directory"]
+            )()
             if inspect.isawaitable(output):
                 output = self._runner.run(_await_value(output))
             result = results.build_success(output, 0.0)
@@ -123,17 +104,15 @@ class _FunctionCallServer:
         }
 
     def _read(self) -> Any:
-        head = self._reader.read(FRAME_LENGTH.size)
-        if len(head) < FRAME_LENGTH.size:
-            return None
-        return json.loads(self._reader.read(*FRAME_LENGTH.unpack(head)))
+        line = self._reader.readline()
+        return json.loads(line) if line.endswith(b"\n") else None
 
     def send(self, message: dict[str, Any]) -> None:
-        """Send a frame to the worker, unless this is a child process that a function has forked."""
+        """Send a message to the worker, unless this is a child process that a function has forked."""
         if os.getpid() == self._owner_pid:
             raw = json.dumps(message).encode()
             with self._send_lock:
-                self._socket.sendall(FRAME_LENGTH.pack(len(raw)) + raw)
+                self._socket.sendall(raw + b"\n")
 
     def _send_progress(self, fraction: float | None, message: str) -> None:
         """Send the current progress, with a rate limit. The final reply always includes the latest value."""

@@ -21,12 +21,16 @@ from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedE
 from warrener.core.ids import NAME_RULE, is_valid_name
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
+from warrener.files.run_files import SiteFiles
+from warrener.sdk.encoding import drop_hidden_arguments
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions import progress  # noqa: F401 - `warrener.progress` looks it up
+from warrener.worker.functions.call_files import CallFiles
 from warrener.worker.functions.event_loops import FunctionEventLoop
 from warrener.worker.functions.log_capture import capture_output, current_assignment
-from warrener.worker.functions.process_pool import FunctionLoadError, FunctionProcessPool, ProcessDiedError
-from warrener.worker.functions.registry import WorkerTask, register_functions
+from warrener.worker.functions.process_pool import FunctionLoadError, FunctionProcessPool
+from warrener.worker.functions.registry import RegisteredFunction, WorkerTask, register_functions
+from warrener.worker.functions.subprocesses import ProcessDiedError
 from warrener.worker.functions.thread_pool import FunctionThreadPool, run_in_thread
 from warrener.worker.results import format_exception
 
@@ -66,16 +70,18 @@ class Worker:
             settings: The worker's settings.
             broker: The broker to use. By default, the one in the settings is used.
         """
-        from warrener.worker.startup import run_worker
+        from warrener.targets.site_files import open_site_files
+        from warrener.worker.startup import get_site, run_worker
 
         threads = FunctionThreadPool(settings.slots)
-        executor = FunctionCallExecutor(self, threads)
-        try:
-            with capture_output():
-                await run_worker(settings, broker, executor, apps=(self.app,))
-        finally:
-            executor.close()
-            threads.shutdown()
+        async with open_site_files(settings, get_site(settings)) as stores:
+            executor = FunctionCallExecutor(self, threads, stores)
+            try:
+                with capture_output():
+                    await run_worker(settings, broker, executor, apps=(self.app,))
+            finally:
+                executor.close()
+                threads.shutdown()
 
 
 class _SourceWatcher:
@@ -107,11 +113,15 @@ def _get_file_version(path: Path) -> tuple[int, int] | None:
 
 
 class FunctionCallExecutor:
-    """Executes `call` tasks with the functions of one `Worker`. Blocking functions run in `thread_pool`."""
+    """Executes `call` tasks with the functions of one `Worker`. Blocking functions run in `thread_pool`.
+
+    `stores` has the large values of workflow functions. The default is the store in the worker's site directory.
+    """
 
     kind = TaskKind.CALL
 
-    def __init__(self, worker: Worker, thread_pool: FunctionThreadPool) -> None:
+    def __init__(self, worker: Worker, thread_pool: FunctionThreadPool, stores: SiteFiles | None = None) -> None:
+        self._stores = stores
         self._worker = worker
         self._thread_pool = thread_pool
         self._loop = FunctionEventLoop()
@@ -127,11 +137,28 @@ class FunctionCallExecutor:
             assignment.log("stderr", f"warning: {warning}\n")
             assignment.is_uncacheable = True  # The cache key may describe the new code.
         assignment.failure_note = warning
-        call = function.prepare(body, assignment.dispatch.pickle_key)
+        if "reference" not in body:
+            return await self._call(assignment, function, None)
+        if changed := body.get("changed_variables"):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the workflow or its script has changed {changed}, but the worker {self._worker.app} serves many runs "
+                "and keeps its own value; pass the value as an argument",
+            )
+        files = CallFiles(self._stores or SiteFiles(assignment.site), assignment)
+        async with files.use():
+            nodes = drop_hidden_arguments(body.get("args", {}))
+            await files.place_arguments(await files.list_arguments(nodes.values()))
+            return await self._call(assignment, function, files.directory)
+
+    async def _call(self, assignment: AssignedAttempt, function: RegisteredFunction, directory: Path | None) -> Json:
+        dispatch = assignment.dispatch
+        warning = assignment.failure_note
+        call = function.prepare(dispatch.body, dispatch.pickle_key, dispatch.task_name, directory)
         if function.isolate or assignment.dispatch.isolated:
             assignment.failure_note = warning if function.isolate else _FORCED_ISOLATION_NOTE
             try:
-                return await self._run_isolated(assignment)
+                return await self._run_isolated(assignment, directory)
             except FunctionLoadError:
                 if function.isolate:
                     raise
@@ -154,14 +181,14 @@ class FunctionCallExecutor:
             self._thread_pool, partial(context.run, call), partial(setattr, assignment, "lingering_thread")
         )
 
-    async def _run_isolated(self, assignment: AssignedAttempt) -> Json:
+    async def _run_isolated(self, assignment: AssignedAttempt, directory: Path | None) -> Json:
         """Call a function in a subprocess, and return its output.
 
         If the scheduler forced the isolation because earlier attempts killed their workers, and the subprocess dies
         too, the task fails with the cause `POISON` and is not retried.
         """
         try:
-            return await self._processes.call(assignment)
+            return await self._processes.call(assignment, directory)
         except ProcessDiedError as error:
             if assignment.dispatch.isolated:
                 raise TaskFailedError(FailureCause.POISON, str(error), exit_code=error.exit_code) from error

@@ -236,7 +236,7 @@ LITERAL_FIELDS = {
         "python",
         *DIRECTORY_FIELDS,
     },
-    TaskKind.CALL: set[str](),
+    TaskKind.CALL: {"reference", "changed_variables", "upstream_outputs", "python", *DIRECTORY_FIELDS},
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.APPROVE: {"fields"},
     TaskKind.WAIT: {"question", "fields"},
@@ -840,6 +840,19 @@ class FunctionCallSpec(TaskKindSpec):
     """Whether the arguments and the result are Python values in the form of `warrener.sdk.encoding`."""
     fingerprint: SkipJsonSchema[DigestText | None] = None
     """See `JobSpec.fingerprint`."""
+    # The remaining fields belong to the calls of a workflow function, and let its run start the worker itself.
+    reference: SkipJsonSchema[Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX)] | None] = None
+    """The function as a job would name it; see `JobSpec.function`."""
+    changed_variables: SkipJsonSchema[str] = ""
+    """The variables that the function reads and that its caller has changed. A user's own worker rejects the call."""
+    is_async: SkipJsonSchema[bool] = False
+    isolate: SkipJsonSchema[bool] = False
+    upstream_outputs: SkipJsonSchema[tuple[str, ...] | None] = None
+    """See `JobSpec.upstream_outputs`. It is None unless the call depends on a task that has output files."""
+    code: SkipJsonSchema[DigestText | None] = None
+    python: SkipJsonSchema[str] = ""
+    directory: SkipJsonSchema[str | None] = None
+    directory_inode: SkipJsonSchema[int | None] = None
 
     @property
     def app(self) -> str:

@@ -309,7 +309,7 @@ def _apply_workflow_settings(
     """Apply the workflow's wait conditions, upload, directory and time zone to its tasks."""
     if awaits := parse_awaits(header.awaits, (), problems):
         tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
-    for job in (task for task in tasks if task.kind is TaskKind.JOB):
+    for job in (task for task in tasks if task.kind is TaskKind.JOB or _is_python_call(task)):
         _attach_code(job, header.code)
     if header.directory is not None or (header.code is not None and header.code.has_sources):
         tasks = _apply_directory(header, tasks)
@@ -317,6 +317,11 @@ def _apply_workflow_settings(
     if isinstance(zone, str):
         tasks = tuple(_apply_timezone(task, zone) for task in tasks)
     return tasks
+
+
+def _is_python_call(task: TaskSpec) -> bool:
+    """Return whether a task is a workflow function's call to a worker."""
+    return task.kind is TaskKind.CALL and "reference" in task.spec
 
 
 def _attach_code(job: TaskSpec, code: UploadSpec | None) -> None:
@@ -340,6 +345,8 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
     for task in {id(task.spec): task for task in tasks}.values():
         if task.kind is TaskKind.STAGE:
             task.spec.update({"code": header.code.digest} if header.code and header.directory is None else fields)
+        elif _is_python_call(task):
+            task.spec.update(fields)
         elif task.kind is TaskKind.JOB:
             if sources and any(word.text in sources for word in iter_mentioned_paths(task.spec)):
                 task.spec["needs_directory"] = True

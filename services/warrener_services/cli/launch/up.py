@@ -65,6 +65,7 @@ from warrener_services.cli.launch.command_envs import start_command_envs
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import RESERVE_FILE, keep_reserve
 from warrener_services.cli.launch.local_settings import BROKER, get_local_settings, load_local_settings
+from warrener_services.cli.launch.on_demand_workers import OnDemandWorkers
 from warrener_services.cli.launch.target_workers import TargetWorkers, get_target_name
 
 if TYPE_CHECKING:  # The embedded server does not need these modules, and a user is waiting for it.
@@ -114,7 +115,6 @@ def _list_interrupted_attempts(site: SiteLayout) -> list[str]:
 
 _SERVICES = ("scheduler", "gateway")
 _WORKERS = tuple(SERVICE_BY_KIND.values())
-_EMBEDDED_OPTIONS = {"job_submission": {"on_executor": lambda executor: executor.disable_workers()}}
 _JOB_VARIABLES = (
     "CI",
     "SLURM_JOB_ID",
@@ -382,6 +382,7 @@ class _OnDemandServices:
         self._apps = apps
         self._is_up = is_up
         self.targets = TargetWorkers(settings, store, get_local_settings(settings))
+        self._on_demand = OnDemandWorkers(store)
         self._plugin_workers: Sequence[_PluginWorker] = ()
         self._started_at = datetime.now(UTC)
 
@@ -439,9 +440,10 @@ class _OnDemandServices:
             services.start(self._follow_runs())
             # The first reports of the workers need the queues that the scheduler declares.
             await services.start(modules["scheduler"].run(settings)).wait()
-            options = {} if self._is_up else _EMBEDDED_OPTIONS
-            started = [workers.start(modules[name].run(local, **options.get(name, {}))) for name in _WORKERS]
+            started = [workers.start(modules[name].run(local)) for name in _WORKERS]
             workers.start(self.targets.run())
+            served = [app.app for app in self._apps] + [worker.app for worker in self._plugin_workers]
+            workers.start(self._on_demand.run(local, served))
             for app in self._apps:
                 workers.start(app.serve(local))
             for worker in self._plugin_workers:
@@ -484,12 +486,14 @@ class _OnDemandServices:
             if any(delivery.kind == StateChangeEventBatch.KIND for delivery in deliveries):
                 self._control.notify_run_change()
                 self.targets.notify_change()
+                self._on_demand.notify_change()
                 await self._check_latest_link()
                 await asyncio.sleep(_RUN_CHANGE_PAUSE_S)
             demands = [delivery for delivery in deliveries if delivery.kind == SchedulerDemand.KIND]
             for demand in decode_deliveries(demands, SchedulerDemand):
                 if demand.task_queues.keys() - known_queues:
                     self.targets.notify_change()
+                    self._on_demand.notify_change()
                 known_queues = set(demand.task_queues)
 
         queues = [get_event_queue("server", "runs"), get_control_queue("server", "demand")]

@@ -177,10 +177,10 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'
     if row.pool in tick.state.fleet.pools.confined:
         own_fields += ',"is_confined":true'
-    own_fields += _serialize_chain(tick, row)
+    own_fields += _serialize_chain(tick, row) + _serialize_call_signature(row)
     if claim and (layers := list_layers(tick, row)[0]):
         own_fields += f',"layers":{dump_json(layers)}'
-    if claim and row.kind in (TaskKind.JOB, TaskKind.STAGE) and '"code"' in spec:
+    if claim and (row.kind in (TaskKind.JOB, TaskKind.STAGE) or row.is_worker_call) and '"code"' in spec:
         own_fields += _serialize_upload_address(tick, row, json.loads(spec))
     if row.kind in (TaskKind.JOB, TaskKind.STAGE) and row.tries < policy.retries.count:
         causes = [cause for cause in (FailureCause.STAGE, FailureCause.TIMEOUT) if policy.retries.should_retry(cause)]
@@ -189,7 +189,6 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"history":{serialize_page(tick, row)}'
     if claim and row.kind == TaskKind.JOB:
         own_fields += _serialize_secrets(tick, row, spec) if SECRET_PREFIX in spec else ""
-        own_fields += _serialize_call_signature(row)
         if not has_fast_inputs(row):
             own_fields += ',"is_fast":false'
         own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""

@@ -190,7 +190,7 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     tick: Tick, row: TaskRow, report: AttemptReport, output: str, started_at: datetime, worker: WorkerName | None
 ) -> None:
     """Mark a task as succeeded, unless it defers, or has read one page of a map's items."""
-    if report.files is not None and row.kind in (TaskKind.JOB, TaskKind.STAGE):
+    if report.files is not None and (row.kind in (TaskKind.JOB, TaskKind.STAGE) or row.is_worker_call):
         set_files(tick, row, report.files.text)
     if report.is_uncacheable and row.wait_state.leader_ticket is not None:
         tick.update_wait_state(row, is_uncacheable=True)

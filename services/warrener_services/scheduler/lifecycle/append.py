@@ -166,21 +166,26 @@ def _parse_call(document: str) -> WorkflowDefinition:
 
 def _split_arguments(fields: Mapping[str, Json]) -> tuple[Mapping[str, Json], Json]:
     """Separate arguments that are plain data from a task's fields, so that the calls of a function are parsed once."""
-    arguments = fields.get("kwargs")
-    path = ("tasks", _CALL_NAME, "kwargs")
-    if not (fields.get("function") and isinstance(arguments, dict)) or [*find_non_json(arguments, path)]:
+    call = fields.get("call")
+    if isinstance(call, dict) and call.get("reference"):
+        arguments = call.get("args")
+        rest = {**fields, "call": {**call, "args": {}}}
+    else:
+        arguments = fields.get("kwargs") if fields.get("function") else None
+        rest = {**fields, "kwargs": {}}
+    if not isinstance(arguments, dict) or [*find_non_json(arguments, ("tasks", _CALL_NAME, "kwargs"))]:
         return fields, None
     text = dump_json(arguments)
     if TEMPLATE_OPEN in text or "{%" in text:
         return fields, None
-    return {**fields, "kwargs": {}}, arguments
+    return rest, arguments
 
 
 def _add_arguments(plan: RunPlan, arguments: Json) -> RunPlan:
     if not arguments:
         return plan
     task, *builders = plan.tasks
-    body = {**task.spec.get("template", task.spec), "kwargs": arguments}
+    body = {**task.spec.get("template", task.spec), "args" if task.kind is TaskKind.CALL else "kwargs": arguments}
     spec = {**task.spec, "template": body} if task.is_unresolved else body
     text = dump_json(spec)
     problem = get_spec_size_error(text)

@@ -208,9 +208,12 @@ def _list_serving_locations(tick: Tick, project: str, task_queues: Collection[Ta
 def get_cross_site_origin(tick: Tick, row: TaskRow, location: SiteLocation) -> RunSite | None:
     """Return the site that has a run's files if a job of the run is about to run at a different site, otherwise None.
 
-    Two site names that refer to the same directory count as one site.
+    Two site names that refer to the same directory count as one site. A worker of functions reports no directory, so it
+    is always told the site, and compares that with its own if a call needs stored values.
     """
     bound = tick.state.runs.sites.get(row.run)
+    if bound is not None and row.is_worker_call:
+        return RunSite(name=bound.site, site_dir_id=tick.state.fleet.get_stable_location(bound, row.project).directory)
     if bound is None or bound == location or not row.policy.allows_cross_site:
         return None
     directories = tick.state.fleet.get_observations(row.pool).site_directories

@@ -50,7 +50,7 @@ class _Ancestors(NamedTuple):
 
 def reads_upstream_files(row: TaskRow) -> bool:
     """Return whether a task can get the outputs of its upstream tasks."""
-    return row.kind in (TaskKind.JOB, TaskKind.STAGE) and not row.is_file_request
+    return (row.kind in (TaskKind.JOB, TaskKind.STAGE) and not row.is_file_request) or row.is_worker_call
 
 
 def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerge]]:

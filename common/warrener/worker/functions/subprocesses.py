@@ -1,0 +1,157 @@
+"""A subprocess that executes functions, with a socket for its messages and two pipes for its output.
+
+Each such process leads a process group. The whole group is killed together, and so are the processes that have left it.
+If the parent dies instead, the process's watchdog kills the group; see `warrener.sdk.worker_process.fork_watchdog`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import secrets
+import signal
+import socket
+import subprocess
+import threading
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.system import set_process_marker
+from warrener.fs.safe_io import close_on_fork
+from warrener.targets.processes import NO_PROCESS, kill_leftovers
+from warrener.worker.functions.log_capture import SubprocessLogPipes
+
+_EXIT_TIMEOUT_S = 2.0
+_MAX_MESSAGE_BYTES = 256 * 1024 * 1024
+_MARKER_ENV_VAR = "WARRENER_FUNCTION"
+"""A variable that all descendants of a subprocess inherit, so that even detached ones can be found."""
+
+
+class ProcessDiedError(TaskFailedError):
+    """The function's process exited or was killed by the host."""
+
+    def __init__(self, code: int | None) -> None:
+        shell_code = code if code is None or code >= 0 else 128 - code  # Report signals as shells do.
+        super().__init__(FailureCause.EXIT, _describe_exit(code), exit_code=shell_code)
+
+
+class FunctionSubprocess:
+    """Starts a process, and exchanges lines of JSON with it.
+
+    Args:
+        argv: Its command. It gets two more arguments: the descriptors of its socket and of the pipe for its watchdog.
+        env: Its environment variables.
+        directory: Its working directory, unless that is the parent's.
+
+    Raises:
+        TaskFailedError: If it cannot be started.
+    """
+
+    def __init__(self, argv: Sequence[str], env: Mapping[str, str], directory: Path | None = None) -> None:
+        marker = secrets.token_hex(16)
+        self._env_marker = f"{_MARKER_ENV_VAR}={marker}".encode()
+        self.log_pipes = SubprocessLogPipes()
+        self._writer: asyncio.StreamWriter | None = None
+        with ExitStack() as own_ends, ExitStack() as child_ends:
+            own_ends.callback(self.log_pipes.close)
+            try:
+                self._socket, child_socket = socket.socketpair()
+                own_ends.callback(self._close_socket)
+                child_ends.enter_context(child_socket)
+                liveness_fd, own_end = os.pipe()
+                own_ends.enter_context(close_on_fork(own_end))
+                child_ends.callback(os.close, liveness_fd)
+                out, err = child_ends.enter_context(self.log_pipes.open_write_ends())
+                descriptors = (child_socket.fileno(), liveness_fd)
+                self._process = subprocess.Popen(  # noqa: S603 - runs Warrener's own code
+                    [*argv, *map(str, descriptors)],
+                    stdin=subprocess.DEVNULL,
+                    stdout=out,
+                    stderr=err,
+                    pass_fds=descriptors,
+                    start_new_session=True,
+                    cwd=directory,
+                    env={**env, _MARKER_ENV_VAR: marker},
+                )
+            except OSError as error:
+                message = f"cannot start a subprocess for the function: {error.strerror}"
+                raise TaskFailedError(FailureCause.ERROR, message, blames_host=True) from error
+            self._own_ends = own_ends.pop_all()
+        self._is_killed = False
+        self._rlimit_marker = int(marker[:14], 16)
+        # There is no race, because the process runs no function until it gets a request.
+        set_process_marker(self._process.pid, self._rlimit_marker)
+
+    @property
+    def is_alive(self) -> bool:
+        return self._process.poll() is None
+
+    async def connect(self) -> None:
+        """Prepare for `send` and `receive`."""
+        self._reader, self._writer = await asyncio.open_connection(sock=self._socket, limit=_MAX_MESSAGE_BYTES)
+
+    def send(self, message: Mapping[str, Any]) -> None:
+        """Send a message. If the process has ended, `receive` says so."""
+        assert self._writer is not None
+        if not self._writer.is_closing():
+            self._writer.write(json.dumps(message).encode() + b"\n")
+
+    async def receive(self) -> dict[str, Any]:
+        """Return the next message, or raise `ProcessDiedError`."""
+        try:
+            message: dict[str, Any] = json.loads(await self._reader.readuntil())
+        except (EOFError, ConnectionError):
+            raise ProcessDiedError(await self._wait_for_exit()) from None
+        return message
+
+    async def stop(self) -> None:
+        """Give the process a moment to exit by itself, and then kill what is left of it."""
+        try:
+            if self._writer is not None and not self._writer.is_closing():
+                with suppress(OSError):
+                    self._writer.write_eof()
+                await self._wait_for_exit()
+        finally:
+            self.kill()
+
+    async def _wait_for_exit(self) -> int | None:
+        deadline_s = asyncio.get_running_loop().time() + _EXIT_TIMEOUT_S
+        while self.is_alive and asyncio.get_running_loop().time() < deadline_s:  # noqa: ASYNC110 - polls a subprocess
+            await asyncio.sleep(0.01)
+        return self._process.poll()
+
+    def kill(self) -> None:
+        """Kill the process and all of its descendants."""
+        if self._is_killed:
+            return
+        self._is_killed = True
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._process.pid, signal.SIGKILL)
+        self._own_ends.close()
+        with suppress(RuntimeError):  # If no thread can be started, Python reaps the process later.
+            threading.Thread(target=self._reap, name="warrener-reaper", daemon=True).start()
+
+    def _close_socket(self) -> None:
+        (self._writer or self._socket).close()
+
+    def _reap(self) -> None:
+        """Wait for the process to exit, and kill the descendants that have left its group.
+
+        This runs in a thread, because freeing the memory of a large process takes seconds.
+        """
+        self._process.wait()
+        kill_leftovers(NO_PROCESS, {self._env_marker}, self._rlimit_marker)
+
+
+def _describe_exit(code: int | None) -> str:
+    if code is None:
+        return "the function's process closed its connection to the worker and was killed"
+    if code >= 0:
+        return f"the function's process ended with exit code {code} before the function returned"
+    if -code == signal.SIGKILL:
+        return "the function's process was killed (SIGKILL), possibly because the host ran out of memory"
+    return f"the function's process crashed ({signal.Signals(-code).name})"
