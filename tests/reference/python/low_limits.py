@@ -15,7 +15,6 @@ import warrener_services
 LOW_LIMITS: dict[str, dict[str, float]] = {
     "warrener/sdk/driver.py": {"MAX_TURN_CALLS": 1, "_MAX_TURN_BYTES": 2_000, "_MAX_EDGES": 2, "_MAX_COROUTINES": 1},
     "warrener/sdk/driver_process.py": {"_MAX_WRITE_BYTES": 64},
-    "warrener/sdk/exceptions.py": {"_MAX_PICKLE_BYTES": 64},
     "warrener/sdk/file_access.py": {"_MAX_ENTRIES": 3, "_MAX_REPORT_BYTES": 40},
     "warrener/sdk/preload.py": {"_IDLE_TIMEOUT_S": 0.2},
     "warrener/sdk/serialization.py": {"INLINE_BYTES": 200, "INLINE_ITEM_BYTES": 20, "_MAX_FIELDS": 2},
@@ -24,7 +23,8 @@ LOW_LIMITS: dict[str, dict[str, float]] = {
     "warrener/files/digests.py": {"_MIN_REMEMBERED_BYTES": 1},
     "warrener/files/directory_store.py": {"MIN_LINKED_BYTES": 1},
     "warrener/workflows/planning/large_parameters.py": {"_MAX_INLINE_BYTES": 1},
-    "warrener_services/job_submission/drivers.py": {"IDLE_TIMEOUT_S": 0.3},
+    "warrener/messages/heartbeats.py": {"MAX_LISTED_DRIVERS": 1},
+    "warrener/scheduling/drivers.py": {"DRIVER_MEMORY_SHARE": 0.0001},
     "warrener_services/job_submission/functions.py": {"_ENV_VALUE_CHARS": 200},
     "warrener_services/scheduler/lifecycle/history.py": {"_PAGE_ENTRIES": 2, "_PAGE_BYTES": 500},
 }
