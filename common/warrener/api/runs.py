@@ -84,9 +84,6 @@ class DriveRunRequest(RunCommandRequest):
         description="The tasks to start, by name, as in a workflow. Names that the run already has are ignored.",
     )
     code: dict[str, Json] | None = Field(default=None, description="The `code` of these tasks, instead of the run's.")
-    cancel: list[TaskNameText] = Field(
-        default=[], max_length=MAX_TASKS_PER_DRIVE, description="The tasks to cancel. Unknown names are ignored."
-    )
     result: Literal["succeeded", "failed"] | None = Field(
         default=None, description="Ends the run with this result, and cancels its unfinished tasks."
     )

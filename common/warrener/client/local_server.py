@@ -84,7 +84,7 @@ class LocalServerSession:
     Attributes:
         state_dir: The state directory of the server, once there is one.
         record: Describes the server, once there is one.
-        settings: The server's `slots` on this machine and its default `target`, once it is ready.
+        settings: The server's `slots` on this machine, its default `target`, its `site` and `site_dir`, once ready.
         is_automatic: Whether each request decides whether the scheduler is needed, and whether it keeps running.
         on_interrupted_runs: Called when the server is ready, if it has unfinished runs but no scheduler.
     """

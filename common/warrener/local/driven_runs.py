@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice, takewhile
 from typing import Any, Literal
@@ -13,13 +13,14 @@ from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, 
 from warrener.api.runs import MAX_TASKS_PER_DRIVE
 from warrener.api.tasks import TaskView
 from warrener.client.sync_client import Client
-from warrener.core.errors import ConflictError, InvalidWorkflowError, UnavailableError, WarrenerError
+from warrener.core.errors import ConflictError, FailureCause, InvalidWorkflowError, UnavailableError, WarrenerError
 from warrener.core.json_utils import Json
 from warrener.core.task_states import FINAL_TASK_STATES, TaskState
 from warrener.local.embedded import Connection
 
 RETRY_DELAY_S = 3.0
 _MAX_RENEWAL_INTERVAL_S = 15.0
+_EXECUTING_STATES = (TaskState.RUNNING, TaskState.SUSPENDED, TaskState.UNREACHABLE)
 
 RunResult = Literal["succeeded", "failed", "cancelled"]
 
@@ -38,6 +39,7 @@ class DrivenRun:
 
     Attributes:
         id: The ID of the run.
+        attempts: The number of the attempt of each task that is running, by name.
     """
 
     def __init__(
@@ -54,7 +56,8 @@ class DrivenRun:
         self._unsent: dict[str, tuple[Json, Json]] = {}
         """The fields and the code of each task that the run is not known to have."""
         self._active = set[str]()
-        self._to_cancel = set[str]()
+        self.attempts: dict[str, int] = {}
+        self._has_expired = False
         self._ends: dict[str, TaskView | str] = {}
         self._driver: TaskView | None = None
         self._cursor: str | None = None
@@ -69,12 +72,16 @@ class DrivenRun:
         self._unsent |= {name: (fields, code) for name, fields in tasks.items()}
         self._active.update(tasks)
 
-    def cancel(self, names: Iterable[str]) -> None:
-        """Let the next `poll` cancel some tasks. Their ends are not returned."""
-        for name in self._active.intersection(names):
-            self._active.remove(name)
-            self._unsent.pop(name, None)
-            self._to_cancel.add(name)  # It may have arrived, even if its request has failed.
+    @property
+    def has_tasks(self) -> bool:
+        """Whether `poll` has yet to return the end of a task."""
+        return bool(self._active or self._ends)
+
+    def has_expired(self) -> bool:
+        """Return whether the server has ended the run because its lease was not renewed in time."""
+        if not self._has_expired:
+            self._has_expired = self._client.get_task(self.id, self._driver_name).cause == FailureCause.LOST
+        return self._has_expired
 
     def poll(self) -> dict[str, TaskView | str]:
         """Send new tasks, renew the lease and collect results. During an outage, that is left to later calls.
@@ -129,6 +136,10 @@ class DrivenRun:
                     self._driver = task
                 elif task.state in FINAL_TASK_STATES and task.name in self._active:
                     self._end_task(task.name, task)
+                elif task.state in _EXECUTING_STATES:
+                    self.attempts[task.name] = task.attempt
+                else:
+                    self.attempts.pop(task.name, None)
             after = page.next
             cursor = cursor or page.changed
             if after is None:
@@ -146,8 +157,8 @@ class DrivenRun:
             for name in [*self._unsent]:
                 reason = driver.message or driver.state
                 self._end_task(name, f"Run {self.id} accepts no more jobs ({reason}). Start the program again.")
-        elif self._unsent or self._to_cancel:
-            while self._unsent or self._to_cancel:
+        elif self._unsent:
+            while self._unsent:
                 self._send(self._list_batch())
         elif abs(time.time() - self._renewed_at_s) > min(self._lease_s / 4, _MAX_RENEWAL_INTERVAL_S):
             self._send([])
@@ -161,15 +172,12 @@ class DrivenRun:
         """Renew the lease and send tasks. A rejected batch is split, so that only the offending jobs fail."""
         tasks = {name: self._unsent[name][0] for name in names}
         code = self._unsent[names[0]][1] if names else None
-        cancel = [*islice(self._to_cancel, MAX_TASKS_PER_DRIVE)]
         try:
-            response = self._client.drive(self.id, tasks, code=code, cancel=cancel)
+            response = self._client.drive(self.id, tasks, code=code)
         except (InvalidWorkflowError, ConflictError) as error:
             if len(names) > 1 and isinstance(error, InvalidWorkflowError):
                 self._send(names[: len(names) // 2])
                 self._send(names[len(names) // 2 :])
-            elif not names:  # The run has ended, or is being cancelled.
-                self._to_cancel.clear()
             else:
                 for name in names:
                     self._end_task(name, f"Warrener rejected the job: {error}")
@@ -177,13 +185,13 @@ class DrivenRun:
         self._renewed_at_s = time.time()
         if response.pending:  # The tasks may yet be rejected, so they are sent again unless they appear in the run.
             raise UnavailableError("its scheduler is busy or not running")
-        self._to_cancel.difference_update(cancel)
         for name in names:
             del self._unsent[name]
 
     def _end_task(self, name: str, end: TaskView | str) -> None:
         self._unsent.pop(name, None)
         self._active.remove(name)
+        self.attempts.pop(name, None)
         self._ends[name] = end
         if self._pilot_hint and not isinstance(end, str) and is_short_job(end):
             self._short_jobs += 1

@@ -23,6 +23,7 @@ from warrener.core.errors import InvalidSettingsError, WarrenerError
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
     from warrener.config.settings import Settings
+    from warrener.fs.site_layout import SiteLayout
 
 _MAX_SLOTS = 100_000
 
@@ -54,6 +55,15 @@ class Connection:
     target_description: str = ""
     check_inputs: bool = False
     suggests_pilots: bool = False
+
+    @property
+    def site(self) -> SiteLayout | None:
+        """The directories of the workers, if the server is the user's own."""
+        from warrener.fs.site_layout import SiteLayout
+
+        if self._session is None:
+            return None
+        return SiteLayout(self._session.settings["site"], Path(self._session.settings["site_dir"]))
 
     def supply_env(self, run: str) -> None:
         """Let a run continue with this process's environment variables, if a local server has lost the run's own."""

@@ -136,6 +136,11 @@ class FunctionPackage:
         """The digest of all modules, which is the field `fingerprint` of a pickled function."""
         return self._fingerprints.for_imports(self._modules)
 
+    def compute_fingerprint(self, functions: Iterable[str], imports: Iterable[str]) -> str:
+        """Return the digest of what some packaged functions `module:qualname` can reach, and of some whole modules."""
+        parts = [self._fingerprints.for_imports(imports), *map(self._fingerprints.for_name, sorted(functions))]
+        return hashlib.sha256(json.dumps(parts).encode()).hexdigest()
+
     def list_decorated(self) -> list[DecoratedFunction[..., Any]]:
         """Return the tasks and workflows at the top level of the packaged modules that have been imported."""
         loaded = filter(None, map(_get_loaded_module, self._modules))
@@ -367,6 +372,17 @@ def _iter_functions(module: types.ModuleType) -> Iterator[types.FunctionType]:
 # ── Functions without a file ─────────────────────────────────────────────────────────────────────────────────
 
 
+def list_notebook_classes(dump: Callable[[Any], bytes]) -> dict[str, type]:
+    """Return the classes of a notebook to which values can refer by name, as far as `dump` can pickle them."""
+    classes = {}
+    for name, item in [*vars(sys.modules["__main__"]).items()] if get_module_name("__main__") == "__main__" else ():
+        if get_class_tag(item) and item.__module__ == "__main__":
+            with suppress(Exception):  # A class that a function uses fails again when that is pickled.
+                dump(item)
+                classes[name] = item
+    return classes
+
+
 def pickle_function(function: Function, *, has_state: bool = False) -> tuple[str, bytes, frozenset[str]]:
     """Pickle a function with the classes that its values may have.
 
@@ -397,16 +413,9 @@ def pickle_function(function: Function, *, has_state: bool = False) -> tuple[str
         return reduce_code(item) if is_bare else NotImplemented
 
     dump = partial(pickling.dump, reduce=reduce)
-    classes = {}
-    for name, item in [*vars(sys.modules["__main__"]).items()] if script == "__main__" else ():
-        if get_class_tag(item) and item.__module__ == "__main__":
-            with suppress(Exception):  # A class that the function uses fails again below.
-                dump(item)
-                classes[name] = item
     try:
-        content = dump((function, classes))
+        content = dump((function, list_notebook_classes(dump)))
     except Exception as error:
-        function = function.func if isinstance(function, partial) else function
         raise InvalidRequestError(
             f"the function {getattr(function, '__name__', function)} cannot be sent to a worker: {error}; create "
             "connections, locks and open files inside the function, or move the function to a module"

@@ -120,20 +120,23 @@ class Baseline:
             self._latest[variable.name] = known
         return known
 
-    def list_reads(self, function: Any, finder: ReadFinder, *, has_callbacks: bool = False) -> list[Read]:
+    def list_reads(
+        self, function: Any, finder: ReadFinder, *, has_callbacks: bool = False, others: Iterable[Any] = ()
+    ) -> list[Read]:
         """Return the variables that a function can read.
 
         Its arguments may be instances of any of the user's classes. With `has_callbacks`, they may also have functions.
+        `others` are further functions and classes that its process is known to use.
 
         Raises:
             SerializationError: If it names a variable that has changed, but cannot be pickled.
         """
-        reads = [*self._iter_reads([function], finder, is_certain=True)]
+        reads = [*self._iter_reads([function, *others], finder, is_certain=True)]
         values = [value for module in [*finder.modules.values()] for value in [*vars(module).values()]]
         if get_module_name("__main__") == NOTEBOOK:
             values += (value for value in vars(sys.modules["__main__"]).values() if issubclass(type(value), type))
-        others = [value for value in values if issubclass(type(value), type) or (has_callbacks and _is_helper(value))]
-        return [*reads, *self._iter_reads(others, finder, is_certain=False)]
+        possible = [value for value in values if issubclass(type(value), type) or (has_callbacks and _is_helper(value))]
+        return [*reads, *self._iter_reads(possible, finder, is_certain=False)]
 
     def _iter_reads(self, roots: list[Any], finder: ReadFinder, *, is_certain: bool) -> Iterator[Read]:
         while roots:
@@ -295,6 +298,7 @@ class Caller:
     def capture(
         self, function: Any, *,
         own_variables: Collection[str] = (), has_own_environment: bool = False, has_callbacks: bool = False,
+        others: Iterable[Any] = (),
     ) -> dict[str, Any]:  # fmt: skip
         """Return the hidden arguments for a call, in encoded form. Those that would be empty are left out.
 
@@ -303,12 +307,13 @@ class Caller:
             own_variables: The environment variables that the call's options set.
             has_own_environment: Whether the job keeps what its own import computes.
             has_callbacks: Whether the call's arguments may contain functions.
+            others: Further functions and classes that the job is known to use.
 
         Raises:
             SerializationError: If a variable has changed, but cannot be sent.
         """
         finder = ReadFinder()
-        reads = self._baseline.list_reads(function, finder, has_callbacks=has_callbacks)
+        reads = self._baseline.list_reads(function, finder, has_callbacks=has_callbacks, others=others)
         digests = {read.name: read.digest for read in reads}
         values = {read.name: [self._refer(read), read.is_same_object] for read in reads if read.is_changed}
         state: dict[str, Any] = {"values": values}
@@ -343,6 +348,11 @@ class Caller:
             return variables.dump(value, self.secrets, on_code=self.code.append)
         except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
             raise _build_unsendable_error(name, str(error)) from None
+
+    def forget_values(self) -> None:
+        """Empty `code`, and store each value again when a call needs it."""
+        self._references.clear()
+        self.code.clear()
 
     def _refer(self, read: Read) -> Any:
         if read.digest not in self._references:

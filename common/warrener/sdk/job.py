@@ -70,6 +70,8 @@ PICKLED_MODULE = "__pickled__"
 """The directory of a code package with the pickled functions. It takes the place of the module in their names."""
 COMMAND_LINE_FILE = ".command-line"
 """The file of a code package with the pickled `sys.argv` of the program that has started the run, if one has."""
+EXECUTOR_SUFFIX = "_executor"
+"""Ends the name of a pickled function that an `Executor` calls. See `is_executor_call`."""
 BOOTSTRAP = """\
 import sys
 sys.path[:] = filter(None, sys.path)
@@ -148,7 +150,10 @@ class FunctionCall:
         self._arguments = os.path.join(request["support"], VALUES_DIR)
         self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)])
         self._decoder = Decoder(
-            self._store, pickle_key=request["pickle_key"], trusted_dir=os.path.join(self._code, VALUES_DIR)
+            self._store,
+            pickle_key=request["pickle_key"],
+            trusted_dir=os.path.join(self._code, VALUES_DIR),
+            trusts_all=is_executor_call(request["function"]),
         )
         self._is_private = request["is_private"]
         self._started_s = time.time() - _CLOCK_SLACK_S
@@ -351,7 +356,7 @@ class FunctionCall:
         module, _, name = self._request["function"].partition(":")
         if module != PICKLED_MODULE:
             return find_object(self._request["function"])
-        wanted = name.partition("_f")[0]
+        wanted = name.partition("_")[0]
         found = get_python_tag()
         if wanted != found:
             self.is_retryable = False
@@ -467,6 +472,11 @@ def _write_answer(answer: dict[str, Any], path: str = "") -> None:
         file.write(json.dumps(answer, separators=(",", ":")).encode())
 
 
+def is_executor_call(function: str) -> bool:
+    """Return whether a job's `function` says that the submitting program has encoded and sent all of its arguments."""
+    return function.startswith(f"{PICKLED_MODULE}:") and function.endswith(EXECUTOR_SUFFIX)
+
+
 def get_python_tag() -> str:
     """Return how the name of a pickled function starts, since only the same version of Python can load it."""
     return f"python{sys.version_info[0]}.{sys.version_info[1]}"
@@ -553,5 +563,6 @@ def main() -> None:
     if os.getpid() == process:
         _write_answer(answer, output)
     if details:
-        sys.stderr.write(details)
+        if not is_executor_call(request["function"]):  # The program would print it, even if it handles the exception.
+            sys.stderr.write(details)
         sys.exit(1)

@@ -94,6 +94,10 @@ class Encoder:
         for_definition: Whether the result becomes part of a workflow definition, where strings could be taken for
             templates and the order of keys is not kept.
         pickle_key: Signs the pickles.
+        reduce: See `warrener.sdk.pickling.dump`.
+
+    Attributes:
+        named_classes: The classes to which the encoded values refer by name, outside their pickles.
     """
 
     def __init__(
@@ -104,7 +108,10 @@ class Encoder:
         capture_path: Callable[[Any], dict[str, Any] | None] = lambda _: None,
         for_definition: bool = False,
         pickle_key: str = "",
+        reduce: Callable[[Any], Any] = lambda _: NotImplemented,
     ) -> None:
+        self.named_classes: set[type] = set()
+        self._reduce = reduce
         self._store = store
         self._get_placeholder = get_placeholder
         self._capture_path = capture_path
@@ -310,7 +317,7 @@ class Encoder:
             advice = "return its path" if isinstance(value, io.IOBase) else "convert it with list(…)"
             raise _UnsupportedError(f"has the type {name}, which cannot be passed between tasks; {advice}")
         try:
-            data = pickling.dump(value)
+            data = pickling.dump(value, self._reduce)
         except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
             raise _UnsupportedError(
                 f"has the type {name}, which cannot be pickled ({error}); "
@@ -327,6 +334,7 @@ class Encoder:
         details = {}
         if tag is None or (name := self._get_class_name(kind)) is None:
             return self._pickle(value, limit)
+        self.named_classes.add(kind)
         if tag == "enum":
             member = value.name if value.name in kind.__members__ else None
             try:

@@ -16,12 +16,12 @@ from warrener.files.base import MissingContentError
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import Entry, FileView
+from warrener.files.manifest import UPLOAD_STORE, Entry, FileView
 from warrener.files.run_files import RunFiles
 from warrener.files.uploads import place_files
 from warrener.fs.safe_io import open_resolved_fd
 from warrener.fs.threads import run_in_thread
-from warrener.sdk.encoding import VALUES_DIR, SerializationError, get_digest
+from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest
 from warrener.sdk.storage import ValueStore, find_nested_references
 from warrener.workflows.job_inputs import SourceReader
 
@@ -47,6 +47,30 @@ async def select_values(
         await files.fetch(nested)
         references = await run_in_thread(_read_references, nested, files.local) if nested else []
     return [entry for entries in found.values() for entry in entries]
+
+
+async def fetch_sent_values(references: Sequence[Mapping[str, Any]], files: RunFiles) -> list[Entry]:
+    """Return the files of some values that a program has sent to the project, and of those to which they refer.
+
+    Raises:
+        TaskFailedError: If neither the site's store nor the gateway has one.
+    """
+    found: dict[str, Entry] = {}
+
+    def add_with_sizes(entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            found[entry.digest] = entry._replace(size_bytes=files.local.get_path(entry.key).stat().st_size)
+
+    while pending := {digest: one for one in references if (digest := get_digest(one)) not in found}:
+        entries = [
+            Entry(f"{VALUES_DIR}/{digest}/{CONTENT_FILE}", "file", 0o444, digest=digest, store=UPLOAD_STORE)
+            for digest in pending
+        ]
+        await files.fetch(entries)
+        await run_in_thread(add_with_sizes, entries)
+        nested = [found[digest] for digest, one in pending.items() if one.get("nested")]
+        references = await run_in_thread(_read_references, nested, files.local) if nested else []
+    return [*found.values()]
 
 
 async def place_values(entries: Sequence[Entry], directory: Path, files: RunFiles) -> None:

@@ -42,11 +42,11 @@ from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.caller_state import format_own_variables
 from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
-from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX
+from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX, is_executor_call
 from warrener.sdk.storage import ValueStore
 from warrener.targets.base import ContainerMount, Job
 from warrener.worker.executor import AssignedAttempt
-from warrener.worker.stored_values import select_values
+from warrener.worker.stored_values import fetch_sent_values, select_values
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
@@ -191,6 +191,8 @@ class FunctionJobs:
         """Return the files of the stored values in a job's arguments, and of those to which they refer in turn."""
         if not (references := [*iter_references([*spec.kwargs.values()])]):
             return []
+        if is_executor_call(spec.function or ""):
+            return await fetch_sent_values(references, files)
         upstream = await files.load(dispatch.layers)
         constants = ValueStore(self.get_code_dirs(dispatch, spec)["code"] / VALUES_DIR)
         found = {

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import operator
 import os
 import signal
 import subprocess
@@ -9,24 +11,31 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import wait
+from concurrent.futures.process import BrokenProcessPool
+from fractions import Fraction
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.support import executor_uses
 from tests.support.waiting import wait_until_sync
-from warrener import Client, Executor, InvalidRequestError, InvalidWorkflowError, TaskFailedError, workflow
+from warrener import Client, Executor, InvalidWorkflowError, workflow
+from warrener.local.embedded import Connection
+from warrener.sdk.encoding import SerializationError
 
 pytestmark = pytest.mark.slow
 
 HOLD = """
-import os, time
+import os, sys, time
 from pathlib import Path
 from warrener import Executor
 
 def hold(name):
     Path(name).write_text(f"{os.getpid()}\\n")
-    time.sleep(600)
+    while not Path("release").exists():
+        time.sleep(0.05)
+    return name
 """
 
 
@@ -60,26 +69,167 @@ def test_programs_and_libraries_can_use_it() -> None:
     assert run_script(Path(executor_uses.__file__).read_text(), "local") == (0, "")
 
 
-def test_cancelling_stops_one_job_and_shutting_down_stops_the_rest() -> None:
+def test_only_calls_that_have_not_started_are_cancelled() -> None:
     exec(HOLD, namespace := {"__name__": "cell"})
-    pool = Executor(2)
-    first, second, queued = (pool.submit(namespace["hold"], name) for name in "abc")
-    jobs = [wait_for_job(name) for name in "ab"]
-    assert first.cancel()
-    assert wait([first, second], return_when="FIRST_COMPLETED").done == {first}
-    jobs.append(wait_for_job("c"))
-    assert [job.exists() for job in jobs] == [False, True, True]
-    pool.shutdown(cancel_futures=True)
-    assert (second.cancelled(), queued.cancelled(), [job.exists() for job in jobs]) == (True, True, [False] * 3)
+    pool = Executor(1)
+    running, cancelled, queued = (pool.submit(namespace["hold"], name) for name in "abc")
+    job = wait_for_job("a")
+    assert (running.running(), running.cancel(), cancelled.running(), cancelled.cancel()) == (True, False, False, True)
+    assert wait([running, cancelled], return_when="FIRST_COMPLETED").done == {cancelled}
+    pool.shutdown(wait=False, cancel_futures=True)
+    assert (queued.cancelled(), job.exists()) == (True, True)
     with pytest.raises(RuntimeError, match="after shutdown"):
         pool.submit(int)
+    Path("release").touch()
+    pool.shutdown()
+    assert (running.result(), Path("b").exists(), Path("c").exists()) == ("a", False, False)
+
+
+def test_initializer_prepares_each_call_or_breaks_the_executor() -> None:
+    code = """
+def load(value):
+    global MODEL
+    MODEL = 10 // value
+
+def predict(n):
+    return MODEL * n
+
+if __name__ == "__main__":
+    with Executor(initializer=load, initargs=(5,)) as pool:
+        assert [*pool.map(predict, range(3), chunksize=2)] == [0, 2, 4]
+        assert pool.submit(lambda: MODEL).result() == 2
+"""
+    assert run_script(HOLD + code) == (0, "")
+    with Executor(1, initializer=divmod, initargs=(1, 0)) as pool:
+        futures = [pool.submit(Path(name).touch) for name in "ab"]
+        assert [type(future.exception()) for future in futures] == [BrokenProcessPool] * 2
+        with pytest.raises(BrokenProcessPool, match="its initializer has failed") as raised:
+            pool.submit(int)
+    assert (type(raised.value.__cause__), Path("a").exists(), Path("b").exists()) == (ZeroDivisionError, False, False)
+
+
+def test_call_starts_with_the_state_of_its_caller() -> None:
+    Path("helper.py").write_text("MODE = 'imported'\nLEVEL = 0\n")
+    Path("inner").mkdir()
+    code = """
+import helper, sqlite3
+DATABASE = sqlite3.connect(":memory:")
+STEPS = []
+
+def prepare():
+    STEPS.append("initializer")
+
+def describe():
+    DATABASE.execute("select 1")
+    return [STEPS, SIZE, helper.MODE, helper.LEVEL, sys.argv[1:], os.environ["COLOUR"], Path.cwd().name]
+
+if __name__ == "__main__":
+    SIZE = 3
+    helper.MODE = "early"
+    with Executor(initializer=prepare) as pool:
+        STEPS.append("caller")
+        helper.LEVEL = 1
+        os.environ["COLOUR"] = "red"
+        os.chdir("inner")
+        future = pool.submit(describe)
+        SIZE = 4
+        sys.exit(repr(future.result()))
+"""
+    state = [["caller", "initializer"], 3, "early", 1, ["--dry-run"], "red", "inner"]
+    assert run_script(HOLD + code, "--dry-run") == (1, f"{state}\n")
+
+
+def test_notebook_function_gets_its_variables_and_classes() -> None:
+    code = """
+from dataclasses import dataclass
+from warrener import Executor
+
+@dataclass
+class Point:
+    x: int
+
+def load():
+    global OFFSET
+    OFFSET = 10
+
+def move(point):
+    return Point(point.x * FACTOR + OFFSET)
+
+with Executor(initializer=load) as pool:
+    for FACTOR in (2, 3):
+        print(pool.submit(move, Point(1)).result())
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=100, check=False)
+    assert (done.stdout, done.stderr) == ("Point(x=12)\nPoint(x=13)\n", "")
+
+
+def test_output_of_calls_reaches_the_program(capsys: pytest.CaptureFixture[str]) -> None:
+    code = """
+def talk():
+    print("early")
+    hold("a")
+    print("x" * 1_500_000)
+    print("careful", file=sys.stderr)
+    raise KeyError("handled")
+"""
+    exec(HOLD + code, namespace := {"__name__": "cell"})
+    with Executor() as pool:
+        future = pool.submit(namespace["talk"])
+        try:
+            wait_until_sync(lambda: capsys.readouterr().out.startswith("early"))
+        finally:
+            Path("release").touch()
+        with pytest.raises(KeyError) as raised:
+            future.result()
+    output = capsys.readouterr()
+    assert (len(output.out.strip()), output.err) == (1_500_000, "careful\n")
+    assert "in talk" in "".join(raised.value.__notes__)
+
+
+def test_shared_argument_is_stored_once_and_outside_the_database() -> None:
+    data = os.urandom(100_000)
+    with Executor() as pool:
+        futures = [pool.submit(partial(operator.getitem, data, n)) for n in range(3)]
+        assert [future.result() for future in futures] == [*data[:3]]
+    files = [path for path in Path(".warrener").rglob("*") if path.is_file() and "work" not in path.parts]
+    assert [path.name for path in files if data[:100] in path.read_bytes()] == [hashlib.sha256(data).hexdigest()]
+
+
+def test_arguments_reach_workers_whose_store_is_elsewhere(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Connection, "site", None)
+    nested = [["{{ text }}", Fraction(n), os.urandom(5_000)] for n in range(30)]
+    with Executor() as pool:
+        assert pool.submit(list, nested).result() == nested
+
+
+def test_program_continues_after_it_was_stopped_for_longer_than_its_lease() -> None:
+    code = """
+if __name__ == "__main__":
+    import warrener.local.executor_runs as runs
+    runs.LEASE_S = 5
+    with Executor(1, name="stopped") as pool:
+        futures = [pool.submit(hold, name) for name in "ab"]
+        assert [future.result() for future in futures] == ["a", "b"]
+        assert pool.submit(pow, 2, 3).result() == 8
+"""
+    process = start_script(HOLD + code)
+    wait_for_job("a")
+    process.send_signal(signal.SIGSTOP)
+    try:
+        with Client() as client:
+            run = client.list_runs(workflow="stopped").runs[0].id
+            wait_until_sync(lambda: client.get_task(run, "executor").state == "failed", timeout_s=100)
+    finally:
+        process.send_signal(signal.SIGCONT)
+        Path("release").touch()
+    assert (process.communicate(timeout=100)[1], process.returncode) == ("", 0)
 
 
 @pytest.mark.parametrize(
     "code", ["with Executor() as pool: pool.submit(hold, 'a')", "Executor().submit(hold, 'a').result()"]
 )
 def test_ctrl_c_stops_the_jobs(code: str) -> None:
-    process = start_script(HOLD + code)
+    process = start_script(f"{HOLD}if __name__ == '__main__':\n    {code}")
     job = wait_for_job("a")
     process.send_signal(signal.SIGINT)
     assert process.communicate(timeout=100)[1].endswith("KeyboardInterrupt\n")
@@ -98,10 +248,11 @@ def test_script_that_runs_again_reuses_cached_calls() -> None:
 def note(n):
     os.system(f"echo {n} >> notes")
     return n
-with Executor(cache=True) as pool:
-    assert [pool.submit(note, n).result() for n in NUMBERS] == NUMBERS
+if __name__ == "__main__":
+    with Executor(cache=True) as pool:
+        assert [pool.submit(note, n).result() for n in NUMBERS] == NUMBERS
 """
-    assert [run_script(f"NUMBERS = {numbers}{HOLD}{code}") for numbers in ([1, 2], [1, 3])] == [(0, "")] * 2
+    assert [run_script(HOLD + code.replace("NUMBERS", numbers)) for numbers in ("[1, 2]", "[1, 3]")] == [(0, "")] * 2
     assert Path("notes").read_text().split() == ["1", "2", "3"]
 
 
@@ -114,12 +265,16 @@ def test_mistakes_and_crashes_get_clear_errors() -> None:
         fan_out.options(in_process=True).run()
     with pytest.raises(InvalidWorkflowError, match="Executor: memory"):
         Executor(memory="plenty")
+    with pytest.raises(ValueError, match="max_workers must be greater than 0"):
+        Executor(0)
     with Executor() as pool:
-        with pytest.raises(InvalidRequestError, match="cannot pickle"):
-            pool.submit(print, threading.Lock())
+        for future in (pool.submit(print, threading.Lock()), pool.submit(threading.Lock)):
+            with pytest.raises(SerializationError, match="cannot pickle"):
+                future.result()
         with pytest.raises(RuntimeError, match="a job cannot create an Executor"):
             pool.submit(Executor).result()
-        with pytest.raises(TaskFailedError, match="exit"):
-            pool.submit(os._exit, 3).result()
+        for code in (0, 3):
+            with pytest.raises(BrokenProcessPool, match="exit"):
+                pool.submit(os._exit, code).result()
     with Client() as client:
         assert client.get_status(pool.run_id).state == "succeeded"

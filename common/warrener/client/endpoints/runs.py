@@ -379,7 +379,6 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         tasks: Mapping[str, Json] | None = None,
         *,
         code: Mapping[str, Json] | None = None,
-        cancel: Sequence[str] = (),
         result: Literal["succeeded", "failed"] | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
@@ -390,7 +389,6 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             tasks: Up to 200 independent tasks by name, written as in a workflow. Names that the run already has are
                 ignored, so a request can be repeated safely.
             code: The `code` of these tasks, instead of that of the run.
-            cancel: The names of up to 200 tasks to cancel. Those that have ended or do not exist are ignored.
             result: Ends the run with this result, and cancels its unfinished tasks.
             reason: The message of the driver task, if the result is `failed`.
 
@@ -398,9 +396,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             InvalidWorkflowError: If a submission of these tasks would be rejected. None of them is added.
             ConflictError: If the run has no active driver task, or the scheduler rejects the tasks.
         """
-        return await self._send_command(
-            "drive", run, reason, tasks=dict(tasks or {}), code=code, cancel=[*cancel], result=result
-        )
+        return await self._send_command("drive", run, reason, tasks=dict(tasks or {}), code=code, result=result)
 
     async def skip(
         self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""

@@ -545,7 +545,12 @@ class _OnDemandServices:
                 pass  # It sends what is pending when it stops.
 
     def _build_greeting(self, slots: int, *, has_interrupted_runs: bool = False) -> dict[str, object]:
-        shared = {"slots": slots, "target": self._control.configured_target}
+        shared = {
+            "slots": slots,
+            "target": self._control.configured_target,
+            "site": self.settings.site,
+            "site_dir": str(self.settings.site_dir.absolute()),
+        }
         return {"gateway": self.settings.listen_url, "settings": shared, "has_interrupted_runs": has_interrupted_runs}
 
 

@@ -98,7 +98,7 @@ async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) 
     if request.tasks and request.result:
         raise ConflictError("result: cannot be combined with `tasks`, because it would cancel them")
     found = await gateway.read(lambda tx: find_run(tx, run))
-    detail: dict[str, Json] = {"result": request.result, "cancel": request.cancel}
+    detail: dict[str, Json] = {"result": request.result}
     if request.tasks:
         await check_cluster_account(gateway, found.owner)
         text = await gateway.read(lambda tx: tx.runs.get_definition(found.digest)) or "{}"

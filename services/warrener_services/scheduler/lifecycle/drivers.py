@@ -10,7 +10,7 @@ does not describe these tasks, the run cannot be rerun.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
 
@@ -18,14 +18,12 @@ from warrener.core.errors import FailureCause, InvalidStateError, InvalidWorkflo
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.json_utils import Json, dump_json, parse_json_object
 from warrener.core.run_states import RunState
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
+from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.spec.workflow import MAX_TASKS
 from warrener_services.scheduler.lifecycle.append import CallAppender
-from warrener_services.scheduler.lifecycle.cancellation import cancel_task
-from warrener_services.scheduler.lifecycle.helper_tasks import load_tasks
 from warrener_services.scheduler.lifecycle.run_completion import request_halt
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -48,7 +46,6 @@ def handle_drive(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     try:
         driver = _get_active_driver(tick, run)
         _renew_lease(tick, driver)
-        _cancel_tasks(tick, run, detail.get("cancel") or ())
         if batch:
             _add_tasks(tick, run, batch["tasks"], batch.get("code"))
         elif detail.get("result"):
@@ -87,12 +84,6 @@ def _get_active_driver(tick: Tick, run: RunRow) -> TaskRow:
 def _renew_lease(tick: Tick, driver: TaskRow) -> None:
     tick.state.runs.overdue_drivers.discard(driver.run)
     tick.set_timer(driver, tick.now + tick.config.get_lease(driver))
-
-
-def _cancel_tasks(tick: Tick, run: RunRow, names: Collection[str]) -> None:
-    for row in load_tasks(tick, run.id, [*tick.tx.tasks.get_numbers_by_name(run.id, names).values()]) if names else ():
-        if row.policy.is_call and row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):
-            cancel_task(tick, row, "its program has cancelled it")
 
 
 def _add_tasks(tick: Tick, run: RunRow, tasks: Mapping[str, Json], code: Json) -> None:
