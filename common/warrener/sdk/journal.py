@@ -15,6 +15,7 @@ seen to use. When the attempt has ended, however that happened, the worker moves
 
 from __future__ import annotations
 
+import binascii
 import json
 import os
 import stat
@@ -33,18 +34,21 @@ STILL_OPEN = "open"
 # How an attempt uses a path. If it does so in several ways, the latest in this order counts.
 NAMED = "named"
 READ = "read"
+CREATED = "created"
 UPDATED = "updated"
 """Changed in place, like a database."""
 APPENDED = "appended"
 REPLACED = "replaced"
-"""Created, overwritten or deleted."""
-_USES = (NAMED, READ, UPDATED, APPENDED, REPLACED)
+"""Overwritten or deleted."""
+_USES = (NAMED, READ, CREATED, UPDATED, APPENDED, REPLACED)
 SPAWNED = "spawned"
 """The attempt has started another program, which may write what Python has only read."""
 RETURNED = "returned"
 IMPORTED = "imported"
 """Written by the top level of a module, which every job executes."""
 
+_SQLITE_HEADER = b"SQLite format 3\0"
+_TAIL_BYTES = 4096
 _WRITES_FILE = "writes"
 _READS_FILE = "reads"
 _ATTEMPT_PREFIX = "attempt-"
@@ -128,7 +132,7 @@ class Writes:
     def is_left_by_calls(self, path: str) -> bool:
         """Return whether a path is as the chain's calls have left it.
 
-        A file to which they append, or which they update in place, holds state that other runs add to as well. It
+        A file to which they only append, or which they update in place, holds state that other runs add to as well. It
         counts as long as it is the same file.
         """
         now = get_signature(path)
@@ -141,9 +145,9 @@ class Writes:
             return get_signature(parent) is None and self.is_left_by_calls(parent)
         if any(write.signature in (now, STILL_OPEN) for write in writes):
             return True
-        if not writes or writes[-1].use not in (UPDATED, APPENDED) or writes[-1].signature is None:
-            return False
-        return bool(writes[-1].signature[0] == now[0])
+        uses = {write.use for write in writes}
+        is_state = REPLACED not in uses and not uses.isdisjoint({UPDATED, APPENDED})
+        return is_state and writes[-1].signature is not None and writes[-1].signature[0] == now[0]
 
     def find_undone_calls(self) -> dict[str, str]:
         """Return the calls whose files have been changed or deleted since, each with one of these files."""
@@ -167,7 +171,12 @@ class Journal:
 
     def note(self, attempt: str, writer: str, paths: Iterable[str], use: str) -> None:
         """Record that an attempt is about to use some real, absolute paths."""
-        append_lines(self._locate(attempt), ([path, writer, use, get_signature(path)] for path in paths))
+        lines = []
+        for path in paths:
+            signature = get_signature(path)
+            tail = _hash_tail(path, signature[1]) if use == NAMED and is_file(signature) else None
+            lines.append([path, writer, use, signature, tail])
+        append_lines(self._locate(attempt), lines)
 
     def add(self, writes: Iterable[tuple[str, Write]]) -> None:
         """Record changes to paths."""
@@ -202,12 +211,14 @@ class Journal:
         before: dict[str, Signature] = {}
         uses: dict[str, str] = {}
         returned = {}
-        has_spawned = any(use == SPAWNED for _, _, use, _ in lines)
-        for path, _, use, signature in lines:
+        tails: dict[str, int | None] = {}
+        has_spawned = any(line[2] == SPAWNED for line in lines)
+        for path, _, use, signature, tail in lines:
             if use == RETURNED:
                 returned[path] = RETURNED
             elif use != SPAWNED:
                 before.setdefault(path, signature)
+                tails.setdefault(path, tail)
                 uses[path] = max(use, uses.get(path, NAMED), key=_USES.index)
         named = [path for path, use in uses.items() if use == NAMED and not is_file(before[path])]
         for path in (*_list_new_entries(named, before), *outputs):
@@ -218,7 +229,9 @@ class Journal:
             after = get_signature(path)
             # If the function has only read a file, somebody else has changed it.
             if after != before[path] and (use != READ or has_spawned):
-                writes[path] = Write(writer, _infer_use(use, before[path], after), after)
+                found = _infer_use(path, before[path], tails.get(path)) if use in (NAMED, READ) else use
+                is_product = found == APPENDED and path in returned  # A log would not be returned.
+                writes[path] = Write(writer, REPLACED if is_product else found, after)
         self.add(writes.items())
         with suppress(FileNotFoundError):
             os.unlink(self._locate(attempt))
@@ -234,8 +247,8 @@ class Journal:
         by_path: dict[str, list[Write]] = {}
         for path, *fields in read_lines(os.path.join(self.directory, _WRITES_FILE)):
             by_path.setdefault(path, []).append(Write(*fields))
-        for path, writer, use, _ in running:
-            if use in (UPDATED, APPENDED, REPLACED):
+        for path, writer, use, *_ in running:
+            if use in (CREATED, UPDATED, APPENDED, REPLACED):
                 by_path.setdefault(path, []).append(Write(writer, use, STILL_OPEN))
         return Writes(by_path)
 
@@ -253,9 +266,26 @@ def _list_new_entries(directories: Iterable[str], known: dict[str, Signature]) -
     return new
 
 
-def _infer_use(use: str, before: Signature, after: Signature) -> str:
-    """Return how a path was written, which Python may not have seen."""
-    if use not in (NAMED, READ):
-        return use
-    is_same_file = is_file(before) and is_file(after) and before[0] == after[0]
-    return UPDATED if is_same_file else REPLACED
+def _infer_use(path: str, before: Signature, tail: int | None) -> str:
+    """Return how a program that Python does not see has written a path. `tail` is its earlier `_hash_tail`."""
+    after = get_signature(path)
+    if before is None:
+        return CREATED
+    if not (is_file(before) and is_file(after) and before[0] == after[0]):
+        return REPLACED
+    if _read_part(path, 0, min(after[1], len(_SQLITE_HEADER))) == _SQLITE_HEADER:
+        return UPDATED
+    return APPENDED if after[1] > before[1] and _hash_tail(path, before[1]) == tail else REPLACED
+
+
+def _hash_tail(path: str, end: int) -> int:
+    """Return a checksum of the bytes of a file just before an offset."""
+    start = max(0, end - _TAIL_BYTES)
+    return binascii.crc32(_read_part(path, start, end - start))
+
+
+def _read_part(path: str, start: int, size_bytes: int) -> bytes:
+    if size_bytes:  # Opening a named pipe, which has no size, would disturb its writer.
+        with suppress(OSError), open(path, "rb") as file:
+            return os.pread(file.fileno(), size_bytes, start)
+    return b""

@@ -23,6 +23,7 @@ from typing import Any, NoReturn
 
 from warrener.sdk.journal import (
     APPENDED,
+    CREATED,
     FUNCTION,
     IMPORTED,
     NAMED,
@@ -42,8 +43,7 @@ from warrener.sdk.journal import (
     read_lines,
 )
 
-# The uses of a path that only this module tells apart. The journal has the first two as `REPLACED`.
-_CREATED = "created"
+# The uses of a path that only this module tells apart. The journal has the first as `REPLACED`.
 _DELETED = "deleted"
 _LISTED = "listed"
 _TESTED = "tested"
@@ -190,7 +190,7 @@ class JobEffects(_Watcher):
             for entry in iter_tree(path):
                 self._note(entry, REPLACED)
         elif use != READ or path in self._named:
-            self._note(path, REPLACED if use == _CREATED else use)
+            self._note(path, use)
 
     def _note(self, path: str, use: str) -> None:
         if self._journal is not None and self._project and (path, use) not in self._noted:
@@ -209,7 +209,7 @@ class JobEffects(_Watcher):
             if uses - {IMPORTED} or (not uses and use == _DELETED):
                 action = "delete" if use == _DELETED else "overwrite"
                 self._refuse_line(self._locate_caller(), f"would {action} {self._describe(victim)}")
-        if use in (REPLACED, _CREATED) and path not in self._written:
+        if use in (REPLACED, CREATED) and path not in self._written:
             self._add(path, IMPORTED, None)
             self._written.add(path)
 
@@ -386,7 +386,7 @@ class FunctionEffects(_Watcher):
 
     def _handle_write(self, path: str, use: str) -> None:
         now = get_signature(path)
-        if (use == _CREATED and now is not None) or (use == _DELETED and now is None):
+        if (use == CREATED and now is not None) or (use == _DELETED and now is None):
             return
         if self._is_importing and use in (APPENDED, UPDATED):  # Every job opens this log or database too.
             return
@@ -399,7 +399,7 @@ class FunctionEffects(_Watcher):
             self._prepare_append(path, now)
         elif self.is_replaying or self._is_linked:
             self._guard(self._list_victims(path, use))
-        if use in (REPLACED, _CREATED) or now is None:
+        if use in (REPLACED, CREATED) or now is None:
             self._written.add(path)
         if self._is_importing:
             self._add(path, IMPORTED, None)
@@ -446,7 +446,7 @@ class FunctionEffects(_Watcher):
                 original(path, *args, **kwargs)
             except FileExistsError:
                 real = os.path.realpath(os.fsdecode(path))
-                if real in self._written or self._is_ignored(real, _CREATED):
+                if real in self._written or self._is_ignored(real, CREATED):
                     raise
                 with self._unwatched():
                     if not self._is_own(real, self._load()):
@@ -489,7 +489,7 @@ def _list_uses(event: str, args: tuple[Any, ...]) -> list[tuple[str, str]]:  # n
         return []
     if event == "os.rename":
         return [(path, _DELETED), (os.fsdecode(args[1]), REPLACED)]
-    return [(path, _CREATED if event == "os.mkdir" else _DELETED)]
+    return [(path, CREATED if event == "os.mkdir" else _DELETED)]
 
 
 def _get_open_use(flags: int) -> str:
@@ -500,7 +500,7 @@ def _get_open_use(flags: int) -> str:
     if flags & os.O_APPEND:
         return APPENDED
     is_creation = flags & os.O_EXCL or (flags & os.O_CREAT and flags & os.O_WRONLY)  # `touch` does the latter.
-    return _CREATED if is_creation else UPDATED
+    return CREATED if is_creation else UPDATED
 
 
 def _list_searches(event: str, path: str, args: tuple[Any, ...]) -> list[tuple[str, str]]:

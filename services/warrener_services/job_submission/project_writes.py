@@ -21,7 +21,7 @@ from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import STATE_ARGUMENT
-from warrener.sdk.journal import NAMED, REPLACED, RETURNED, Journal, Writes, get_signature, iter_tree
+from warrener.sdk.journal import CREATED, NAMED, REPLACED, RETURNED, Journal, Writes, get_signature, iter_tree
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.changed_inputs import is_script
 
@@ -55,7 +55,8 @@ class ProjectWrites:
 
     def record_left(self, spec: JobSpec, uses: Mapping[str, str], outputs_digest: str) -> str:
         """Record the files that a cached function has left, and return `digest_left`. `uses` comes from `end`."""
-        left = {path: use for path, use in uses.items() if use in (RETURNED, REPLACED) and os.path.lexists(path)}
+        made = {path: use for path, use in uses.items() if use in (RETURNED, CREATED, REPLACED)}
+        left = {path: use for path, use in made.items() if os.path.lexists(path)}
         record = self._locate_record(spec)
         if left:
             record.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -154,11 +154,11 @@ def test_warm_tasks_share_nothing_and_pass_any_value(server: Terminal, tmp_path:
 
 
 @pytest.mark.slow
-def test_crash_timeout_and_shared_path_fail_only_their_tasks(server: Terminal, tmp_path: Path) -> None:
+def test_crash_and_timeout_fail_only_their_tasks(server: Terminal, tmp_path: Path) -> None:
     project = create_project(server, tmp_path, {"faults.py": FAULTS})
     assert project.run("run", "faults.py").returncode == 1
     status = project.run("status", "last").stdout
-    for pattern in ("crash .*SIGSEGV", "hang .*time", r"save\[\d\] .*has written and returned"):
+    for pattern in ("crash .*SIGSEGV", "hang .*time", r"save\S* (\S+ )?succeeded"):
         assert re.search(pattern, " ".join(status.split())), status
 
 

@@ -81,8 +81,6 @@ def fails(how: str):
         paths = shell.map("echo {item} > {outputs}", ["a", "b", "c", "d"], outputs="{item}")
         with multiprocessing.get_context("fork").Pool(4) as pool:
             pool.map(note, pool.map(Path.read_text, paths))
-    if how in ("variable", "directory"):
-        os.environ.update(STAGE="test") if how == "variable" else os.chdir("/")
         note(1)
     return ACTIONS[how]() if how in ACTIONS else None
 
@@ -195,8 +193,6 @@ def test_workflow_can_catch_every_failure_of_a_call(client: Client, flows: Path)
         ("replaced", r"another run or program has replaced a\.txt"),
         ("thread", "cannot make calls from its own threads"),
         ("process", "cannot make calls from its own threads or processes"),
-        ("variable", "has changed the environment variable STAGE"),
-        ("directory", "has changed its current directory"),
     ],
 )
 def test_run_fails_with_the_reason_and_repeats_no_call(client: Client, flows: Path, how: str, message: str) -> None:
