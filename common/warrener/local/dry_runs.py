@@ -158,8 +158,8 @@ class _SimulatedRun(Driver):
     def get_caller(self) -> Caller:
         return self._caller
 
-    def may_reuse(self, call: Call) -> bool:  # noqa: ARG002
-        return True
+    def find_lost_file(self, call: Call) -> str:  # noqa: ARG002
+        return ""
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         name = f"{task.__module__}:{task.__qualname__}"

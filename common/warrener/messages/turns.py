@@ -51,7 +51,8 @@ class CallEnd(MessageModel):
     """See `TaskFiles.written`."""
     is_reused: bool = False
     """Whether its result comes from the cache or from an earlier run."""
-    is_cached: bool = False
+    is_restored: bool = False
+    """Whether it has repeated the work of an earlier run, only to write that run's files again."""
     cause: str | None = None
     message: str | None = None
     exit_code: int | None = None
@@ -79,6 +80,8 @@ class NewCall(MessageModel):
     """Whether it is only a timer, such as that of a timeout."""
     may_reuse: bool = False
     """Whether it may take its result from the run that this one continues."""
+    lost_file: _Text = ""
+    """A file that it has written in that run, and that has been changed or deleted since. It must then run again."""
     manifest: str = Field(default="", pattern=r"^([0-9a-f]{64})?$")
     """The manifest of the upstream files and the stored values that it gets."""
 

@@ -92,6 +92,9 @@ class CallState:
     signature: str
     manifest: str = ""
     may_reuse: bool = False
+    lost_file: str = ""
+    is_restoring: bool = False
+    """Whether it runs only because of its `lost_file`. The scheduler sets this."""
 
 
 @dataclass(frozen=True, slots=True)

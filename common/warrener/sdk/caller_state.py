@@ -104,6 +104,9 @@ class Baseline:
     def _record(self, variable: Variable) -> None:
         if variables.is_code(variable.value):
             self._known[variable.name] = _Known(variable.value, id(variable.value), Digest(""))
+            members = variables.iter_members(variable.value) if variables.is_named(variable) else ()
+            for member in members:
+                self._record(member)
             return
         known = self._known[variable.name] = self._examine(variable)
         for part in () if known.digest.text else variables.iter_parts(variable):
@@ -153,6 +156,9 @@ class Baseline:
         module = name.partition(":")[0]
         if module not in self._modules and module in sys.modules:
             self.add(sys.modules[module])
+        owner = name.rpartition(".")[0] if "." in name.partition(":")[2] else ""
+        if owner and owner not in self._known and name not in self._known:  # Its class has been defined since.
+            self._record(variable)
         before = self._known.get(name)
         is_same_object = before is not None and before.identity == id(value)
         if is_same_object and variables.is_code(value):

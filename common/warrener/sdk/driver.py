@@ -111,8 +111,8 @@ class Host(ValueHost, Protocol):
     def get_caller(self) -> Caller:
         """Return what captures the state of the function's process for its calls."""
 
-    def may_reuse(self, call: Call) -> bool:
-        """Return whether the files that the same call has written in an earlier run are still there."""
+    def find_lost_file(self, call: Call) -> str:
+        """Return a file that the same call has written in an earlier run, and that is no longer as it was, if any."""
 
 
 class _NotReadyError(Exception):
@@ -900,7 +900,7 @@ class Driver:
         for pending in (call.owner.outstanding, self._unrecorded, self._to_cancel):
             pending.pop(call, None)
         if call.kind in ("task", "shell") and call.n is not None:  # A call that fails may have side effects too.
-            call.follows_new_work |= not end.get("is_reused")
+            call.follows_new_work |= not (end.get("is_reused") or end.get("is_restored"))
         for path in end.get("written", ()):
             for other in self._list_writers(path):
                 is_known = other in call.sources or is_declared(path, _list_outputs([call]))
@@ -1106,7 +1106,8 @@ class Driver:
             "task": task,
             "needs": [*{need.n for need in (*predecessors, call.previous) if need and need.n is not None}][:_MAX_EDGES],
             "after": [need.name for need in after if need.kind != "workflow" and need.outputs is None][:_MAX_EDGES],
-            "may_reuse": not call.follows_new_work and self._host.may_reuse(call),
+            "may_reuse": not call.follows_new_work,
+            "lost_file": self._host.find_lost_file(call),
             "sources": [one.source for one in sorted({*sources}, key=lambda one: one.number) if one.source],
             "values": values,
         }

@@ -89,7 +89,6 @@ class DriverProcess:
         self._watcher: FileWatcher | None = None
         self._effects: FunctionEffects | None = None
         self._imports: ImportValues | None = None
-        self._reported_paths: set[str] = set()
 
     def run(self) -> NoReturn:
         """Execute the workflow function, report its end, and exit."""
@@ -241,13 +240,9 @@ class DriverProcess:
     def get_caller(self) -> Caller:
         return self._caller
 
-    def may_reuse(self, call: Call) -> bool:
+    def find_lost_file(self, call: Call) -> str:
         assert self._effects is not None
-        path = self._effects.find_undone_file(call.signature)
-        if path and path not in self._reported_paths:
-            self._reported_paths.add(path)
-            sys.stderr.write(f"note: {call.name} is not reused, because {path} has been changed or deleted\n")
-        return not path
+        return self._effects.find_undone_file(call.signature)
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         fingerprints = self._catalog["fingerprints"]

@@ -61,11 +61,13 @@ class Write(NamedTuple):
         writer: The signature of the call, or `FUNCTION`.
         use: How the path was written.
         signature: The signature afterwards, or `STILL_OPEN`.
+        attempt: The attempt of the call, whose name starts with its run.
     """
 
     writer: str
     use: str
     signature: Signature
+    attempt: str = ""
 
 
 def get_signature(path: str) -> Signature:
@@ -124,6 +126,14 @@ class Writes:
 
     def __init__(self, by_path: dict[str, list[Write]]) -> None:
         self.by_path = by_path
+
+    def without_results_of(self, run: str) -> Writes:
+        """Leave out the files that the calls of a linked run have made anew. Their readers may have to run again."""
+
+        def is_result(write: Write) -> bool:
+            return write.attempt.startswith(run) and write.use in (CREATED, REPLACED) and is_file(write.signature)
+
+        return Writes({path: [one for one in writes if not is_result(one)] for path, writes in self.by_path.items()})
 
     def list_calls(self, path: str) -> set[str]:
         """Return the calls that have written a path."""
@@ -231,7 +241,7 @@ class Journal:
             if after != before[path] and (use != READ or has_spawned):
                 found = _infer_use(path, before[path], tails.get(path)) if use in (NAMED, READ) else use
                 is_product = found == APPENDED and path in returned  # A log would not be returned.
-                writes[path] = Write(writer, REPLACED if is_product else found, after)
+                writes[path] = Write(writer, REPLACED if is_product else found, after, attempt)
         self.add(writes.items())
         with suppress(FileNotFoundError):
             os.unlink(self._locate(attempt))

@@ -28,7 +28,7 @@ _MIN_SECRET_LENGTH = 8
 _PUBLIC_PREFIXES = ("WARRENER_RUN", "WARRENER_TASK", "WARRENER_WORKFLOW", "LANG", "LC_", "TERM", "USER", "LOGNAME")
 _MAX_PART_DEPTH = 4
 _SCALARS = (type(None), bool, int, float, complex, str, bytes)
-_CODE = (FunctionType, BuiltinFunctionType, ModuleType, type, property, staticmethod, classmethod)
+_CODE = (BuiltinFunctionType, ModuleType, type)
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "__dict__", "__globals__"})
 _NAMESPACE_CLASSES = ("SimpleNamespace", "Namespace")
 _GENERATED_ATTRIBUTES = ("__", "_abc_", "_is_", "model_fields", "model_computed_fields")
@@ -58,9 +58,9 @@ class Digest(NamedTuple):
 
 def is_code(value: Any) -> bool:
     """Return whether a value is a module, a class or a function, which a job gets by its own import."""
-    if issubclass(type(value), _CODE) or type(value).__module__ in ("typing", "__future__", "warrener.sdk.decorators"):
+    if issubclass(type(value), _CODE) or type(value).__module__ in ("typing", "__future__"):
         return True
-    return type(value).__name__ in ("_lru_cache_wrapper", "cached_property", "member_descriptor", "_tuplegetter")
+    return hasattr(type(value), "__get__")  # It is a wrapper of a function, or a field of a class.
 
 
 def is_immutable(value: Any) -> bool:
@@ -69,13 +69,17 @@ def is_immutable(value: Any) -> bool:
 
 
 def iter_variables(module: ModuleType) -> Iterator[Variable]:
-    """Yield the variables of a module, of the classes that it defines, and of its functions' defaults."""
+    """Yield the variables at the top level of a module."""
     module_name = get_module_name(module.__name__)
     for name, value in [*vars(module).items()]:
         if not name.startswith("__"):
             yield Variable(f"{module_name}:{name}", value)
-            if is_code(value) and getattr(value, "__module__", None) == module.__name__:
-                yield from iter_members(value)
+
+
+def is_named(variable: Variable) -> bool:
+    """Return whether a variable has the class or the function that was defined under its name."""
+    module = get_module_name(str(getattr(variable.value, "__module__", "")))
+    return variable.name == f"{module}:{getattr(variable.value, '__qualname__', '')}"
 
 
 def iter_members(code: Any) -> Iterator[Variable]:

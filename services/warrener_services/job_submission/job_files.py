@@ -326,7 +326,8 @@ class JobFiles:
         if query.chain is None:
             return Writes({})
         if query.chain not in batch.writes:
-            batch.writes[query.chain] = await run_in_thread(self.writes.open_journal(query.chain).load)
+            writes = await run_in_thread(self.writes.open_journal(query.chain).load)
+            batch.writes[query.chain] = writes.without_results_of(batch.dispatch.run) if query.is_linked else writes
         return batch.writes[query.chain]
 
     async def _find_change(self, batch: _Batch, query: InputQuery, time_s: float, now: _Resolved | None = None) -> str:

@@ -156,16 +156,26 @@ def test_rerun_repeats_only_the_calls_whose_files_the_function_deletes(project: 
         Path("settings").write_text("x")
         read("rows")
         append("a", "rows")
-        append("b", Path("rows"))
-        write(STAMP and "c")
+        write(STAMP and "b")
+        append("c", Path("rows"))
         write("d")
     """
     project.write(body, "STAMP = time.time_ns()")
     assert project.run(broken="d")[:2] == (1, "read a b c d")
     code, calls, output = project.rerun()
-    assert (code, calls, project.read("rows"), project.list_outputs()) == (0, "c d", "old a b", "c d")
-    assert "write is not reused, because out/c has been changed or deleted" in output
+    assert (code, calls, project.read("rows"), project.list_outputs()) == (0, "b d", "old a c", "b d")
+    assert "out/b was changed or deleted" in project.terminal.check_output("status", "last/write")
     assert "STAMP keeps its value from run" in output
+
+
+@pytest.mark.slow
+def test_reader_runs_again_if_a_restored_file_comes_out_differently(project: Project) -> None:
+    stamp = '@task\ndef stamp():\n    log("stamp")\n    Path("out/time").write_text(str(time.time_ns()))'
+    project.write('write("a")\nstamp()\nread("out/a")\nwrite("b")\nread("out/time")\nwrite("c")', stamp)
+    assert project.run(broken="c")[:2] == (1, "a stamp read b read c")
+    (project.directory / "out/a").unlink()
+    (project.directory / "out/time").unlink()
+    assert project.rerun()[:2] == (0, "a stamp read c")
 
 
 @pytest.mark.slow

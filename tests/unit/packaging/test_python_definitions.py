@@ -73,8 +73,8 @@ class CallRecorder:
     def get_caller(self) -> Caller:
         return Caller(Baseline("", is_complete=False), lambda _: None, None)
 
-    def may_reuse(self, call: object) -> bool:
-        return True
+    def find_lost_file(self, call: object) -> str:
+        return ""
 
     def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         return {"function": f"{task.__module__}:{task.__name__}"}, {}

@@ -81,7 +81,8 @@ def record_call_end(tick: Tick, row: TaskRow, exception: Json) -> TaskRow | None
         files = parse_task_files(row.files)
         end |= {"output": parse_output(row.output), "manifest": files.outputs}
         end |= {"written": files.written.split("\n")} if files.written else {}
-        end |= {"is_reused": True, "is_cached": row.wait_state.cache_key is not None} if is_reused else {}
+        end |= {"is_reused": True} if is_reused else {}
+        end |= {"is_restored": True} if row.wait_state.call and row.wait_state.call.is_restoring else {}
     else:
         end |= {"cause": row.cause, "message": row.message, "exit_code": row.exit_code}
         end |= {"exception": exception, "exception_manifest": parse_task_files(row.files).outputs}

@@ -330,6 +330,10 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         return True
     if is_checked and row.wait_state.input_digest is None and parse_task_files(earlier.files).input_digest:
         request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
+    elif (call := row.wait_state.call) is not None and call.lost_file and row.kind == TaskKind.JOB:
+        tick.update_wait_state(row, call=replace(call, is_restoring=True))
+        _record_difference(tick, row, f"{call.lost_file} was changed or deleted")
+        return True
     else:
         if TaskFlag.TEMPORARY_DELETED in earlier.flags:
             tick.tasks.set_flag(row, TaskFlag.TEMPORARY_DELETED)
