@@ -14,6 +14,8 @@ EXCEPTIONS = {
     "warrener.sdk.global_changes": "It runs in the process of a workflow function.",
     "warrener.local.direct_calls": "A direct call of a workflow imports it by name.",
     "warrener.local.executor_runs": "`warrener.Executor` imports it by name.",
+    "warrener.local.executor_arguments": "It is a part of `executor_runs`.",
+    "warrener.local.executor_output": "It is a part of `executor_runs`.",
     "warrener.local.driven_runs": "`warrener.Executor` uses it too, through a module that it imports by name.",
     "warrener.worker.functions": "It runs the functions of users. They have no service package, so the CLI starts it.",
     "warrener.db.backup": "Only the `db` package knows the database products.",
