@@ -82,11 +82,15 @@ def read(value_format: str, file: IO[bytes]) -> Any:
 
 
 def split(value: Any, package: str) -> Parts | None:
-    """Return the parts of a NumPy scalar that has a form in JSON, which commands can use, or of a Polars series."""
+    """Return the parts of a scalar that has a form in JSON, which commands can use, or of a Polars series."""
     if package == "numpy" and isinstance(value, _load("numpy").generic):
         is_simple = value.dtype.kind in "biuf" and value.dtype.itemsize <= _MAX_FLOAT_BYTES
         if is_simple or value.dtype.kind == "U":
             return "numpy.scalar", value.item(), {"dtype": value.dtype.str}
+    if package == "pandas" and type(value).__name__ == "Timestamp" and hasattr(value, "unit"):
+        zone = getattr(value.tzinfo, "key", None) or getattr(value.tzinfo, "zone", None)
+        if zone or value.tzinfo is None or type(value.tzinfo).__name__ == "timezone":
+            return "pandas.Timestamp", value.isoformat(), {"unit": value.unit, "zone": zone}
     if package == "polars" and type(value).__name__ == "Series":
         return "polars.Series", value.to_frame(), {}
     return None
@@ -96,6 +100,9 @@ def build(tag: str, value: Any, node: dict[str, Any]) -> Any:
     """Rebuild a value from the result of `split`."""
     if tag == "numpy.scalar":
         return _load("numpy").dtype(node["dtype"]).type(value)
+    if tag == "pandas.Timestamp":
+        time = _load("pandas").Timestamp(value).as_unit(node["unit"])
+        return time.tz_convert(node["zone"]) if "zone" in node else time
     if tag == "polars.Series":
         return value.to_series()
     raise SerializationError(f"a value has the unknown type {tag!r:.40}")

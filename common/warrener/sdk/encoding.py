@@ -54,7 +54,7 @@ _MAPPING_TAGS = frozenset({"dict", "OrderedDict", "Counter", "defaultdict"})
 _OBJECT_TAGS = frozenset({"dataclass", "namedtuple", "pydantic"})
 _TRANSPARENT_TAGS = frozenset(
     {"date", "time", "datetime", "timedelta", "Decimal", "UUID", "Path", "PurePath", "enum", "numpy.scalar"}
-)
+) | {"pandas.Timestamp"}
 """The tags whose `value` is also the plain form."""
 
 

@@ -237,6 +237,15 @@ def test_pickle_is_found_without_reading_the_stored_values(store: ValueStore, li
     assert not has_pickle(Encoder(store).encode(build("pickle"), limit))
 
 
+@pytest.mark.parametrize("zone", [None, "UTC", "Europe/Berlin"])
+@pytest.mark.parametrize("text", ["2026-12-01", "2026-12-01 06:00:00.000000001"])
+def test_pandas_timestamp_needs_no_pickle(store: ValueStore, text: str, zone: str | None) -> None:
+    time = pytest.importorskip("pandas").Timestamp(text, tz=zone)
+    node = Encoder(store).encode(time)
+    decoded = Decoder(store).decode(node)
+    assert (node["$type"], repr(decoded), decoded.unit) == ("pandas.Timestamp", repr(time), time.unit)
+
+
 def test_workflow_state_rejects_a_pickle(tmp_path: Path) -> None:
     values = CallValues(Mock(), str(tmp_path), str(tmp_path), "key")
     with pytest.raises(SerializationError, match="the runs of other users could not load it"):
