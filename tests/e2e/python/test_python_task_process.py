@@ -158,7 +158,7 @@ def test_crash_and_timeout_fail_only_their_tasks(server: Terminal, tmp_path: Pat
     project = create_project(server, tmp_path, {"faults.py": FAULTS})
     assert project.run("run", "faults.py").returncode == 1
     status = project.run("status", "last").stdout
-    for pattern in ("crash .*SIGSEGV", "hang .*time", r"save\S* (\S+ )?succeeded"):
+    for pattern in ("crash .*SIGSEGV", "hang .*time", r"save\[0\] job . succeeded", r"save\[1\] job . succeeded"):
         assert re.search(pattern, " ".join(status.split())), status
 
 

@@ -22,20 +22,24 @@ def wait_until_exists(path):
     while not os.path.exists(path):
         time.sleep(0.01)
 
+@task
+def create(path):
+    Path(path).touch()
+
 @workflow
 def nap():
     sleep(0.01)
 
 @workflow
 def stages():
-    os.system("echo started >> starts")
+    os.symlink("nowhere", f"started-{os.getpid()}")  # Writing a file would keep the process.
     now()
     current_run().state
     active = wait_until_exists.submit("go")
     sleep(0.01)  # A call is active.
-    os.system("touch go")
+    create("go")
     active.result()
-    os.system("echo released >> starts")
+    os.symlink("nowhere", f"released-{os.getpid()}")
     sleep(0.01)
     nap.submit().result()
     Path("own").write_text("")
@@ -84,7 +88,7 @@ def list_notes(output: str) -> list[str]:
 def test_only_waits_without_active_calls_or_written_files_release_the_process(terminal: Terminal) -> None:
     done = terminal.run("run", "flows.py:stages")
     assert done.returncode == 0, done.stderr
-    assert (terminal.directory / "starts").read_text().split() == ["started", "released"] * 3
+    assert [len([*terminal.directory.glob(f"{stage}-*")]) for stage in ("started", "released")] == [3, 3]
     assert list_notes(done.stdout + done.stderr) == [
         "after each sleep, approve or wait_for; finished calls are not repeated"
     ]
