@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
+from contextlib import closing
 from contextvars import ContextVar
 from pathlib import Path
 from types import TracebackType
@@ -18,10 +19,12 @@ from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedE
 from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
+from warrener.messages.dispatches import RunSite
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.registry import list_worker_tasks
 from warrener.worker.functions.thread_pool import FunctionThreadPool, run_in_thread
 from warrener.worker.functions.worker import FunctionCallExecutor, Worker, _SourceWatcher
+from warrener.worker.host.site_inventory import get_run_location_id
 from warrener.worker.results import build_failure_from_error
 
 
@@ -84,6 +87,28 @@ async def call(function: str, args: Any = None) -> Any:
     finally:
         executor.close()
         threads.shutdown()
+
+
+async def call_from_workflow(site: SiteLayout, run_site: RunSite, url: str) -> AssignedAttempt:
+    body = {"function": "images.fetch", "reference": "flow:fetch", "is_encoded": True, "args": {"url": url}}
+    dispatch = FakeScheduler().make_dispatch(kind=TaskKind.CALL, body=body).model_copy(update={"run_site": run_site})
+    assignment = AssignedAttempt(dispatch, site, "0" * 32, InstanceId("b"), None, lambda *_: None)
+    executor = FunctionCallExecutor(Worker("images", list_worker_tasks([__name__])), FunctionThreadPool(1))
+    with closing(executor):
+        await executor.execute(assignment)
+    return assignment
+
+
+async def test_only_a_large_result_needs_the_store_of_the_run(tmp_path: Path) -> None:
+    site = SiteLayout("s", tmp_path)
+    elsewhere = RunSite(name="s", site_dir_id="zzzz")
+    assert (await call_from_workflow(site, elsewhere, "small")).files is None
+    with pytest.raises(TaskFailedError, match="more than 4 KiB passes through the run's store"):
+        await call_from_workflow(site, elsewhere, "x" * 100_000)
+    here = RunSite(name="s", site_dir_id=get_run_location_id(site)[-4:])
+    assignment = await call_from_workflow(site, here, "x" * 100_000)
+    assert assignment.files is not None
+    assert not site.get_attempt_work_dir(assignment.ref).exists()
 
 
 async def test_sync_and_async_functions_accept_keyword_or_positional_arguments() -> None:
