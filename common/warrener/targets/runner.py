@@ -42,7 +42,7 @@ that it survives to report what happened. Without cgroups, it kills a job whose 
 
 **Leases.** When its lease expires, a job is suspended, because its task may now start elsewhere. It continues if the
 lease is extended after all. Otherwise it is killed without running again, not even to handle a signal.
-A worker can lift the lease of a job that only waits for it, by making it infinite, and set a new one later.
+A worker can lift the lease of a running job that only waits for it, by making it infinite, and set a new one later.
 A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
 worker is still responsible for it (see `OrphanedJobDetector`).
 

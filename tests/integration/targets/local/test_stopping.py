@@ -62,7 +62,8 @@ class TestStops:
 
     @pytest.mark.slow
     async def test_lease_that_was_lifted_can_be_set_again(self, target, job):
-        started = await start_job(target, job("sleep", "60"), lease_s=2)
+        started = await start_job(target, job("sleep", "60"), lease_s=3)
+        await wait_until(lambda: get_command_pid(target.get_attempt_dir(started.ref)))
         await target.extend_lease(started, float("inf"))
         await wait_until(lambda: get_deadline_s(0) > started.lease_until_s + 0.5)
         assert not (target.get_attempt_dir(started.ref) / "exit.json").exists()
