@@ -6,8 +6,10 @@ import ast
 import inspect
 import linecache
 import sys
-from collections.abc import Mapping
-from contextlib import ExitStack
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack, suppress
+from contextvars import copy_context
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from types import FrameType
@@ -17,7 +19,7 @@ from warrener.client.workflow_files import load_python_workflow
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.local.embedded import is_target_remote
 from warrener.local.results import load_run_exception, load_run_result
-from warrener.local.run_progress import ProgressPrinter, RunProgress
+from warrener.local.run_progress import ProgressCallback, ProgressPrinter, RunProgress
 from warrener.local.runner import run_to_end
 from warrener.local.ui_links import is_private_terminal
 from warrener.packaging.python_definitions import CallerOptions
@@ -29,18 +31,59 @@ from warrener.sdk.futures import Request
 _JOB_MODULE = "warrener.sdk.job"
 
 
-def run_workflow(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
-    """Run a workflow with the arguments of a call. See `WorkflowFunction.run`."""
+def run_workflow(
+    workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any], *, is_awaited: bool = False
+) -> Any:
+    """Run a workflow with the arguments of a call, or return a coroutine that does. See `WorkflowFunction.run`."""
     if workflow.run_options.get("in_process"):
+        if is_awaited:
+            return DirectRunner().call_async(Request("workflow", workflow, {}, args, dict(kwargs)))
         return run_in_process(workflow, args, kwargs)
     try:
         _check_caller(workflow)
+    except InvalidWorkflowError as error:
+        raise error.with_traceback(None) from None
+    run = partial(_run_on_server, workflow, args, kwargs)
+    return _run_in_thread(run) if is_awaited else run(ProgressPrinter())
+
+
+async def _run_in_thread(run: Callable[[ProgressCallback], Any]) -> Any:
+    """Follow a run without blocking the event loop. Cancelling this has the effect of Ctrl-C."""
+    import asyncio
+
+    printer = ProgressPrinter()
+    is_cancelled = False
+
+    def show(progress: RunProgress) -> None:
+        nonlocal is_cancelled
+        if is_cancelled:
+            is_cancelled = False
+            raise KeyboardInterrupt
+        printer(progress)
+
+    def follow() -> Any:
+        with suppress(KeyboardInterrupt):
+            return run(show)
+        return None
+
+    following = asyncio.get_running_loop().run_in_executor(None, copy_context().run, follow)
+    try:
+        return await asyncio.shield(following)
+    except asyncio.CancelledError:
+        is_cancelled = True
+        await asyncio.gather(following, return_exceptions=True)
+        raise
+
+
+def _run_on_server(
+    workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any], show: ProgressCallback
+) -> Any:
+    try:
         params = _bind(workflow, args, kwargs)
         directory = Path(inspect.getfile(workflow.function)).parent
         options = dict(workflow.run_options)
         options.pop("in_process", None)
         is_remote = is_target_remote(directory, options.get("profile"), options.get("target"))
-        show = ProgressPrinter()
         with ExitStack() as stack:
             imports_dir = Path(stack.enter_context(TemporaryDirectory(prefix="warrener-imports-")))
             caller = CallerOptions(Path.cwd(), imports_dir)

@@ -6,6 +6,8 @@ Each turn of a driver is an attempt of its task. The dispatch has a `HistoryPage
     {"calls": [[name, signature, summary, n], …]}   the calls of a turn; `n` is null if a call has got no task
     a `CallEnd`
     {"cancelled_at": position}                      the run was cancelled while the function was at that position
+
+Each also has the Unix `time` at which it was added, which is the clock of an async workflow function.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import os
 import sys
-from functools import update_wrapper
+from functools import partial, update_wrapper
 from importlib import import_module
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overload
@@ -29,10 +29,10 @@ from warrener.sdk.options import COMMON_OPTIONS, WORKER_OPTIONS, TaskOptions, Wo
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping
-    from typing import ParamSpec, Unpack
+    from typing import ParamSpec, Self, Unpack
 
     from warrener.sdk.caller_state import Baseline
-    from warrener.sdk.futures import FutureList
+    from warrener.sdk.futures import FutureList, Runner
     from warrener.sdk.options import Files
 
     P = ParamSpec("P")
@@ -61,6 +61,7 @@ class DecoratedFunction(Generic[P, R_co]):
 
     Attributes:
         function: The undecorated function.
+        is_async: Whether it is defined with `async def`, or wraps such a function.
     """
 
     __name__: str
@@ -73,6 +74,7 @@ class DecoratedFunction(Generic[P, R_co]):
         update_wrapper(self, function)  # type: ignore[arg-type]
         self.function = function
         self.settings = settings
+        self.is_async = _is_async(function)
 
     def __get__(self, instance: object, owner: object = None) -> Any:
         """Bind a method to its object, of which each call gets a copy."""
@@ -99,18 +101,27 @@ class DecoratedFunction(Generic[P, R_co]):
             **kwargs: The arguments that are the same for all items.
 
         Returns:
-            The results in the order of the items.
+            The results in the order of the items. In an async workflow, await them if the function is async too.
 
         Raises:
             Exception: That of the first item that has failed, once all items have ended.
         """
-        return get_runner().gather(cast("Any", self)._submit_map(items, kwargs))  # noqa: SLF001
+        this: Any = self
+        runner = get_runner()
+        submit_map = partial(this._submit_map, items, kwargs)  # noqa: SLF001
+        if this.is_async and runner.is_in_async_function():
+            return cast("Any", runner.map_async(submit_map))  # type: ignore[no-any-return]
+        return runner.gather(submit_map())
 
     def submit_map(self: _Mappable[T, R], items: Iterable[T], /, **kwargs: Any) -> FutureList[R]:
         """Start the calls of `map`, and return a list of futures. A call starts as soon as its own item is ready."""
         this: Any = self
         futures: FutureList[R] = this._submit_map(*this._copy((_list_items(items), kwargs)))  # noqa: SLF001
         return futures
+
+    def _call(self, runner: Runner, request: Request) -> Any:
+        is_awaited = self.is_async and runner.is_in_async_function()
+        return runner.call_async(request) if is_awaited else runner.call(request)
 
     def _copy(self, arguments: T) -> T:
         """Protect arguments from what the caller does next. Those of a task are encoded at once, and need no copy."""
@@ -148,7 +159,7 @@ class TaskFunction(DecoratedFunction[P, R_co]):
         """In a workflow, run the task and wait for its value or its exception. Anywhere else, call the function."""
         runner = find_runner()
         request = self._build_request(args, kwargs)
-        result: R_co = self.function(*request.args, **kwargs) if runner is None else runner.call(request)
+        result: R_co = self.function(*request.args, **kwargs) if runner is None else self._call(runner, request)
         return result
 
     def options(self, **options: Unpack[TaskOptions]) -> TaskFunction[P, R_co]:
@@ -202,7 +213,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         force: bool | None = None,
         check_inputs: bool | None = None,
         in_process: bool | None = None,
-    ) -> WorkflowFunction[P, R_co]:
+    ) -> Self:
         """Return the same workflow with options of `warrener run`, as in `sweep.options(target="slurm").run(10)`.
 
         They apply to `run`, and not to a call from another workflow or to `Client.submit`.
@@ -225,8 +236,16 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         return result
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
-        """In a workflow, call this one as a part of the same run. Anywhere else, this is the same as `run`."""
-        return self.run(*args, **kwargs)
+        """In a workflow, call this one as a part of the same run. Anywhere else, this is the same as `run`.
+
+        An `async def` workflow returns a coroutine instead, unless the caller is a plain workflow function.
+        """
+        result: R_co
+        if (runner := find_runner()) is not None:
+            result = self._call(runner, self._build_request(args, kwargs))
+        else:
+            result = load_launcher("workflow")(self, (*self._instance, *args), kwargs, is_awaited=self.is_async)
+        return result
 
     def run(self, /, *args: P.args, **kwargs: P.kwargs) -> R_co:
         """Run the workflow to its end, and return its result.
@@ -251,15 +270,40 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         return Request("workflow", self, {}, (*self._instance, *args), kwargs)
 
 
+if TYPE_CHECKING:
+
+    class AsyncTaskFunction(TaskFunction[P, R_co]):
+        """The static type of a task that is defined with `async def`."""
+
+        def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...  # type: ignore[override]
+        def map(self: _Mappable[T, R], items: Iterable[T], /, **kwargs: Any) -> Coroutine[Any, Any, list[R]]: ...  # type: ignore[override]
+        def options(self, **options: Unpack[TaskOptions]) -> AsyncTaskFunction[P, R_co]: ...
+
+    class AsyncWorkflowFunction(WorkflowFunction[P, R_co]):
+        """The static type of a workflow that is defined with `async def`."""
+
+        def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...  # type: ignore[override]
+        def map(self: _Mappable[T, R], items: Iterable[T], /, **kwargs: Any) -> Coroutine[Any, Any, list[R]]: ...  # type: ignore[override]
+
+
 class _TaskDecorator(Protocol):
     @overload
-    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> TaskFunction[P, R]: ...
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncTaskFunction[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, R], /) -> TaskFunction[P, R]: ...
 
 
+class _WorkflowDecorator(Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncWorkflowFunction[P, R]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> WorkflowFunction[P, R]: ...
+
+
 @overload
-def task(function: Callable[P, Coroutine[Any, Any, R]], /, **options: Unpack[TaskOptions]) -> TaskFunction[P, R]: ...
+def task(
+    function: Callable[P, Coroutine[Any, Any, R]], /, **options: Unpack[TaskOptions]
+) -> AsyncTaskFunction[P, R]: ...
 @overload
 def task(function: Callable[P, R], /, **options: Unpack[TaskOptions]) -> TaskFunction[P, R]: ...
 @overload
@@ -285,16 +329,20 @@ def task(function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
 
 
 @overload
+def workflow(
+    function: Callable[P, Coroutine[Any, Any, R]], /, **options: Unpack[WorkflowOptions]
+) -> AsyncWorkflowFunction[P, R]: ...
+@overload
 def workflow(function: Callable[P, R], /, **options: Unpack[WorkflowOptions]) -> WorkflowFunction[P, R]: ...
 @overload
-def workflow(**options: Unpack[WorkflowOptions]) -> Callable[[Callable[P, R]], WorkflowFunction[P, R]]: ...
+def workflow(**options: Unpack[WorkflowOptions]) -> _WorkflowDecorator: ...
 def workflow(function: Any = None, /, **options: Unpack[WorkflowOptions]) -> Any:
     """Make a function a workflow, as `@workflow` or with options as `@workflow(schedule="0 2 * * *")`.
 
     The function's parameters are the workflow's parameters, and its return value is the result of a run.
 
     Args:
-        function: A function that calls tasks.
+        function: A function that calls tasks. It is defined with `def` or `async def`.
         **options: See `WorkflowOptions`.
 
     Raises:
@@ -307,11 +355,8 @@ def workflow(function: Any = None, /, **options: Unpack[WorkflowOptions]) -> Any
         raise _build_error(f"{name} cannot be a default, because a worker finds its functions by it; set it in @task")
     if function is None:
         return lambda decorated: workflow(decorated, **options)
-    if _validate_function(function, "workflow") & (_GENERATOR_FLAG | _COROUTINE_FLAG | _ASYNC_GENERATOR_FLAG):
-        raise _build_error(
-            f"the workflow {function.__name__} cannot use async or yield; "
-            "write a plain def, call async tasks without await, and use submit for concurrency"
-        )
+    if _validate_function(function, "workflow") & (_GENERATOR_FLAG | _ASYNC_GENERATOR_FLAG):
+        raise _build_error(f"{function.__name__} is a generator, which cannot be a workflow; return a list instead")
     decorated: WorkflowFunction[..., Any] = WorkflowFunction(function, options)
     if "WARRENER_TASK" not in os.environ:  # A run can then tell what the program has changed since its imports.
         decorated.baseline = import_module("warrener.sdk.caller_state").record_baseline(function.__module__)
@@ -444,6 +489,14 @@ def _check_option_kinds(options: TaskOptions) -> TaskOptions:
         if not options.get("worker") and name in WORKER_OPTIONS:
             raise _build_error(f'{name} applies only to a task that has a worker, as in @task(worker="images")')
     return options
+
+
+def _is_async(function: Any) -> bool:
+    while function is not None:
+        if isinstance(function, FunctionType) and function.__code__.co_flags & _COROUTINE_FLAG:
+            return True
+        function = getattr(function, "__wrapped__", None)
+    return False
 
 
 def _validate_function(function: Any, role: str) -> int:

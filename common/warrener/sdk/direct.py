@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator, Sequence
-from contextvars import copy_context
+import sys
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import suppress
+from contextvars import ContextVar, copy_context
 from typing import Any, TypeVar
 
 from warrener.sdk.futures import ACTIVE_RUNNER, CurrentRun, Future, Request, load_launcher, replace_futures
 
 R = TypeVar("R")
+
+_IS_ASYNC: ContextVar[bool | None] = ContextVar("warrener_is_async", default=None)
+"""Whether the workflow function that is executing is async. It is None outside a workflow, and in a task."""
 
 
 class _FinishedFuture(Future[Any]):
@@ -30,6 +35,10 @@ class _FinishedFuture(Future[Any]):
     def done(self) -> bool:
         return True
 
+    def __await__(self) -> Generator[Any, None, Any]:
+        yield from ()
+        return self.result()
+
     def cancel(self) -> None:
         self.is_retrieved = True
 
@@ -49,17 +58,45 @@ class DirectRunner:
         context = copy_context()
         first = len(self._futures)
         context.run(ACTIVE_RUNNER.set, self if request.kind == "workflow" else None)
+        context.run(_IS_ASYNC.set, request.subject.is_async if request.kind == "workflow" else None)
         result = context.run(request.subject.function, *args, **kwargs)
-        if inspect.isawaitable(result):
+        if inspect.iscoroutine(result):
             import asyncio
             from concurrent.futures import ThreadPoolExecutor
 
             with ThreadPoolExecutor(1) as pool:  # A notebook has an event loop in this thread.
-                result = pool.submit(context.run, asyncio.run, result).result()  # type: ignore[arg-type]
-        if request.kind == "workflow":
-            result = replace_futures(result, _get_result)
-            self.gather([future for future in self._futures[first:] if not future.is_retrieved])
+                result = pool.submit(context.run, asyncio.run, result).result()
+        return self._finish_workflow(result, first) if request.kind == "workflow" else result
+
+    def _finish_workflow(self, result: Any, first: int) -> Any:
+        """Return the result of a workflow, unless one of the futures from the index `first` has failed unnoticed."""
+        result = replace_futures(result, _get_result)
+        self.gather([future for future in self._futures[first:] if not future.is_retrieved])
         return result
+
+    def is_in_async_function(self) -> bool:
+        if (is_async := _IS_ASYNC.get()) is not None:
+            return is_async
+        with suppress(KeyError, RuntimeError):
+            return sys.modules["asyncio"].get_running_loop() is not None
+        return False
+
+    async def call_async(self, request: Request) -> Any:
+        args, kwargs = replace_futures((request.args, request.kwargs), _get_result)
+        is_workflow = request.kind == "workflow"
+        runner = ACTIVE_RUNNER.get()
+        was_async = _IS_ASYNC.get()
+        ACTIVE_RUNNER.set(self if is_workflow else None)
+        _IS_ASYNC.set(True if is_workflow else None)
+        try:
+            result = await request.subject.function(*args, **kwargs)
+        finally:
+            ACTIVE_RUNNER.set(runner)
+            _IS_ASYNC.set(was_async)
+        return self._finish_workflow(result, 0) if is_workflow and runner is not self else result
+
+    async def map_async(self, submit_map: Callable[[], Sequence[Future[Any]]]) -> list[Any]:
+        return self.gather(submit_map())
 
     def submit(self, request: Request) -> Future[Any]:
         try:

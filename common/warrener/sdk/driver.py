@@ -14,7 +14,7 @@ is a hidden call without a task, whose end merely marks how far the history had 
 
 The scheduler gets only calls that can start. One with a future among its arguments is held here until that has a value.
 A workflow that is submitted or mapped is a *coroutine*: a thread that runs only while all others are blocked, in an
-order that also follows from the history.
+order that also follows from the history. If its function is async, it runs a `WorkflowLoop` in that thread.
 
 The process lives until the function ends, so normally nothing is executed twice. The function *releases* its process
 only if it waits for nothing but `sleep`, `approve` or `wait_for`, and has written no file. No duration takes part in
@@ -35,18 +35,18 @@ import sys
 import threading
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from contextvars import copy_context
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar, copy_context
 from copy import deepcopy
 from datetime import datetime, timedelta, timezone
 from functools import partial
-from typing import Any, NoReturn, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 
 from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost, to_relative
 from warrener.sdk.caller_state import Caller, format_variables
 from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
-from warrener.sdk.exceptions import add_note, build_exception
+from warrener.sdk.exceptions import add_note, build_exception, is_group
 from warrener.sdk.file_access import is_declared
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
 from warrener.sdk.random_streams import is_generator
@@ -62,6 +62,9 @@ from warrener.sdk.task_fields import (
     map_leaves,
     to_json,
 )
+
+if TYPE_CHECKING:
+    from warrener.sdk.event_loop import WorkflowLoop
 
 R = TypeVar("R")
 
@@ -127,17 +130,45 @@ class _Window:
         self.waiting = deque[Call]()
 
 
+class _TaskLocal(Generic[R]):
+    """An attribute of a `_Coroutine` of which each of its asyncio tasks has a copy, which starts as its creator's."""
+
+    _VALUES: ContextVar[Mapping[object, Any]] = ContextVar("warrener_task_values")
+
+    def __set_name__(self, _: type, name: str) -> None:
+        self._name = name
+
+    def __get__(self, coroutine: _Coroutine, _: object = None) -> R:
+        copies = {} if coroutine.loop is None else self._VALUES.get({})
+        value: R = copies.get((coroutine, self._name), vars(coroutine)[self._name])
+        return value
+
+    def __set__(self, coroutine: _Coroutine, value: R) -> None:
+        if coroutine.loop is None:
+            vars(coroutine)[self._name] = value
+        else:
+            self._VALUES.set({**self._VALUES.get({}), (coroutine, self._name): value})
+
+
 class _Coroutine:
     """One execution of a workflow function, with the workflows that it calls directly."""
 
+    prefix = _TaskLocal[str]()
+    defaults = _TaskLocal[dict[str, Any]]()
+    awaited = _TaskLocal[int]()
+    """Identifies the calls for which it has waited, in any order. Later calls may depend on their side effects."""
+    is_async = _TaskLocal[bool]()
+    """Whether the innermost workflow function is async."""
+
     def __init__(self, parent: _Coroutine | None) -> None:
         self.lineage: tuple[_Coroutine, ...] = (self, *(parent.lineage if parent else ()))
-        self.prefix: str = parent.prefix if parent else ""
-        self.defaults: dict[str, Any] = parent.defaults if parent else {}
+        self.loop: WorkflowLoop | None = None
+        self.is_async = False
+        self.prefix = parent.prefix if parent else ""
+        self.defaults = parent.defaults if parent else {}
         self.follows_new_work: bool = parent is not None and parent.follows_new_work
         """Whether it has waited for a call that has really run. No later call can then take an earlier run's result."""
-        self.awaited: int = parent.awaited if parent else 0
-        """Identifies the calls for which it has waited, in any order. Later calls may depend on their side effects."""
+        self.awaited = parent.awaited if parent else 0
         self.effects: list[Call] = parent.effects if parent else []
         """The awaited calls that have no result but their side effects. One that is not cached stands for all."""
         self.last: Call | None = parent.last if parent else None
@@ -204,6 +235,11 @@ class Call:
         return self.end is not None and self.end["state"] == "succeeded"
 
     @property
+    def is_stopped(self) -> bool:
+        """Whether it has ended because it, or a call that it needs, was cancelled."""
+        return self.end is not None and (self.end["state"] == "cancelled" or isinstance(self.error, CancelledError))
+
+    @property
     def has_known_value(self) -> bool:
         """Whether it is a command whose result is known before it runs."""
         return self.kind == "shell" and self.outputs is not None and not has_pattern(self.outputs)
@@ -242,6 +278,10 @@ class _CallFuture(Future[Any]):
                 with suppress(Exception):
                     self._values = deepcopy(self._values)
         return self._values[0]
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        yield from self._driver.wait_async([self.call]).__await__()
+        return self.result()
 
     def done(self) -> bool:
         return self._driver.poll(self.call)
@@ -286,6 +326,9 @@ class Driver:
         self._ended = deque[Call]()
         self._held = 0
         self._polled_at_s = 0.0
+        self._first_entry_s: float | None = None
+        self.elapsed_s = 0.0
+        """The time from the first entry of the history to the latest that has been applied."""
         self._keeping_calls = 0
         """The number of outstanding calls with `keeps_process`."""
         self._name_counts = {DRIVER_TASK: 1}
@@ -346,7 +389,8 @@ class Driver:
             self._step()
         self._host.set_replaying(is_replaying=False)
         if self._cancelled_at is not None or error is not None:
-            origins = (call for call in self._calls.values() if error is not None and call.error is error)
+            errors = {*map(id, _iter_members(error))}
+            origins = (call for call in self._calls.values() if id(call.error) in errors)
             failed = [one.n for call in origins for one in call.failed_with or [call] if one.n is not None]
             chain = [*_iter_chain(error)]
             cleanup = next((name for handled, name in self._cleanups if any(handled is one for one in chain)), "")
@@ -374,14 +418,79 @@ class Driver:
         me = self._get_coroutine()
         if request.kind != "workflow":
             return self.submit(request).result()
-        outer = me.prefix, me.defaults
-        me.prefix = f"{self._make_name(request.subject.name)}."
-        me.defaults = apply_defaults(me.defaults, request.subject.settings.get("defaults") or {})
-        try:
+        if request.subject.is_async:  # It needs a thread of its own, because this one may have an event loop.
+            future = self.submit(request)
+            if (error := future.exception()) is not None:
+                raise error
+            return future.call.value
+        with self._enter_workflow(me, request.subject):
             args, kwargs = replace_futures((request.args, request.kwargs), lambda future: future.result())
             return request.subject.function(*args, **kwargs)
+
+    @contextmanager
+    def _enter_workflow(self, me: _Coroutine, workflow: Any) -> Iterator[None]:
+        """Give the calls of a workflow that is called directly its name and its defaults."""
+        prefix = me.prefix
+        defaults = me.defaults
+        is_async = me.is_async
+        me.prefix = f"{self._make_name(workflow.name)}."
+        me.defaults = apply_defaults(defaults, workflow.settings.get("defaults") or {})
+        me.is_async = workflow.is_async
+        try:
+            yield
         finally:
-            me.prefix, me.defaults = outer
+            me.prefix = prefix
+            me.defaults = defaults
+            me.is_async = is_async
+
+    def is_in_async_function(self) -> bool:
+        return self._get_coroutine().is_async
+
+    def call_async(self, request: Request) -> Coroutine[Any, Any, Any]:
+        location = self._host.locate_caller()  # If it becomes an asyncio task, its stack will not have that line.
+
+        async def call_task() -> Any:
+            future = self.submit(request)
+            future.call.location = location
+            return await future
+
+        async def call_workflow() -> Any:
+            futures = list[Future[Any]]()
+            replace_futures((request.args, request.kwargs), futures.append)
+            for future in futures:
+                await future
+            with self._enter_workflow(self._get_coroutine(), request.subject):
+                args, kwargs = replace_futures((request.args, request.kwargs), lambda future: future.result())
+                return await request.subject.function(*args, **kwargs)
+
+        coroutine: Any = call_workflow() if request.kind == "workflow" else call_task()
+        coroutine.__qualname__ = request.subject.__qualname__  # Python names it if it is never awaited.
+        return coroutine  # type: ignore[no-any-return]
+
+    async def map_async(self, submit_map: Callable[[], Sequence[Future[Any]]]) -> list[Any]:
+        futures = submit_map()
+        await self.wait_async([future.call for future in futures])
+        return self.gather(futures)
+
+    async def wait_async(self, calls: Sequence[Call]) -> None:
+        """Wait until some calls have ended. If the asyncio task is cancelled, stop them, and then raise that."""
+        import asyncio
+
+        me = self._get_coroutine()
+        if me.loop is None:  # A plain workflow function has started an event loop of its own.
+            return
+        try:
+            await me.loop.wait_for_calls(calls)
+        except asyncio.CancelledError:
+            self._count(me, calls, is_early=True)
+            for call in reversed(calls):
+                self.cancel(call)
+            await me.loop.wait_for_calls(calls)
+            raise
+        if any(call.is_stopped for call in calls):
+            for call in calls:
+                call.is_retrieved = True
+            raise asyncio.CancelledError
 
     def submit(self, request: Request) -> Future[Any]:
         base = self._get_base_name(request)
@@ -484,14 +593,18 @@ class Driver:
             self._polled_at_s = time.monotonic()
         return self._add_hidden("workflow-poll", {})
 
-    def start_timer(self, delay: Any, name: str = "workflow-timer") -> Call | None:
-        """Start a hidden call that ends after a duration. Return None if that is as good as infinite."""
+    def start_timer(self, delay: Any, *, is_earliest: bool = False) -> Call | None:
+        """Start a hidden call that ends after a duration. Return None if that is as good as infinite.
+
+        If it `is_earliest` and the function waits for nothing but timers, its name lets a test skip the wait.
+        """
+        is_sleep = is_earliest and all(call.is_hidden for call in self._current.outstanding)
         delay = to_json(delay) if isinstance(delay, timedelta) else delay
         if not isinstance(delay, str):
             if delay > _MAX_TIMER_S:
                 return None
             delay = max(0.0, float(delay))
-        return self._add_hidden(name, {"wait": {}, "delay": delay})
+        return self._add_hidden("workflow-sleep" if is_sleep else "workflow-timer", {"wait": {}, "delay": delay})
 
     def _start_timeout(self, timeout: Any) -> Call | None:
         return None if timeout is None else self.start_poll() if timeout == 0 else self.start_timer(timeout)
@@ -939,7 +1052,9 @@ class Driver:
         try:
             self._block(me, lambda: True)
             args, kwargs = replace_futures((args, kwargs), lambda future: future.result())
-            result = replace_futures(workflow.function(*args, **kwargs), lambda future: future.result())
+            function = partial(workflow.function, *args, **kwargs)
+            result = self._run_async(me, function) if workflow.is_async else function()
+            result = replace_futures(result, lambda future: future.result())
         finally:
             for call in [call for call in me.outstanding if call.is_hidden]:
                 self.cancel(call)
@@ -951,6 +1066,26 @@ class Driver:
             add_note(error, f"{failed[0].location}: the workflow has not asked for the result of {failed[0].name}")
             raise error
         return result
+
+    def _run_async(self, me: _Coroutine, function: Callable[[], Any]) -> Any:
+        from warrener.sdk.event_loop import WorkflowLoop
+
+        awaited = me.awaited
+
+        async def main() -> Any:
+            nonlocal awaited
+            me.is_async = True
+            try:
+                return await function()
+            finally:
+                awaited = me.awaited
+
+        me.loop = WorkflowLoop(self, partial(self._block, me), partial(self._wake, me))
+        try:
+            return me.loop.run(main())
+        finally:
+            me.loop = None
+            me.awaited = awaited
 
     def _run_child(self, call: Call) -> None:
         assert call.coroutine is not None
@@ -1001,6 +1136,8 @@ class Driver:
         if me.is_interrupted:
             me.is_interrupted = False
             self._block_on(me, [*me.outstanding])
+            if me.loop is not None:
+                me.loop.interrupt()
             raise CancelledError("the workflow was cancelled")
 
     def _pass_baton(self) -> _Coroutine:
@@ -1032,6 +1169,9 @@ class Driver:
         entry = self._entries.popleft()
         self._position = self._position + 1
         self._host.set_replaying(is_replaying=self.is_replaying)
+        if "time" in entry:
+            self._first_entry_s = self._first_entry_s or entry["time"]
+            self.elapsed_s = max(self.elapsed_s, entry["time"] - self._first_entry_s)
         if "calls" in entry:
             for recorded in entry["calls"]:
                 self._acknowledge(*recorded)
@@ -1191,6 +1331,14 @@ def _iter_chain(error: BaseException | None) -> Iterator[BaseException]:
         if error is not None:
             yield error
             error = error.__context__
+
+
+def _iter_members(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an exception and, if it is a group such as that of a `TaskGroup`, all exceptions in it."""
+    if error is not None:
+        yield error
+        for member in error.exceptions if is_group(type(error)) else ():  # type: ignore[attr-defined]
+            yield from _iter_members(member)
 
 
 def _list_item_keys(items: Sequence[Any]) -> list[str]:

@@ -108,7 +108,7 @@ class _RecordWriter:
             "class": self._encode_value(type(error)),
             "message": self._encode_value(_get_message(error)),
         }
-        if _is_group(type(error)):
+        if is_group(type(error)):
             record["members"] = [self._add(member) for member in error.exceptions]
             args = [error.message]
             del attributes["message"], attributes["exceptions"]
@@ -167,7 +167,8 @@ def _list_slots(cls: type) -> dict[str, Any]:
     return {name: one for name, one in members if isinstance(one, MemberDescriptorType) and name != "__weakref__"}
 
 
-def _is_group(cls: type) -> bool:
+def is_group(cls: type) -> bool:
+    """Return whether a class is an exception group, which Python has from version 3.11 on."""
     return any(base.__name__ == "BaseExceptionGroup" and base.__module__ == "builtins" for base in cls.__mro__)
 
 

@@ -13,7 +13,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeVar, overload
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
     from datetime import datetime
 
     from warrener.sdk.options import Condition, Duration, TaskOptions
@@ -30,6 +30,7 @@ class CancelledError(BaseException):
     """The run, or the call whose result was requested, has been cancelled.
 
     Like `KeyboardInterrupt`, it is not an `Exception`, so only `finally` and `with` see it unless you name it.
+    An `await` raises `asyncio.CancelledError` instead.
     """
 
 
@@ -54,6 +55,10 @@ class Future(_Value, Generic[R_co]):  # type: ignore[misc]
 
     def cancel(self) -> None:
         """Stop the call unless it has ended. `result` then raises `CancelledError`."""
+        raise NotImplementedError
+
+    def __await__(self) -> Generator[Any, None, R_co]:
+        """Do what `result` does, but let other asyncio tasks go on. Cancelling the waiting task cancels the call."""
         raise NotImplementedError
 
     def __bool__(self) -> bool:
@@ -110,6 +115,15 @@ class Runner(Protocol):
 
     def call(self, request: Request) -> Any:
         """Make a call, and return its value or raise its exception."""
+
+    def is_in_async_function(self) -> bool:
+        """Return whether the calls of `async def` tasks and workflows must return coroutines."""
+
+    def call_async(self, request: Request) -> Coroutine[Any, Any, Any]:
+        """Return a coroutine that does what `call` does, for an `async def` task or workflow."""
+
+    def map_async(self, submit_map: Callable[[], Sequence[Future[Any]]]) -> Coroutine[Any, Any, list[Any]]:
+        """Return a coroutine that starts the calls of a map, and then does what `gather` does."""
 
     def submit(self, request: Request) -> Future[Any]:
         """Start a call."""

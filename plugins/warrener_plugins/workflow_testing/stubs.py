@@ -123,7 +123,7 @@ class Stubs:
                 self.by_name[name] = self._given[keys[0]]
             if "wait" not in task:
                 call["task"] = self._tasks[name] = adapt_task(task, is_stubbed=bool(keys))
-            elif keys or subject in ("now", "sleep"):
+            elif keys or subject in ("now", "sleep", "workflow-sleep"):
                 with suppress(ValueError):  # The scheduler rejects an invalid duration.
                     delay_s = parse_duration(task.get("delay", 0)).total_seconds()
                     self._skipped_s = max(self._skipped_s, skipped_s + delay_s)

@@ -13,6 +13,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 PROGRAM = """\
+import asyncio
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, assert_type
@@ -70,10 +71,7 @@ def right(n: int) -> None:
     futures: list[Future[int]] = add.submit_map([1])
     futures += add.submit_map([2])
     assert_type([future.result() for future in as_completed(add.submit_map([1]))], list[int])
-    assert_type(count_to(3), list[int])
-    assert_type(fetch("url"), bytes)
     assert_type(fetch.submit("url").result(), bytes)
-    assert_type(count_to.map([1]), list[list[int]])
     assert_type(add_two(1), int)
     assert_type(add_two.options(jobs=1).run(n=1), int)
     assert_type(add_two.submit(1), Future[int])
@@ -90,6 +88,31 @@ def right(n: int) -> None:
     assert_type(approve("Publish?", fields={"threshold": float}), dict[str, Any] | None)
     assert_type(approve("Publish?", fields=Release), Release | None)
     current_run().state["approved"] = (approve("Publish?"), now().year)
+
+
+@workflow(name="other")
+async def fetch_all(urls: list[str]) -> list[bytes]:
+    return await asyncio.gather(*(fetch(url) for url in urls))
+
+
+@workflow
+async def awaits() -> int:
+    assert_type(await count_to(3), list[int])
+    assert_type(await fetch.options(retries=1)("url"), bytes)
+    assert_type(await count_to.map([1]), list[list[int]])
+    assert_type(await asyncio.create_task(fetch("url")), bytes)
+    assert_type(await fetch_all(["url"]), list[bytes])
+    assert_type(await fetch_all.map([["url"]]), list[list[bytes]])
+    assert_type(await add.submit(1), int)
+    assert_type(add(1), int)
+    await add(1)  # wrong
+    await fetch(1)  # wrong
+    await fetch_all("url")  # wrong
+    return 1
+
+
+assert_type(awaits.run(), int)
+assert_type(asyncio.run(awaits.options(jobs=1)()), int)
 
 
 @workflow

@@ -329,7 +329,6 @@ def generate() -> Iterator[int]:
         (task, partial(max, 1), "functools.partial.* cannot be a task"),
         (task, Decimal, ".*Decimal.* cannot be a task"),
         (task, add, "add is already a task"),
-        (workflow, count_to.function, "the workflow count_to cannot use async"),
     ],
 )
 def test_unsuitable_function_is_rejected(decorate: Callable[..., Any], function: Any, message: str) -> None:

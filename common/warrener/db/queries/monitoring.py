@@ -70,6 +70,7 @@ from warrener.db.scheduling_keys import decode_scheduling_key
 from warrener.db.tables import (
     IS_CANCELLED,
     IS_CONTINUED,
+    IS_DELAYED,
     IS_FAILED,
     IS_IN_FLIGHT,
     IS_LINKED,
@@ -286,10 +287,11 @@ class MonitoringQueries(BaseQueries):
             handled[run] += handled_number
         totals = {}
         shard_numbers = set()
-        is_open_driver = tasks.c.run == runs.c.id, tasks.c.n == 0, ~IS_COUNTED, tasks.c.finished_at.is_(None)
-        open_drivers = select(func.count()).select_from(tasks).where(*is_open_driver)
+        uncounted = select(func.count()).select_from(tasks).where(tasks.c.run == runs.c.id, ~IS_COUNTED)
+        open_drivers = uncounted.where(tasks.c.n == 0, tasks.c.finished_at.is_(None)).scalar_subquery()
+        open_timers = uncounted.where(tasks.c.n > 0, IS_DELAYED).scalar_subquery()
         visible = runs.c.tasks - func.coalesce(runs.c.hidden_tasks, 0)
-        query = select(runs.c.id, runs.c.shard, visible, runs.c.unfinished - open_drivers.scalar_subquery())
+        query = select(runs.c.id, runs.c.shard, visible, runs.c.unfinished - open_drivers - open_timers)
         query = query.where(self._is_in(runs.c.id, ids))
         for run, shard, total, unfinished in execute(query):
             states[run][TaskState.SUCCEEDED] = total - unfinished - states[run].total()

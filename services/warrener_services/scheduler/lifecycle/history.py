@@ -43,7 +43,8 @@ def update_driver(tick: Tick, driver: TaskRow, **fields: Any) -> None:
 def add_entry(tick: Tick, driver: TaskRow, entry: dict[str, Json]) -> None:
     """Append an entry to the history of a driver's run."""
     state = get_driver_state(driver)
-    tick.changes.drivers.entries.append(HistoryEntryRow(driver.run, state.length, dump_json(entry)))
+    text = dump_json({**entry, "time": tick.now.timestamp()})
+    tick.changes.drivers.entries.append(HistoryEntryRow(driver.run, state.length, text))
     calls = state.calls + len(entry.get("calls", ()))
     ends = state.ends + ("state" in entry)
     update_driver(tick, driver, length=state.length + 1, calls=calls, ends=ends)

@@ -96,7 +96,7 @@ def test_driver_wakes_when_enough_calls_have_ended_and_gets_their_ends_in_order(
     run.harness.crash()
     run.finish_call("a", AttemptOutcome.FAILED, cause=FailureCause.ERROR, output={"message": "no"})
     calls, first, second = run.page.entries
-    assert calls == {"calls": [["a", "0", "a()", 1], ["b", "0", "b()", 2]]}
+    assert calls == {"calls": [["a", "0", "a()", 1], ["b", "0", "b()", 2]], "time": first["time"]}
     assert (first["name"], first["output"], second["name"], second["exception"]) == ("b", 2, "a", {"message": "no"})
     run.take_turn(end={"result": 3})
     assert (run.state, run.harness.get_task(run.id).output) == ("succeeded", "3")
