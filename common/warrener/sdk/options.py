@@ -5,7 +5,7 @@ This module is imported by every function job, so it uses only the standard libr
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Literal, Never, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
 if TYPE_CHECKING:
     import os
