@@ -119,7 +119,7 @@ def typed_parameters(  # noqa: PLR0917
 
 @workflow
 def graph(n: int) -> dict[str, Any]:
-    numbers = add.options(max_parallel=2).map(add.submit_map(count_to(n), b=10))
+    numbers = add.options(max_parallel=2).map(add.submit_map(count_to(n), b=10))  # type: ignore[arg-type]
     table = make_table(3_000)
     return {
         "numbers": numbers,
@@ -159,10 +159,10 @@ def check_types() -> None:
     assert_type(add.options(retries=1, needs=[add.submit(1)])(1, b=2), int)
     assert_type(add.map(range(3), b=2), list[int])
     assert_type(add_two.run(n=1), int)
-    assert_type(count_to(3), list[int])
+    assert_type(count_to.submit(3).result(), list[int])
     add("one")  # type: ignore[arg-type]
     add(1, c=2)  # type: ignore[call-arg]
-    count_to("three")  # type: ignore[arg-type]
+    count_to.submit("three")  # type: ignore[arg-type]
     add_two.run(m=1)  # type: ignore[call-arg]
     add.options(retries="2")  # type: ignore[arg-type]
     task(retry=2)  # type: ignore[call-overload]

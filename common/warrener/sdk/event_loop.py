@@ -108,7 +108,7 @@ class _Selector(selectors.SelectSelector):
         return []
 
 
-def _reject(subject: str) -> Callable[..., Any]:
+def _reject(subject: str) -> Any:
     def reject(*_: object, **__: object) -> NoReturn:
         raise RuntimeError(_IO_MESSAGE.format(subject))
 

@@ -86,6 +86,13 @@ def waits():
     return approve("One?"), approve("Two?"), wait_for(File("never"))
 
 @workflow
+async def awaits():
+    import asyncio
+    await asyncio.sleep(86_400)
+    async with asyncio.timeout(3_600):
+        return await fetch.submit(1), approve("Publish?", fields={"limit": float})
+
+@workflow
 def unstable():
     fetch(time.time_ns())
 
@@ -340,3 +347,9 @@ def test_fixture_is_available_in_another_project(pytester):
         ["*OSError: no route", "*direct cause*", "*Task load* failed after 3 attempts: OSError: no route"]
     )
     assert not [*Path(pytester.path).glob(".warrener")]
+
+
+@pytest.mark.slow
+def test_async_workflow_skips_its_sleep_but_not_its_timeout(run_workflow, project):
+    result = run_workflow(f"{project}/flows.py:awaits", stubs={"fetch": 5, "approve": {"limit": 2}})
+    assert repr(result.result) == "(5, {'limit': 2.0})"
