@@ -166,16 +166,21 @@ class WorkflowLoop(asyncio.SelectorEventLoop):
             raise CancelledError("the workflow was cancelled") from None
         finally:
             try:
-                left = [*self._live_tasks]
-                for task in left:
-                    task.cancel()
-                self.run_until_complete(self._finish(left))
+                self._cancel_left_tasks()
+                with suppress(asyncio.CancelledError):  # The run may be cancelled just now.
+                    self.run_until_complete(self.shutdown_asyncgens())
+                self._cancel_left_tasks()
             finally:
                 self.close()
 
-    async def _finish(self, tasks: Sequence[asyncio.Task[Any]]) -> None:
-        await asyncio.gather(*tasks, return_exceptions=True)
-        await self.shutdown_asyncgens()
+    def _cancel_left_tasks(self) -> None:
+        """Also end the tasks that cleanups create. Otherwise the garbage collector would run their `finally` blocks."""
+        while left := [*self._live_tasks]:
+            for task in left:
+                task.cancel()
+            for outcome in self.run_until_complete(asyncio.gather(*left, return_exceptions=True)):
+                if isinstance(outcome, Exception):
+                    self.call_exception_handler({"message": "a cancelled task has failed", "exception": outcome})
 
     async def wait_for_calls(self, calls: Sequence[Call]) -> None:
         """Wait until some calls have ended."""
