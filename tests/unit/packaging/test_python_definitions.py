@@ -21,12 +21,12 @@ from hypothesis import strategies as st
 
 import python_examples as examples
 from python_examples import Window, add, add_two, count_to, echo, total
+from tests.support.driver_host import StubHost
 from tests.support.sampling import case_count
 from warrener import File, InvalidWorkflowError, shell, task, workflow
 from warrener.client.workflow_files import load_python_workflow, load_workflow_file
 from warrener.messages.turns import NewCall
 from warrener.sdk.call_values import CallValues
-from warrener.sdk.caller_state import Baseline, Caller
 from warrener.sdk.driver import Driver
 from warrener.sdk.futures import ACTIVE_RUNNER
 from warrener.sdk.options import TaskOptions, WorkflowOptions
@@ -49,7 +49,7 @@ def build_definition(body: Callable[..., Any], **options: Any) -> dict[str, Any]
     return load_python_workflow(workflow(as_function(body), **options)).definition.definition
 
 
-class CallRecorder:
+class CallRecorder(StubHost):
     """The host of a driver whose calls succeed at once, with the result None."""
 
     def __init__(self) -> None:
@@ -60,24 +60,6 @@ class CallRecorder:
         calls = [[call["name"], call["signature"], "", n] for n, call in enumerate(turn["calls"], len(self.calls) + 1)]
         self.calls |= {call["name"]: call for call in turn["calls"]}
         self.driver.receive([{"calls": calls}, *({"name": call[0], "state": "succeeded"} for call in calls)], -1)
-
-    def set_replaying(self, *, is_replaying: bool) -> None:
-        pass
-
-    def is_safe_to_replay(self) -> bool:
-        return True
-
-    def locate_caller(self) -> str:
-        return ""
-
-    def get_caller(self) -> Caller:
-        return Caller(Baseline("", is_complete=False), lambda _: None, None)
-
-    def find_lost_file(self, call: object) -> str:
-        return ""
-
-    def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-        return {"function": f"{task.__module__}:{task.__name__}"}, {}
 
 
 def record_calls(body: Callable[..., Any], **options: Any) -> dict[str, dict[str, Any]]:

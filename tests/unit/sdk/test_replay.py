@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
+from tests.support.driver_host import StubHost
 from warrener import as_completed, task, wait, workflow
 from warrener.sdk.call_values import CallValues
-from warrener.sdk.caller_state import Baseline, Caller
 from warrener.sdk.driver import Driver
 from warrener.sdk.futures import ACTIVE_RUNNER
 
 
-class RandomScheduler:
+class RandomScheduler(StubHost):
     """The host of a driver, which ends its calls in a random order, and may cancel its run."""
 
     def __init__(self, rng: Random, history: list[dict[str, Any]]) -> None:
@@ -59,24 +59,6 @@ class RandomScheduler:
 
     def abort(self, message: str) -> None:
         pytest.fail(message)
-
-    def set_replaying(self, *, is_replaying: bool) -> None:
-        pass
-
-    def is_safe_to_replay(self) -> bool:
-        return True
-
-    def locate_caller(self) -> str:
-        return ""
-
-    def get_caller(self) -> Caller:
-        return Caller(Baseline("", is_complete=False), lambda _: None, None)
-
-    def may_reuse(self, call: object) -> bool:
-        return True
-
-    def locate_function(self, task: Any) -> tuple[dict[str, Any], dict[str, Any]]:
-        return {"function": f"module:{task.__name__}"}, {}
 
 
 @task
