@@ -96,7 +96,7 @@ def test_driver_wakes_when_enough_calls_have_ended_and_gets_their_ends_in_order(
     run.harness.crash()
     run.finish_call("a", AttemptOutcome.FAILED, cause=FailureCause.ERROR, output={"message": "no"})
     calls, first, second = run.page.entries
-    assert calls == {"calls": [["a", "0", "a()", 1], ["b", "0", "b()", 2]], "time": first["time"]}
+    assert calls == {"calls": [["a", "0", "a()", 1], ["b", "0", "b()", 2]], "time": 1772366400.0}
     assert (first["name"], first["output"], second["name"], second["exception"]) == ("b", 2, "a", {"message": "no"})
     run.take_turn(end={"result": 3})
     assert (run.state, run.harness.get_task(run.id).output) == ("succeeded", "3")
@@ -230,7 +230,7 @@ def test_cancel_during_a_turn_discards_it_and_lets_the_function_clean_up(run: Py
     interrupted = run.claim_turn()
     run.cancel()
     run.report(interrupted, {"position": 2, "calls": [new_call("late")], "wake_at": 2})
-    assert run.page.entries[-1] == {"cancelled_at": 0}
+    assert run.page.entries[-1] == {"cancelled_at": 0, "time": 1772366402.0}
     run.take_turn(new_call("cleanup"), wake_at=2)
     run.finish_call("cleanup")
     run.take_turn(end={"result": "ignored"})
