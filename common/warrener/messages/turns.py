@@ -53,8 +53,8 @@ class CallEnd(MessageModel):
     """See `TaskFiles.written`."""
     is_reused: bool = False
     """Whether its result comes from the cache or from an earlier run."""
-    is_restored: bool = False
-    """Whether it has repeated the work of an earlier run, only to write that run's files again."""
+    is_repeated: bool = False
+    """Whether it has repeated an earlier run's work with the same outcome: it has failed, or written lost files."""
     cause: str | None = None
     message: str | None = None
     exit_code: int | None = None
@@ -118,3 +118,5 @@ class TurnReport(MessageModel):
     wake_at: Count = 0
     """How many calls must have ended in all before the function can go on."""
     end: FunctionEnd | None = None
+    is_replayable: bool = False
+    """With `end`, whether the function has left everything as a replay needs it. Only the pytest fixture asks."""

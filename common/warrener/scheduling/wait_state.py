@@ -93,8 +93,8 @@ class CallState:
     manifest: str = ""
     may_reuse: bool = False
     lost_file: str = ""
-    is_restoring: bool = False
-    """Whether it runs only because of its `lost_file`. The scheduler sets this."""
+    repeats: str = ""
+    """If it only repeats the work of an earlier run, the state in which that has ended. The scheduler sets this."""
 
 
 @dataclass(frozen=True, slots=True)

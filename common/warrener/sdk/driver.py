@@ -1013,7 +1013,7 @@ class Driver:
         for pending in (call.owner.outstanding, self._unrecorded, self._to_cancel):
             pending.pop(call, None)
         if call.kind in ("task", "shell") and call.n is not None:  # A call that fails may have side effects too.
-            call.follows_new_work |= not (end.get("is_reused") or end.get("is_restored"))
+            call.follows_new_work |= not (end.get("is_reused") or end.get("is_repeated"))
         for path in end.get("written", ()):
             for other in self._list_writers(path):
                 is_known = other in call.sources or is_declared(path, _list_outputs([call]))

@@ -208,7 +208,8 @@ class DriverProcess:
         if os.getpid() == self._pid:
             if self._effects is not None:
                 self._effects.end_turn()
-            self._exchange({"turn": {"end": end}, "missed": self._list_missed()})
+            is_replayable = self._effects is not None and self._effects.is_safe_to_replay()
+            self._exchange({"turn": {"end": end, "is_replayable": is_replayable}, "missed": self._list_missed()})
         os._exit(0)
 
     def set_replaying(self, *, is_replaying: bool) -> None:

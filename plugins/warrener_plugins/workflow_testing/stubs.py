@@ -273,7 +273,7 @@ class StubbingJobExecutor(JobExecutor):
         if assignment.dispatch.history is None:
             return output
         self._stubs.adapt_calls(output.get("calls", ()))
-        if "end" in output and not self._has_replayed:
+        if output.get("is_replayable") and not self._has_replayed:
             # As after a crash, a new process must repeat the calls of the whole history before the function can end.
             self._has_replayed = True
             assignment.files = None

@@ -150,7 +150,7 @@ def test_options_choose_what_is_repeated(project: Project) -> None:
 
 
 @pytest.mark.slow
-def test_calls_after_a_changed_input_or_a_repeated_failure_run_again(project: Project) -> None:
+def test_calls_after_a_changed_input_or_a_repaired_failure_run_again(project: Project) -> None:
     (data := project.terminal.directory / "data").write_text("old")
     body = """
         step("a")
@@ -162,9 +162,11 @@ def test_calls_after_a_changed_input_or_a_repeated_failure_run_again(project: Pr
     """
     (project.root / "break-handled").touch()
     project.fail(body, "d")
-    assert project.rerun() == "handled c d"
+    assert project.rerun() == "handled d"  # It has failed again, so nothing is new to the calls after it.
     data.write_text("new")
     assert project.rerun("--from", "step-5") == "new b handled c d"
+    (project.root / "break-handled").unlink()
+    assert project.rerun("--from", "step-5") == "handled c d"
 
 
 @pytest.mark.slow

@@ -99,7 +99,8 @@ def compare(project: Project, plain: Observation, found: Observation, tolerance:
     if found.result is None:
         return _judge_failure(plain, found)
     extra = set(found.started - plain.started)
-    excused = {tag for tag in extra & tolerance.interrupted if found.started[tag] == 2}
+    failed = plain.started.keys() - plain.ended if tolerance.is_linked else set()  # A linked run tries them again.
+    excused = {tag for tag in extra & (tolerance.interrupted | failed) if found.started[tag] == 2}
     redone = {tag for tag in extra if tolerance.is_linked and get_step(tag) in project.redone_steps}
     following = {tag for tag in extra - excused - redone if any(get_step(tag) > get_step(one) for one in redone)}
     ignored_steps = {get_step(tag) for tag in following}

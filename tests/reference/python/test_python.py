@@ -28,7 +28,6 @@ def test_workflows_do_what_plain_python_does(tmp_path: Path, seeds: range, *, ki
     assert bool(campaign.counts["kills of a function"] and campaign.counts["kills of the server"]) == kills
 
 
-@pytest.mark.skip(reason="Tasks do not yet share their caller's files and state.")
 @pytest.mark.parametrize(
     ("seeds", "max_refused"), [(range(4), 0), pytest.param(range(4, 46), 3, marks=pytest.mark.slow)]
 )

@@ -83,10 +83,11 @@ def record_call_end(tick: Tick, row: TaskRow, exception: Json) -> TaskRow | None
         end |= {"output": parse_output(row.output), "manifest": files.outputs}
         end |= {"written": files.written.split("\n")} if files.written else {}
         end |= {"is_reused": True} if is_reused else {}
-        end |= {"is_restored": True} if row.wait_state.call and row.wait_state.call.is_restoring else {}
     else:
         end |= {"cause": row.cause, "message": row.message, "exit_code": row.exit_code}
         end |= {"exception": exception, "exception_manifest": parse_task_files(row.files).outputs}
+    if row.wait_state.call is not None and row.wait_state.call.repeats == row.state:
+        end["is_repeated"] = True
     add_entry(tick, driver, end)
     return driver if resume_driver(tick, driver) else None
 

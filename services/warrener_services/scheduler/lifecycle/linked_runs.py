@@ -294,6 +294,9 @@ def _check_predecessor(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     if is_final and tick.runs.read(row.run).rerun_mode == RerunMode.ONLY:
         _inherit_failure(tick, row, earlier)
         return False
+    call = row.wait_state.call
+    if call is not None and earlier.state is TaskState.FAILED and _is_same_work(tick, row, earlier):
+        tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
     body = _render(tick, row)
     if (is_final or body.get("checkpoint") is not None) and _is_same_work(tick, row, earlier):
         is_at_same_site = earlier.attempt > 0 and pin_like_run(tick, row, tick.runs.read(earlier.run))
@@ -331,7 +334,7 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     if is_checked and row.wait_state.input_digest is None and parse_task_files(earlier.files).input_digest:
         request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
     elif (call := row.wait_state.call) is not None and call.lost_file and row.kind == TaskKind.JOB:
-        tick.update_wait_state(row, call=replace(call, is_restoring=True))
+        tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
         _record_difference(tick, row, f"{call.lost_file} was changed or deleted")
         return True
     else:
