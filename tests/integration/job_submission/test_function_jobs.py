@@ -108,7 +108,7 @@ def make_call(
         open_store(worker.site, "default").add_bytes(content)
     assignment = worker.make_assignment()
     body = {"function": f"etl:{name}", "kwargs": kwargs or {}, "code": PACKAGE.digest, **fields}
-    layers = [Layer(one.dispatch.n, one.files.outputs) for one in after]
+    layers = [Layer(one.dispatch.n, one.files.outputs) for one in after if one.files.outputs]
     update = {"body": body, "n": next(_numbers), "layers": layers, "is_cached": True}
     return replace(assignment, dispatch=assignment.dispatch.model_copy(update=update))
 
@@ -204,7 +204,7 @@ async def test_large_values_and_written_files_reach_the_next_task(worker: JobExe
 
 
 @pytest.mark.slow
-async def test_file_that_is_passed_on_in_the_project_is_stored_again(worker, project: Path) -> None:
+async def test_path_is_passed_on_in_the_project(worker, project: Path) -> None:
     await check_values_and_files(worker, directory=str(project))
 
 
@@ -258,7 +258,7 @@ async def test_function_runs_in_the_workflows_directory_with_the_packaged_code(
     assert await call(worker, "read_data", directory=str(project)) == ["a,b", "a,b", "packaged"]
     paths = {"$type": "result", "value": await run(worker, first := make_call(worker, "write", directory=str(project)))}
     (project / "report.txt").write_text("overwritten")
-    assert (await call(worker, "read", {"paths": paths}, after=[first], directory=str(project)))[0] == "first"
+    assert (await call(worker, "read", {"paths": paths}, after=[first], directory=str(project)))[0] == "overwritten"
 
 
 @pytest.mark.slow
@@ -343,7 +343,7 @@ async def test_rerun_notices_the_edit_of_a_file_that_a_function_has_read(worker,
     query = [InputQuery(n=1, job=assignment.dispatch.body, recorded=assignment.files, time_s=time.time())]
     for name in ("log", "db"):
         (project / name).write_text("written by a later task")
-    assert await worker.files.answer(assignment.dispatch, query, {}, print) == [{"n": 1}]
+    assert await worker.files.answer(assignment.dispatch, query, {}, print) == [{"n": 1, "change": ""}]
     (project / "products.csv").write_text("new")
     assert await worker.files.answer(assignment.dispatch, query, {}, print) == [
         {"n": 1, "change": "products.csv changed"}

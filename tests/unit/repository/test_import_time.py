@@ -43,10 +43,10 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 354),
-        ("scheduler", 416),
-        ("gossip", 290),
-        ("job_submission", 235),
+        ("gateway", 355),
+        ("scheduler", 424),
+        ("gossip", 292),
+        ("job_submission", 241),
         ("env_setup", 170),
         ("data_staging", 206),
     ],

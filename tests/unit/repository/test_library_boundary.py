@@ -45,7 +45,8 @@ def find_users(graph: grimp.ImportGraph, module: str) -> set[str]:
 
 def test_every_library_module_is_shared_or_public() -> None:
     graph = grimp.build_graph("warrener", "warrener_services", "warrener_plugins", cache_dir=None)
-    graph.add_import(importer="warrener.sdk.decorators", imported="warrener.local.python_runs")  # imported by name
+    for launcher in ("warrener.local.python_runs", "warrener.local.direct_calls"):  # These are imported by name.
+        graph.add_import(importer="warrener.sdk.decorators", imported=launcher)
     modules = [module for module in graph.find_descendants("warrener") if not graph.find_children(module)]
     users = {module: find_users(graph, module) for module in modules}
     unshared = {module for module in modules if len(users[module]) < 2 and "warrener" not in users[module]}
