@@ -1730,6 +1730,11 @@ components:
           - type: 'null'
           default: null
           title: First Run
+        call_signature:
+          default: ''
+          maxLength: 255
+          title: Call Signature
+          type: string
         checkpoint_owner:
           anyOf:
           - maxItems: 2
@@ -2737,24 +2742,13 @@ components:
           default: false
           title: Is Linked
           type: boolean
-        returned:
-          additionalProperties:
-            pattern: ^[0-9a-f]{64}$
-            type: string
-          default: {}
-          maxProperties: 10000
-          propertyNames:
-            maxLength: 4096
-          title: Returned
-          type: object
-        run_ended_s:
+        chain:
           anyOf:
-          - maximum: 1000000000000.0
-            minimum: -1000000000000.0
-            type: number
+          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
           - type: 'null'
           default: null
-          title: Run Ended S
+          title: Chain
       required:
       - n
       - job
@@ -4683,7 +4677,7 @@ components:
       title: TargetJobReport
       type: object
     TaskFiles:
-      maxItems: 6
+      maxItems: 7
       prefixItems:
       - default: ''
         pattern: ^(?:[0-9a-f]{64})?$
@@ -4708,6 +4702,10 @@ components:
       - default: ''
         maxLength: 400000
         title: Found
+        type: string
+      - default: ''
+        pattern: ^[0-9a-f]{0,32}$
+        title: Left
         type: string
       type: array
     TaskKind:
