@@ -7,6 +7,7 @@ Anywhere else, it is a `warrener.sdk.direct.DirectRunner`, which does the work a
 from __future__ import annotations
 
 from collections import namedtuple
+from collections.abc import Awaitable
 from contextvars import ContextVar
 from functools import cache
 from importlib import import_module
@@ -34,7 +35,7 @@ class CancelledError(BaseException):
     """
 
 
-class Future(_Value, Generic[R_co]):  # type: ignore[misc]
+class Future(Awaitable[R_co], _Value, Generic[R_co]):  # type: ignore[misc]
     """The result of a call that was started with `submit`. A task that gets a future as an argument gets its value."""
 
     def result(self, timeout: Duration | None = None) -> R_co:

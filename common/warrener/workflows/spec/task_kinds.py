@@ -60,7 +60,6 @@ from warrener.messages.base import DigestText
 from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
 from warrener.workflows.spec.base import SpecModel, allow_templates, is_unrendered
-from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.software import SoftwareSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 
@@ -877,6 +876,8 @@ class ApprovalInputSpec(TaskKindSpec):
 
 
 def _validate_fields(fields: dict[str, Json]) -> dict[str, Json]:
+    from warrener.workflows.spec.params import parse_params
+
     problems: list[ValidationProblem] = []
     parse_params(fields, problems, ())
     if problems:
