@@ -15,7 +15,6 @@ from difflib import get_close_matches
 from string import Formatter
 from typing import Any
 
-from warrener.sdk.exceptions import CLASSES_BY_CAUSE, list_class_names
 from warrener.sdk.futures import Future, replace_futures
 from warrener.sdk.options import Dataset, File, TaskOptions
 from warrener.sdk.serialization import to_plain_json
@@ -322,6 +321,8 @@ def _name_exception_classes(retries: Any) -> Any:
     """
     if not isinstance(retries, Mapping):
         return retries
+    from warrener.sdk.exceptions import CLASSES_BY_CAUSE, list_class_names
+
     policy = dict(retries)
     for option in ("on", "not_on"):
         causes = [one for one in as_list(retries.get(option)) if not isinstance(one, type)]
