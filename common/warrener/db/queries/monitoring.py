@@ -289,7 +289,7 @@ class MonitoringQueries(BaseQueries):
         shard_numbers = set()
         uncounted = select(func.count()).select_from(tasks).where(tasks.c.run == runs.c.id, ~IS_COUNTED)
         open_drivers = uncounted.where(tasks.c.n == 0, tasks.c.finished_at.is_(None)).scalar_subquery()
-        open_timers = uncounted.where(tasks.c.n > 0, IS_DELAYED).scalar_subquery()
+        open_timers = uncounted.where(tasks.c.n != 0, IS_DELAYED).scalar_subquery()
         visible = runs.c.tasks - func.coalesce(runs.c.hidden_tasks, 0)
         query = select(runs.c.id, runs.c.shard, visible, runs.c.unfinished - open_drivers - open_timers)
         query = query.where(self._is_in(runs.c.id, ids))
