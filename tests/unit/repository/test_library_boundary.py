@@ -11,8 +11,6 @@ EXCEPTIONS = {
     "warrener.sdk.preload": "The entry point of function jobs imports it by name.",
     "warrener.sdk.worker_process": "The entry point of function jobs imports it by name.",
     "warrener.sdk.driver_process": "The entry point of function jobs imports it by name.",
-    "warrener.local.direct_calls": "A direct call of a workflow imports it by name.",
-    "warrener.local.prompts": "`direct_calls` uses it too.",
     "warrener.local.executor_runs": "`warrener.Executor` imports it by name.",
     "warrener.local.executor_arguments": "It is a part of `executor_runs`.",
     "warrener.local.executor_output": "It is a part of `executor_runs`.",
