@@ -189,11 +189,12 @@ def compute_cache_key(
 def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
     """Return the fields of a rendered spec that affect its result, grouped by the name of their part."""
     parts: dict[str, Json] = {}
-    if "function" in body and "kwargs" in body:
-        arguments = {**body["kwargs"]}
+    field = "kwargs" if "kwargs" in body else "args"  # A call to a worker has the latter.
+    if "function" in body and isinstance(body.get(field), dict):
+        arguments = {**body[field]}
         arguments.pop(STATE_ARGUMENT, None)
         parts["values of its variables"] = arguments.pop(VARIABLES_ARGUMENT, None)
-        body = {**body, "kwargs": arguments}
+        body = {**body, field: arguments}
     for name, value in body.items():
         if name not in _IGNORED_FIELDS:
             part = parts.setdefault(_PART_BY_FIELD.get(name, "command"), {})

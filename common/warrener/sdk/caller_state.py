@@ -84,6 +84,7 @@ class Baseline:
         self._is_complete = is_complete
         self._modules = {NOTEBOOK}
         self._known: dict[str, _Known] = {}
+        self._constants: list[str] = []
         self._latest: dict[str, _Known] = {}
         self._adopted: dict[str, str] = {}
         """The digests under which the values of an earlier import are known. A copy may have another."""
@@ -95,6 +96,12 @@ class Baseline:
             self._modules.add(name)
             for variable in variables.iter_variables(module):
                 self._record(variable)
+            self._constants += variables.list_constants(module)
+
+    def read_constants(self) -> list[Read]:
+        """Return the variables of `warrener.sdk.variables.list_constants`."""
+        found = (Variable(name, variables.read(name)) for name in self._constants)
+        return [read for variable in found for read in self._compare(variable, [], is_certain=False)]
 
     def adopt(self, name: str, digest: str) -> None:
         """Count the present value of a variable as that of the import, which has another digest for it."""
@@ -102,9 +109,10 @@ class Baseline:
         self._adopted[name] = digest
 
     def _record(self, variable: Variable) -> None:
-        if variables.is_code(variable.value):
+        if variables.is_opaque(variable):
             self._known[variable.name] = _Known(variable.value, id(variable.value), Digest(""))
-            members = variables.iter_members(variable.value) if variables.is_named(variable) else ()
+            is_definition = variables.is_code(variable.value) and variables.is_named(variable)
+            members = variables.iter_members(variable.value) if is_definition else ()
             for member in members:
                 self._record(member)
             return
@@ -152,7 +160,8 @@ class Baseline:
 
     def _compare(self, variable: Variable, code: list[Any], *, is_certain: bool) -> Iterator[Read]:
         """Yield a variable, or else its parts that can be pickled. Add the functions and classes in it to `code`."""
-        name, value = variable
+        name = variable.name
+        value = variable.value
         module = name.partition(":")[0]
         if module not in self._modules and module in sys.modules:
             self.add(sys.modules[module])
@@ -161,18 +170,21 @@ class Baseline:
             self._record(variable)
         before = self._known.get(name)
         is_same_object = before is not None and before.identity == id(value)
-        if is_same_object and variables.is_code(value):
+        if is_same_object and variables.is_opaque(variable):
             return
         digest = self._examine(variable).digest
         code += digest.code
         if digest.text:
             is_changed = before is None or before.digest.text != digest.text
             text = digest.text if is_changed else self._adopted.get(name, digest.text)
-            yield Read(name, value, text, is_changed, is_same_object)
+            if is_changed or not variable.is_setting:
+                yield Read(name, value, text, is_changed, is_same_object)
             return
         parts = [*variables.iter_parts(variable)]
-        if before is None:
-            is_imported = not self._is_complete and module != NOTEBOOK
+        if variable.is_setting and (before is None or before.value is None) and not callable(value):
+            is_imported = True  # The library has opened a connection, as it will in the job.
+        elif before is None:
+            is_imported = not variable.is_setting and not self._is_complete and module != NOTEBOOK
         else:
             is_imported = is_same_object and bool(parts or not before.digest.text)
         if is_certain and not is_imported:
@@ -194,7 +206,9 @@ class ImportValues:
 
     Attributes:
         digests: The digest of each variable.
-        inputs: Identifies what the import has depended on.
+        constants: The variables whose values another import takes at once; see `substitute`.
+        substituted: Those that this process has taken.
+        inputs: Describes what the import has depended on.
         is_from_here: Whether the import has happened on this host and in this Python environment.
     """
 
@@ -206,7 +220,9 @@ class ImportValues:
                 index = json.load(file)
         self.is_from_here = index.get("origin") == _describe_origin()
         self.digests: dict[str, str] = index.get("digests", {})
-        self.inputs: str = index.get("inputs", "")
+        self.constants: list[str] = index.get("constants", []) if self.is_from_here else []
+        self.substituted: list[str] = []
+        self.inputs: Any = index.get("inputs")
 
     def keep(self, reads: Iterable[Read], secrets: Mapping[str, str], directory: str) -> None:
         """Add the unchanged ones of some variables. `directory` is that of the workflow."""
@@ -218,21 +234,40 @@ class ImportValues:
                     self._write(read.digest, variables.dump(read.value, secrets, directory=directory))
         if new:
             index = {"origin": _describe_origin(), "inputs": self.inputs, "digests": self.digests}
+            index["constants"] = self.constants
             self._write(_INDEX_FILE, json.dumps(index).encode())
 
     def restore(self, name: str, digest: str, directory: str) -> bool:
         """Give a variable the value with a digest, and return whether that was possible here."""
-        if not self.is_from_here:
-            return False
-        try:
-            with open(os.path.join(self.directory, digest), "rb") as file:
-                value = load_with_references(file.read(), directory)
-        except Exception:  # noqa: BLE001 - the value's classes can raise anything
+        value = self._read(digest, directory)
+        if value is MISSING:
             return False
         if not _is_equal(variables.read(name), value):
             variables.assign(name, value, in_place=True)
             self.mark_used(digest)
         return True
+
+    def substitute(self, name: str, own: Any) -> Any:
+        """Return the value for a constant that an import is about to assign.
+
+        The rest of that import then opens its log or its database in the caller's directory, and not in a new one.
+        """
+        directory = os.getcwd()
+        if name not in self.constants or variables.compute_digest(own, directory).text == self.digests[name]:
+            return own
+        value = self._read(self.digests[name], directory)
+        if value is MISSING:
+            return own
+        self.substituted.append(name)
+        self.mark_used(self.digests[name])
+        return value
+
+    def _read(self, digest: str, directory: str) -> Any:
+        if self.is_from_here:
+            # The value's classes can raise anything.
+            with suppress(Exception), open(os.path.join(self.directory, digest), "rb") as file:
+                return load_with_references(file.read(), directory)
+        return MISSING
 
     def mark_used(self, digest: str) -> None:
         """Record that a value has differed between two imports."""
@@ -263,13 +298,20 @@ class Caller:
         baseline: The variables as the imports have left them.
         store: Stores a pickle, and returns the reference to it.
         imports: Where the values of the imports are kept, if anywhere.
+        secrets: The names of the environment variables that are known to have secrets.
 
     Attributes:
         secrets: The texts that no pickle may contain, each with the name of its environment variable.
         code: The functions, classes and modules to which the stored pickles refer.
     """
 
-    def __init__(self, baseline: Baseline, store: Callable[[bytes], Any], imports: ImportValues | None) -> None:
+    def __init__(
+        self,
+        baseline: Baseline,
+        store: Callable[[bytes], Any],
+        imports: ImportValues | None,
+        secrets: Iterable[str] = (),
+    ) -> None:
         self._baseline = baseline
         self._store = store
         self._imports = imports
@@ -277,9 +319,14 @@ class Caller:
         self._argv = [*sys.argv]
         self._directory = os.getcwd()
         self.secrets = variables.list_secrets(self._environment)
+        self.secrets |= {os.environ[name]: name for name in secrets if os.environ.get(name)}
         self._references: dict[str, Any] = {}
         self._imported_seeds = self._initial_seeds = read_seeds()
         self.code: list[Any] = []
+        if imports is not None:
+            constants = [read for read in baseline.read_constants() if not read.is_changed]
+            imports.constants = [read.name for read in constants]
+            imports.keep(constants, self.secrets, baseline.directory)
 
     def keep_imports(self, function: Any) -> None:
         """Keep the values of the imports that a function can read, before it changes them."""
@@ -323,7 +370,7 @@ class Caller:
         digests = {read.name: read.digest for read in reads}
         values = {read.name: [self._refer(read), read.is_same_object] for read in reads if read.is_changed}
         state: dict[str, Any] = {"values": values}
-        if len(values) < len(reads) and self._imports is not None:
+        if self._imports is not None and (len(values) < len(reads) or self._imports.constants):
             self._imports.keep(reads, self.secrets, self._baseline.directory)
             state["imports"] = "" if has_own_environment else self._imports.directory
         changed = self.get_changed_environment()

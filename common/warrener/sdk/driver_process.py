@@ -118,13 +118,10 @@ class DriverProcess:
         self._baseline = Baseline(os.getcwd(), is_complete=True)
         self._effects = FunctionEffects(request, self.locate_caller, self.abort)
         self._effects.is_replaying = self._driver.is_replaying
-        workflow = self._call.load_function()
-        state = self._call.decode_hidden_argument(STATE_ARGUMENT)
-        self._take_first_import(state)
+        workflow = self._import_workflow()
         seed_workflow(request["chain"], is_imported=True)
-        self._caller = Caller(self._baseline, self._values.store, self._imports)
-        self._caller.secrets |= {os.environ[name]: name for name in request["secrets"] if os.environ.get(name)}
-        apply_changes(state, is_private=request["is_private"])
+        self._caller = Caller(self._baseline, self._values.store, self._imports, request["secrets"])
+        apply_changes(self._call.decode_hidden_argument(STATE_ARGUMENT), is_private=request["is_private"])
         self._caller.keep_imports(workflow.function)
         self._caller.start_function()
         args, kwargs = self._call.load_arguments(workflow, self._watcher)
@@ -141,46 +138,65 @@ class DriverProcess:
             prefix = f"{module.__name__}:"
             self._adopt({k: v for k, v in self._imports.digests.items() if k.startswith(prefix)}, self._imports)
 
-    def _take_first_import(self, state: dict[str, Any]) -> None:
-        """Take the values that the modules had in the first execution of this chain, or else in the run's caller."""
+    def _import_workflow(self) -> Any:
+        """Import the workflow, with the values that its modules had when they were first imported."""
+        assert self._effects is not None
         request = self._request
+        is_linked = request["run"] != request["chain"]
         imports = ImportValues(os.path.join(request["journal"], IMPORTS_DIR)) if request["journal"] else None
         inputs = self._describe_import_inputs()
-        if imports is not None and imports.digests and (self._driver.is_replaying or imports.inputs == inputs):
-            loaded = {name: digest for name, digest in imports.digests.items() if name.partition(":")[0] in sys.modules}
-            if (names := self._adopt(loaded, imports)[True]) and request["run"] != request["chain"]:
-                sys.stderr.write(f"note: {names} keeps its value from run {request['chain']}\n")
-        elif request["run"] == request["chain"]:
-            digests = self._call.decode_hidden_argument(VARIABLES_ARGUMENT)
-            digests = {name: digest for name, digest in digests.items() if name not in state.get("values", ())}
-            source = ImportValues(state["imports"]) if state.get("imports") else None
-            if names := self._adopt(digests, source, keep_in=imports)[False]:
-                sys.stderr.write(f"warning: {format_own_variables(names)}\n")
-        elif imports is not None:
+        if imports is not None and self._is_current(imports, inputs):
+            source: ImportValues | None = imports
+            digests = {**imports.digests}
+        else:
+            source = None if is_linked else self._call.find_callers_imports()
+            digests = {} if is_linked else self._list_callers_digests()
+        self._call.take_constants_from(source)
+        workflow = self._call.load_function()
+        loaded = {name: digest for name, digest in digests.items() if name.partition(":")[0] in sys.modules}
+        taken = self._adopt(loaded, source)
+        kept = [*filter(taken.get, taken), *(source.substituted if source else ())]
+        if is_linked and kept:
+            sys.stderr.write(f"note: {format_variables(kept)} keeps its value from run {request['chain']}\n")
+        own = format_variables(name for name in taken if not taken[name])
+        if own and not is_linked:
+            sys.stderr.write(f"warning: {format_own_variables(own)}\n")
+        if imports is not None and source is not imports:
             imports.digests.clear()
-        if imports is not None:
-            imports.inputs = inputs
+            imports.inputs = [inputs, self._effects.imported]
+            for name in kept:
+                imports.mark_used(source.digests[name] if source else "")
         self._imports = imports
+        return workflow
 
-    def _adopt(
-        self, digests: dict[str, str], source: ImportValues | None, keep_in: ImportValues | None = None
-    ) -> dict[bool, str]:
-        """Take the values of another import. Name those that have differed, by whether they have been taken."""
+    def _list_callers_digests(self) -> dict[str, str]:
+        """Return the digests of the variables that the run's caller has as its import has left them."""
+        changed = self._call.decode_hidden_argument(STATE_ARGUMENT).get("values", ())
+        digests = self._call.decode_hidden_argument(VARIABLES_ARGUMENT)
+        return {name: digest for name, digest in digests.items() if name not in changed}
+
+    def _is_current(self, imports: ImportValues, inputs: str) -> bool:
+        """Return whether the values of an earlier execution of this chain still apply."""
+        assert self._effects is not None
+        if not imports.digests:
+            return False
+        earlier_inputs, observations = imports.inputs
+        return self._driver.is_replaying or (earlier_inputs == inputs and self._effects.are_unchanged(observations))
+
+    def _adopt(self, digests: dict[str, str], source: ImportValues | None) -> dict[str, bool]:
+        """Take the values of another import. Return the result of `take_import_values`."""
         taken = take_import_values(digests, source, self._baseline.directory)
         for name in filter(taken.get, taken):
             self._baseline.adopt(name, digests[name])
-            if keep_in is not None:
-                keep_in.mark_used(digests[name])
-        return {flag: format_variables(name for name in taken if taken[name] is flag) for flag in (False, True)}
+        return taken
 
     def _describe_import_inputs(self) -> str:
-        """Return a digest of what the imports have depended on, apart from clocks, chance and other machines."""
-        assert self._effects is not None
+        """Return a digest of the code, the variables and the command line on which the imports may depend."""
         words = {*self._catalog.get("words", ())}
         environment = {name: value for name, value in os.environ.items() if name.upper() in words}
         # Where the project has been uploaded, the name of the code's directory covers its files.
-        files = self._request["code"] if self._request["is_private"] else self._effects.imported
-        inputs = [self._catalog.get("top_level"), files, environment, sys.argv[1:]]
+        upload = self._request["code"] if self._request["is_private"] else ""
+        inputs = [self._catalog.get("top_level"), upload, environment, sys.argv[1:]]
         return hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).hexdigest()
 
     def _locate_error(self, error: BaseException) -> str:

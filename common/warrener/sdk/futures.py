@@ -58,6 +58,10 @@ class Future(Awaitable[R_co], _Value, Generic[R_co]):  # type: ignore[misc]
         """Stop the call unless it has ended. `result` then raises `CancelledError`."""
         raise NotImplementedError
 
+    def cancelled(self) -> bool:
+        """Return whether the call has ended because it was cancelled."""
+        return self.done() and isinstance(self.exception(), CancelledError)
+
     def __await__(self) -> Generator[Any, None, R_co]:
         """Do what `result` does, but let other asyncio tasks go on. Cancelling the waiting task cancels the call."""
         raise NotImplementedError

@@ -38,9 +38,9 @@ import json
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, MutableMapping
 from contextlib import suppress
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import (
@@ -60,6 +60,9 @@ from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.side_effects import JobEffects, is_user_code
 from warrener.sdk.storage import ValueStore, list_tree
+
+if TYPE_CHECKING:
+    from warrener.sdk.caller_state import ImportValues
 
 CALL_ENV_PREFIX = "WARRENER_CALL_"
 ORIGINS_FILE = ".origins.json"
@@ -115,6 +118,7 @@ class _PackageFinder:
         self._directory = directory
         self._is_private = is_private
         self.on_import: Callable[[Any], None] | None = None
+        self.imports: ImportValues | None = None
 
     def find_spec(self, name: str, path: Any = None, _target: Any = None) -> Any:
         base = name.replace(".", "/")
@@ -122,27 +126,58 @@ class _PackageFinder:
         spec: Any = file and importlib.machinery.PathFinder.find_spec(name, path or [self._code])
         if spec and file and not (self._is_private and "/" in file):
             spec.origin = os.path.normpath(os.path.join(self._directory, self._origins[file]))
-        if spec and self.on_import is not None:
-            spec.loader = _ReportingLoader(name, spec.loader.path, self.on_import)
+        if spec:
+            spec.loader = _PackageLoader(name, spec.loader.path, self)
         return spec
 
 
-class _ReportingLoader(importlib.machinery.SourceFileLoader):
-    """Calls a function with each module that it has executed."""
+class _PackageLoader(importlib.machinery.SourceFileLoader):
+    """Executes a module with the constants of its caller's import, and reports it."""
 
-    def __init__(self, name: str, path: str, on_import: Callable[[Any], None]) -> None:
+    def __init__(self, name: str, path: str, finder: _PackageFinder) -> None:
         super().__init__(name, path)
-        self._on_import = on_import
+        self._finder = finder
 
     def exec_module(self, module: Any) -> None:
-        super().exec_module(module)
-        self._on_import(module)
+        imports = self._finder.imports
+        if imports is not None and any(name.startswith(f"{self.name}:") for name in imports.constants):
+            code: Any = self.get_code(self.name)
+            exec(code, vars(module), _Assignments(module, imports))  # noqa: S102
+        else:
+            super().exec_module(module)
+        if self._finder.on_import is not None:
+            self._finder.on_import(module)
+
+
+class _Assignments(MutableMapping[str, Any]):
+    """The namespace of a module, which passes what its top level assigns through `ImportValues.substitute`."""
+
+    def __init__(self, module: Any, imports: ImportValues) -> None:
+        self._variables = vars(module)
+        self._prefix = f"{module.__name__}:"
+        self._imports = imports
+
+    def __setitem__(self, name: str, value: Any) -> None:
+        self._variables[name] = self._imports.substitute(self._prefix + name, value)
+
+    def __getitem__(self, name: str) -> Any:
+        return self._variables[name]
+
+    def __delitem__(self, name: str) -> None:
+        del self._variables[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._variables)
+
+    def __len__(self) -> int:
+        return len(self._variables)
 
 
 class FunctionCall:
     """One call of a function."""
 
     _effects: JobEffects
+    _finder: _PackageFinder
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request = request
@@ -164,6 +199,7 @@ class FunctionCall:
         self._secrets = [os.environ.get(name, "") for name in request["secrets"]]
         self._returned: list[str] = []
         self._inputs: list[str] = []
+        self._hidden: dict[str, dict[str, Any]] = {}
         self._argument_paths: list[str] = []
         self.notebook_classes: dict[str, Any] = {}
 
@@ -194,8 +230,9 @@ class FunctionCall:
 
     def decode_hidden_argument(self, name: str) -> dict[str, Any]:
         """Return the value of `STATE_ARGUMENT` or `VARIABLES_ARGUMENT`."""
-        value: dict[str, Any] = self._decode_argument(None, name, self._request["kwargs"].get(name, {}))
-        return value
+        if name not in self._hidden:
+            self._hidden[name] = self._decode_argument(None, name, self._request["kwargs"].get(name, {}))
+        return self._hidden[name]
 
     def load_arguments(self, function: Any, watcher: FileWatcher) -> tuple[tuple[Any, ...], dict[str, Any]]:
         """Return the positional and the keyword arguments of the call."""
@@ -231,7 +268,9 @@ class FunctionCall:
         placed = list_file_versions(self._directory) if request["is_strict"] else {}
         given = list_file_versions(self._arguments)
         watcher = self.prepare()
+        self.take_constants_from(self.find_callers_imports())
         self._effects = JobEffects(request, self.locate_caller, _refuse)
+        self._effects.guard_imports()
         function = self.load_function()
         own_variables = self._take_caller_state()
         args, kwargs = self.load_arguments(function, watcher)
@@ -338,7 +377,21 @@ class FunctionCall:
         finder = _PackageFinder(self._code, self._origins, self._directory, is_private=self._is_private)
         finder.on_import = on_import
         sys.meta_path.insert(0, finder)
+        self._finder = finder
         sys.argv[:] = self._read_command_line()
+
+    def take_constants_from(self, imports: ImportValues | None) -> None:
+        """Let the modules that are imported from now on take the constants of another import."""
+        self._finder.imports = imports
+
+    def find_callers_imports(self) -> ImportValues | None:
+        """Return the values of the caller's import, unless the job is to keep its own."""
+        directory = self.decode_hidden_argument(STATE_ARGUMENT).get("imports")
+        if not directory:
+            return None
+        from warrener.sdk.caller_state import ImportValues
+
+        return ImportValues(directory)
 
     def _read_command_line(self) -> list[str]:
         if not os.path.exists(path := os.path.join(self._code, COMMAND_LINE_FILE)):

@@ -128,6 +128,58 @@ class _Watcher:
             frame = frame.f_back
         return True
 
+    def _has_writes(self) -> bool:
+        return self._journal is not None and os.path.isdir(self._journal.directory)
+
+    def _handle_deleted_rows(self, path: str) -> None:
+        raise NotImplementedError
+
+    def _watch_databases(self) -> None:
+        """Pass each SQLite database to `_handle_deleted_rows` before a statement drops a table or deletes rows."""
+        import sqlite3
+
+        original: Any = sqlite3.connect
+
+        def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
+            connection = original(database, *args, **kwargs)
+            paths = [os.path.realpath(name) for name, _ in _list_uses("sqlite3.connect", (database,))]
+
+            def authorize(action: int, table: Any, *_: Any) -> int:
+                if action in (sqlite3.SQLITE_DELETE, sqlite3.SQLITE_DROP_TABLE) and not table.startswith("sqlite_"):
+                    with self._unwatched():
+                        self._handle_deleted_rows(paths[0])
+                return sqlite3.SQLITE_OK
+
+            if paths and self._is_guarded():
+                connection.set_authorizer(authorize)
+            return connection
+
+        sqlite3.connect = sqlite3.dbapi2.connect = connect
+
+    def _is_guarded(self) -> bool:
+        return self._is_importing
+
+    def _is_own_directory(self, path: str) -> bool:  # noqa: ARG002
+        return False
+
+    def _tolerate_directories(self) -> None:
+        """Let code create a directory that it has created in another process, as if that were not there."""
+        original = os.mkdir
+
+        def create_directory(path: Any, *args: Any, **kwargs: Any) -> None:
+            try:
+                original(path, *args, **kwargs)
+            except FileExistsError:
+                real = os.path.realpath(os.fsdecode(path))
+                with self._unwatched():
+                    is_new = real not in self._written and not self._is_ignored(real, CREATED)
+                    if not (is_new and (self._is_importing or self._is_own_directory(real))):
+                        raise
+                self._written.add(real)
+
+        os.mkdir = create_directory
+        os.supports_dir_fd.add(create_directory)
+
     def _load(self) -> Writes:
         return self._journal.load() if self._journal else Writes({})
 
@@ -160,9 +212,21 @@ class JobEffects(_Watcher):
         self._refuse = refuse
         self._noted: set[tuple[str, str]] = set()
         self._named: set[str] = set()
+        self._databases: set[str] = set()
+        """Those that the imports have connected to."""
         self._at_spawn: tuple[str, list[str]] | None = None
         """The first line of an import that has started a program, and the files of calls that existed then."""
         super().__init__(request, locate_caller)
+
+    def guard_imports(self) -> None:
+        """Watch also what Python has no audit events for. Call this once in a process, before its imports."""
+        self._tolerate_directories()
+        if self._has_writes():
+            self._watch_databases()
+
+    def _handle_deleted_rows(self, path: str) -> None:
+        if self._is_importing and self._load().list_calls(path):
+            self._refuse_line(self._locate_caller(), f"would delete rows of {self._describe(path)}")
 
     def start_call(self, inputs: Sequence[str], arguments: Sequence[str]) -> None:
         """End the imports. The worker has noted the job's `inputs`, but may not know the paths in its `arguments`."""
@@ -176,6 +240,8 @@ class JobEffects(_Watcher):
                     self._pass_on(path, NAMED)
             for path in _select_open(self._written):  # The function may write to a log that its module has opened.
                 self._note(path, APPENDED)
+            for path in self._databases:
+                self._note(path, UPDATED)
 
     def note_returned(self, path: str) -> None:
         """Record that the function returns a path."""
@@ -198,6 +264,8 @@ class JobEffects(_Watcher):
             self._journal.note(self._request["attempt"], self._request["writer"], [path], use)
 
     def _guard(self, path: str, use: str) -> None:
+        if use == UPDATED:
+            self._databases.add(path)
         if use == SPAWNED:
             self._at_spawn = self._at_spawn or (self._locate_caller(), self._list_files_of_calls())
             return
@@ -209,7 +277,8 @@ class JobEffects(_Watcher):
             if uses - {IMPORTED} or (not uses and use == _DELETED):
                 action = "delete" if use == _DELETED else "overwrite"
                 self._refuse_line(self._locate_caller(), f"would {action} {self._describe(victim)}")
-        if use in (REPLACED, CREATED) and path not in self._written:
+        is_written = use == REPLACED or (use == CREATED and not os.path.lexists(path))
+        if is_written and path not in self._written:
             self._add(path, IMPORTED, None)
             self._written.add(path)
 
@@ -276,7 +345,7 @@ class FunctionEffects(_Watcher):
 
     Attributes:
         is_replaying: Whether the function is repeating what an earlier process has done. The host keeps this current.
-        imported: What the top levels of the modules have read, each with its state.
+        imported: What the top levels of the modules have read, for `are_unchanged`.
     """
 
     events = _CHANGE_EVENTS | _SEARCH_EVENTS
@@ -286,7 +355,7 @@ class FunctionEffects(_Watcher):
     ) -> None:
         self._refuse = refuse
         self.is_replaying = False
-        self.imported: dict[str, Any] = {}
+        self.imported: list[tuple[str, str, Any]] = []
         self._is_linked = request["run"] != request["chain"]
         self._observations_file = f"{request['journal']}/observed-{request['run']}" if request["journal"] else ""
         recorded = read_lines(self._observations_file) if self._observations_file else []
@@ -301,7 +370,9 @@ class FunctionEffects(_Watcher):
         """The calls of earlier runs whose files are gone, each with one of these files."""
         self._must_look_for_undone = self._is_linked
         super().__init__(request, locate_caller)
-        self._tolerate_own_directories()
+        self._tolerate_directories()
+        if self._has_writes():
+            self._watch_databases()
 
     def start_function(self) -> None:
         """End the imports."""
@@ -335,6 +406,11 @@ class FunctionEffects(_Watcher):
             return False
         with self._unwatched():
             return all(_observe(path, use) == state for (use, path), state in self._observed.items())
+
+    def are_unchanged(self, observations: Sequence[tuple[str, str, Any]]) -> bool:
+        """Return whether an import would now find what an earlier one has."""
+        with self._unwatched():
+            return all(_observe(path, use) == state for use, path, state in observations)
 
     def find_undone_file(self, signature: str) -> str:
         """Return a file whose loss means that a call must not take its result from an earlier run, or nothing."""
@@ -371,7 +447,7 @@ class FunctionEffects(_Watcher):
             return
         state = _observe(path, use)
         if self._is_importing:  # The variables of the first import replace what this one computes.
-            self.imported[path] = state
+            self.imported.append((use, path, state))
             return
         has_changed = self.is_replaying and self._earlier.get((use, path), state) != state
         # It is usual to create a file or a directory unless it exists.
@@ -409,6 +485,10 @@ class FunctionEffects(_Watcher):
             self._open.add(path)
             self._add(path, REPLACED, STILL_OPEN)
 
+    def _handle_deleted_rows(self, path: str) -> None:
+        if (self.is_replaying or self._is_linked) and self._load().list_calls(path):
+            self._guard([path])
+
     def _guard(self, victims: Sequence[str]) -> None:
         writes = self._load() if victims else Writes({})
         for path in (path for path in victims if not self._is_own(path, writes)):
@@ -437,24 +517,11 @@ class FunctionEffects(_Watcher):
         own = [write for write in writes.by_path[path] if write.writer == FUNCTION]
         return bool(own) and (own[-1].use == IMPORTED or own[-1].signature in (STILL_OPEN, get_signature(path)))
 
-    def _tolerate_own_directories(self) -> None:
-        """Let the function create a directory that an earlier process has created, as if that were not there."""
-        original = os.mkdir
+    def _is_own_directory(self, path: str) -> bool:
+        return self._is_own(path, self._load())
 
-        def create_directory(path: Any, *args: Any, **kwargs: Any) -> None:
-            try:
-                original(path, *args, **kwargs)
-            except FileExistsError:
-                real = os.path.realpath(os.fsdecode(path))
-                if real in self._written or self._is_ignored(real, CREATED):
-                    raise
-                with self._unwatched():
-                    if not self._is_own(real, self._load()):
-                        raise
-                self._written.add(real)
-
-        os.mkdir = create_directory
-        os.supports_dir_fd.add(create_directory)
+    def _is_guarded(self) -> bool:
+        return True
 
     def _refuse_replay(self, problem: str) -> NoReturn:
         self._refuse(

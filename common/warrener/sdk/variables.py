@@ -36,10 +36,11 @@ MISSING = object()
 
 
 class Variable(NamedTuple):
-    """A variable of a module, with its present value."""
+    """A variable of a module, with its present value. `is_setting` says that it is a part of a library's object."""
 
     name: str
     value: Any
+    is_setting: bool = False
 
 
 class Digest(NamedTuple):
@@ -76,6 +77,32 @@ def iter_variables(module: ModuleType) -> Iterator[Variable]:
             yield Variable(f"{module_name}:{name}", value)
 
 
+def list_constants(module: ModuleType) -> list[str]:
+    """Return the variables that one statement of a module computes, and whose values are texts, numbers or times."""
+    simple = {
+        name
+        for name, value in [*vars(module).items()]
+        if type(value) in (int, float, str) or type(value).__module__.startswith(("pathlib", "datetime", "uuid"))
+    }
+    if all(name.startswith("__") for name in simple):
+        return []
+    import ast
+
+    try:
+        with open(getattr(module.__loader__, "path", None) or str(module.__file__), "rb") as file:
+            tree = ast.parse(file.read())
+    except (OSError, SyntaxError):
+        return []
+    assigned = [node.id for node in ast.walk(tree) if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
+    constants = []
+    for statement in tree.body:
+        if isinstance(statement, (ast.Assign, ast.AnnAssign)) and ast.Call in map(type, ast.walk(statement)):
+            target = statement.targets[0] if isinstance(statement, ast.Assign) else statement.target
+            if isinstance(target, ast.Name) and target.id in simple and assigned.count(target.id) == 1:
+                constants.append(f"{get_module_name(module.__name__)}:{target.id}")
+    return constants
+
+
 def is_named(variable: Variable) -> bool:
     """Return whether a variable has the class or the function that was defined under its name."""
     module = get_module_name(str(getattr(variable.value, "__module__", "")))
@@ -98,11 +125,35 @@ def iter_members(code: Any) -> Iterator[Variable]:
 
 
 def iter_parts(variable: Variable) -> Iterator[Variable]:
-    """Yield the entries of a dictionary, or the attributes of an object that is meant to hold settings."""
-    if variable.name.partition(":")[2].count(".") < _MAX_PART_DEPTH:
-        for key, value in [*_get_entries(variable.value).items()]:
-            if type(key) is str and key.isprintable() and {".", "{"}.isdisjoint(key):
-                yield Variable(f"{variable.name}.{key}", value)
+    """Yield the entries of a dictionary, or the attributes of an object.
+
+    Of a library's object, such as an HTTP client, only those count that the user's code can set.
+    """
+    if variable.name.partition(":")[2].count(".") >= _MAX_PART_DEPTH:
+        return
+    entries = _get_entries(variable.value)
+    is_setting = variable.is_setting or not entries
+    for key, value in [*(entries or _get_settings(variable.value)).items()]:
+        if type(key) is str and key.isprintable() and {".", "{"}.isdisjoint(key):
+            yield Variable(f"{variable.name}.{key}", value, is_setting)
+
+
+def _get_settings(value: Any) -> dict[str, Any]:
+    """Return the public attributes of an object, and those behind its properties that have a setter."""
+    attributes: dict[str, Any] = {}
+    with suppress(Exception):  # It may have slots, or be a proxy.
+        attributes = {} if is_code(value) else {**vars(value)}
+    return {
+        name: item
+        for name, item in attributes.items()
+        if name[:1] != "_" or getattr(getattr(type(value), name[1:], None), "fset", None) is not None
+    }
+
+
+def is_opaque(variable: Variable) -> bool:
+    """Return whether only its identity counts. Using a library changes the content of its objects."""
+    is_data = type(variable.value) in (*_SCALARS, list, tuple, set) or issubclass(type(variable.value), Mapping)
+    return is_code(variable.value) or (variable.is_setting and not is_data)
 
 
 def _get_entries(value: Any) -> dict[Any, Any]:

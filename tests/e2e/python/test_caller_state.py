@@ -178,6 +178,44 @@ if __name__ == "__main__":
         runs.append(flow.run())
     print([runs.index(run) for run in runs], len({*runs[0]}))
 """
+CONNECTIONS = """
+import logging, sqlite3, sys, time
+from pathlib import Path
+import httpx, sqlalchemy.orm
+from warrener import task, workflow
+
+OUT = Path(f"out-{time.time_ns()}")
+OUT.mkdir()
+logging.basicConfig(filename=OUT / "log", level=logging.INFO, format="%(message)s")
+database = sqlite3.connect(OUT / "rows.db", isolation_level=None)
+database.execute("create table if not exists rows (x)")
+client = httpx.Client()
+engine = sqlalchemy.create_engine("sqlite://")
+Session = sqlalchemy.orm.sessionmaker(engine)
+
+@task
+def insert(x):
+    logging.info("row %s", x)
+    database.execute("insert into rows values (?)", [x])
+    with Session() as session:
+        return client.headers["stage"], session.scalar(sqlalchemy.text("select 1"))
+
+@workflow
+def flow():
+    return insert(1), insert(2)
+
+if __name__ == "__main__":
+    client.headers["stage"] = "test"
+    Session().execute(sqlalchemy.text("select 1"))
+    print(flow.run(), database.execute("select x from rows").fetchall(), len([*Path().glob("out-*")]))
+    print([line for line in (OUT / "log").read_text().splitlines() if line.startswith("row")])
+    if sys.argv[1:]:
+        Session.configure(bind=sqlalchemy.create_engine("sqlite:///other.db"))
+        try:
+            flow.run()
+        except Exception as error:
+            print("Session.kw.bind does not come from the import" in str(error))
+"""
 OWN_VALUES = """
 import os, sqlite3, time
 from warrener import task, workflow
@@ -248,6 +286,13 @@ def test_notebook_gives_the_results_of_plain_python_and_stores_a_variable_once(
     stored = read_stored_files(server)
     assert not any(TOKEN.encode() in content for content in stored)
     assert len({content for content in stored if 2_000_000 <= len(content) < 2_001_000}) == 1
+
+
+@pytest.mark.slow
+def test_connections_have_the_callers_paths_and_settings(server: Terminal, tmp_path: Path) -> None:
+    files = {"flow.py": CONNECTIONS}
+    expected = run_python(server, tmp_path / "plain", files | {"warrener.py": PLAIN_WARRENER}, "flow.py")
+    assert run_python(server, tmp_path / "real", files, "flow.py", "rebind") == expected + "True\n"
 
 
 @pytest.mark.slow

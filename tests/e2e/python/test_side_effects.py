@@ -149,6 +149,19 @@ def test_top_level_fails_before_it_deletes_what_a_task_has_written(project: Proj
     assert "flow.py:4: every task imports this module again, and this line would delete out/a" in output
 
 
+@pytest.mark.slow
+def test_rows_that_a_task_has_inserted_are_not_lost_to_code_that_runs_again(project: Project) -> None:
+    reset = 'sqlite3.connect("db").executescript("drop table if exists t; create table t (x)")'
+    insert = '@task\ndef insert(x):\n    log(x)\n    sqlite3.connect("db").executescript(f"insert into t values ({x})")'
+    project.write("insert(1)\ninsert(2)", f"{reset}\n{insert}")
+    code, calls, output = project.run()
+    assert (code, calls) == (1, "1")
+    assert "flow.py:4: every task imports this module again, and this line would delete rows of db" in output
+    project.write(f"{reset}\ninsert(1)\ninsert(2)", insert)
+    assert project.run(broken="2")[:2] == (1, "1 2")
+    assert project.rerun()[:2] == (0, "1 2")
+
+
 def test_rerun_repeats_only_the_calls_whose_files_the_function_deletes(project: Project) -> None:
     (project.directory / "rows").write_text("old\n")
     body = """
