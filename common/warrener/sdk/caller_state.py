@@ -15,7 +15,7 @@ A call has two hidden arguments. `VARIABLES_ARGUMENT` has the digests, which are
 `STATE_ARGUMENT` has the rest:
 
     values      for each changed variable, its pickle and whether it was changed in place
-    process     the pickle of the command line, the environment variables and the directory, if they have changed
+    process     the pickle of the command line, the environment variables, the directory and `sys.path`, where changed
     seeds       see `warrener.sdk.random_streams`
     imports     the directory of the `ImportValues`, unless the job is to keep its own
 
@@ -32,12 +32,12 @@ from contextlib import suppress
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from warrener.sdk import variables
+from warrener.sdk import members, variables
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
 from warrener.sdk.pickling import load_with_references
 from warrener.sdk.random_streams import apply_seeds, read_seeds
-from warrener.sdk.variables import MISSING, NOTEBOOK, Digest, ReadFinder, Variable
+from warrener.sdk.variables import MISSING, NOTEBOOK, Digest, ReadFinder, Variable, is_user_module
 
 IMPORTS_DIR = "imports"
 """The directory of a journal that has the `ImportValues` of its workflow function."""
@@ -84,6 +84,9 @@ class Baseline:
         self._is_complete = is_complete
         self._modules = {NOTEBOOK}
         self._known: dict[str, _Known] = {}
+        self._code: dict[int, Variable] = {}
+        """The variable under which the members of each class or function are known."""
+        self._members: dict[str, set[str]] = {}
         self._constants: list[str] = []
         self._latest: dict[str, _Known] = {}
         self._adopted: dict[str, str] = {}
@@ -111,14 +114,38 @@ class Baseline:
     def _record(self, variable: Variable) -> None:
         if variables.is_opaque(variable):
             self._known[variable.name] = _Known(variable.value, id(variable.value), Digest(""))
-            is_definition = variables.is_code(variable.value) and variables.is_named(variable)
-            members = variables.iter_members(variable.value) if is_definition else ()
-            for member in members:
-                self._record(member)
+            if variables.is_code(variable.value) and not _is_alias(variable):
+                self._record_code(variable)
             return
         known = self._known[variable.name] = self._examine(variable)
-        for part in () if known.digest.text else variables.iter_parts(variable):
-            self._record(part)
+        if not known.digest.text:
+            self._record_members(variable)
+
+    def _record_code(self, variable: Variable) -> None:
+        if id(variable.value) not in self._code and not variable.name.startswith(f"{NOTEBOOK}:"):
+            self._code[id(variable.value)] = variable
+            self._record_members(variable)
+
+    def _record_members(self, variable: Variable) -> None:
+        found = variables.list_members(variable)
+        self._members[variable.name] = {member.name for member in found if not member.is_setting}
+        for member in found:
+            self._record(member)
+
+    def _list_members(self, variable: Variable) -> list[Variable]:
+        """Return the members of a variable, including those that have been deleted since the import."""
+        found = variables.list_members(variable)
+        deleted = self._members.get(variable.name, set()) - {member.name for member in found}
+        return [*found, *(Variable(name, members.DELETED) for name in sorted(deleted))]
+
+    def _list_code_members(self, code: Any) -> list[Variable]:
+        if id(code) not in self._code and (definition := variables.find_definition(code)):
+            self._record_code(definition)  # It has been defined since.
+        return self._list_members(self._code[id(code)]) if id(code) in self._code else []
+
+    def create_finder(self) -> ReadFinder:
+        """Return a finder for one call of `list_reads`."""
+        return ReadFinder(self._list_code_members)
 
     def _examine(self, variable: Variable) -> _Known:
         latest = self._latest.get(variable.name)
@@ -165,9 +192,6 @@ class Baseline:
         module = name.partition(":")[0]
         if module not in self._modules and module in sys.modules:
             self.add(sys.modules[module])
-        owner = name.rpartition(".")[0] if "." in name.partition(":")[2] else ""
-        if owner and owner not in self._known and name not in self._known:  # Its class has been defined since.
-            self._record(variable)
         before = self._known.get(name)
         is_same_object = before is not None and before.identity == id(value)
         if is_same_object and variables.is_opaque(variable):
@@ -180,8 +204,10 @@ class Baseline:
             if is_changed or not variable.is_setting:
                 yield Read(name, value, text, is_changed, is_same_object)
             return
-        parts = [*variables.iter_parts(variable)]
-        if variable.is_setting and (before is None or before.value is None) and not callable(value):
+        parts = self._list_members(variable)
+        if name.endswith(members.CACHED_RESULT):
+            is_imported = True  # The job calls the function itself.
+        elif variable.is_setting and (before is None or before.value is None) and not callable(value):
             is_imported = True  # The library has opened a connection, as it will in the job.
         elif before is None:
             is_imported = not variable.is_setting and not self._is_complete and module != NOTEBOOK
@@ -242,9 +268,8 @@ class ImportValues:
         value = self._read(digest, directory)
         if value is MISSING:
             return False
-        if not _is_equal(variables.read(name), value):
-            variables.assign(name, value, in_place=True)
-            self.mark_used(digest)
+        variables.assign(name, value, in_place=True)
+        self.mark_used(digest)
         return True
 
     def substitute(self, name: str, own: Any) -> Any:
@@ -318,6 +343,8 @@ class Caller:
         self._environment = dict(os.environ)
         self._argv = [*sys.argv]
         self._directory = os.getcwd()
+        self._search_path = {*sys.path}
+        self._modules = {*sys.modules}
         self.secrets = variables.list_secrets(self._environment)
         self.secrets |= {os.environ[name]: name for name in secrets if os.environ.get(name)}
         self._references: dict[str, Any] = {}
@@ -331,9 +358,8 @@ class Caller:
     def keep_imports(self, function: Any) -> None:
         """Keep the values of the imports that a function can read, before it changes them."""
         if self._imports is not None:
-            self._imports.keep(
-                self._baseline.list_reads(function, ReadFinder()), self.secrets, self._baseline.directory
-            )
+            reads = self._baseline.list_reads(function, self._baseline.create_finder())
+            self._imports.keep(reads, self.secrets, self._baseline.directory)
 
     def start_function(self) -> None:
         """Note the state of the random generators. From here on, a change to it is a part of a call's key."""
@@ -365,7 +391,7 @@ class Caller:
         Raises:
             SerializationError: If a variable has changed, but cannot be sent.
         """
-        finder = ReadFinder()
+        finder = self._baseline.create_finder()
         reads = self._baseline.list_reads(function, finder, has_callbacks=has_callbacks, others=others)
         digests = {read.name: read.digest for read in reads}
         values = {read.name: [self._refer(read), read.is_same_object] for read in reads if read.is_changed}
@@ -378,6 +404,8 @@ class Caller:
             "argv": [*sys.argv] if sys.argv != self._argv else None,
             "environment": {name: value for name, value in changed.items() if name not in own_variables},
             "directory": self.get_changed_directory(),
+            "search_path": [path for path in sys.path if path not in self._search_path and _is_users_path(path)],
+            "modules": self._list_new_modules() if "__subclasses__" in finder.names else None,
         })  # fmt: skip
         if process:
             digests["process"] = self._hash(process)
@@ -390,6 +418,9 @@ class Caller:
         if own_seeds and not finder.names.isdisjoint(_RANDOM_NAMES):
             digests["seeds"] = self._hash(own_seeds)
         return _drop_empty({VARIABLES_ARGUMENT: digests, STATE_ARGUMENT: _drop_empty(state)})
+
+    def _list_new_modules(self) -> list[str]:
+        return [name for name in [*sys.modules] if name not in self._modules and is_user_module(sys.modules[name])]
 
     def pickle(self, value: Any, name: str) -> bytes:
         """Return the pickle of a value, for `load_with_references`. Its functions have no variables in it.
@@ -416,18 +447,20 @@ class Caller:
         return variables.compute_digest(repr(value), self._baseline.directory).text
 
 
-def take_state(digests: Mapping[str, str], state: Mapping[str, Any], *, is_private: bool = False) -> list[str]:
+def take_state(
+    digests: Mapping[str, str], state: Mapping[str, Any], source: ImportValues | None, *, is_private: bool
+) -> list[str]:
     """Give this process its caller's state, after its imports. Return the variables for which it keeps its own value.
 
     Args:
         digests: The decoded `VARIABLES_ARGUMENT`.
         state: The decoded `STATE_ARGUMENT`.
+        source: The values of the caller's import, or None to keep those of this process.
         is_private: Whether the current directory is a private one, and not the workflow's.
 
     Raises:
         SerializationError: If a change of the caller's cannot be made here.
     """
-    source = ImportValues(state["imports"]) if state.get("imports") else None
     is_elsewhere = is_private and not (source and source.is_from_here)
     unchanged = {name: digest for name, digest in digests.items() if name not in state.get("values", ())}
     taken = take_import_values(unchanged, source, "" if is_elsewhere else os.getcwd())
@@ -461,8 +494,11 @@ def apply_changes(state: Mapping[str, Any], *, is_private: bool) -> None:
     Raises:
         SerializationError: If that is not possible here.
     """
-    values = {name: _load(name, data) for name, (data, _) in state.get("values", {}).items()}
     process = _load("the environment", state["process"]) if "process" in state else {}
+    sys.path[:0] = process.get("search_path", ())
+    for module in process.get("modules", ()):
+        __import__(module)
+    values = {name: _load(name, data) for name, (data, _) in state.get("values", {}).items()}
     for name in sorted(values):  # A class or a dictionary comes before its parts.
         with suppress(LookupError):  # The job has no such class or dictionary yet, and so has got it as a whole.
             variables.assign(name, values[name], in_place=state["values"][name][1])
@@ -485,7 +521,8 @@ def apply_changes(state: Mapping[str, Any], *, is_private: bool) -> None:
 
 def format_variables(names: Iterable[str]) -> str:
     """Return the names of some variables as the user's code has them."""
-    return ", ".join(sorted({name.partition(":")[2] or name for name in names}))
+    paths = ((name.partition(":")[2] or name).replace(f".{members.WRAPPED}", "") for name in names)
+    return ", ".join(sorted({members.decode_key(path) for path in paths}))
 
 
 def format_own_variables(names: str) -> str:
@@ -517,11 +554,15 @@ def _is_helper(value: Any) -> bool:
     return variables.is_code(value) and type(value).__module__ != "warrener.sdk.decorators"
 
 
-def _is_equal(first: Any, second: Any) -> bool:
-    """Return whether two containers are equal, although the order of a set in them has made their digests differ."""
-    with suppress(Exception):
-        return type(first) is type(second) and type(first) in (list, tuple, dict) and (first == second) is True
-    return False
+def _is_alias(variable: Variable) -> bool:
+    """Return whether a variable has a class or a function that is defined under another name."""
+    definition = variables.find_definition(variable.value)
+    return definition is not None and definition.value is variable.value and definition.name != variable.name
+
+
+def _is_users_path(path: Any) -> bool:
+    """Return whether an entry of `sys.path` is not one that a library has added for its own parts."""
+    return isinstance(path, str) and not path.startswith((sys.prefix, sys.base_prefix)) and "-packages/" not in path
 
 
 def _describe_origin() -> list[str]:

@@ -256,8 +256,9 @@ class FunctionCall:
         from warrener.sdk.caller_state import take_state
 
         digests = self.decode_hidden_argument(VARIABLES_ARGUMENT)
+        state = self.decode_hidden_argument(STATE_ARGUMENT)
         try:
-            return take_state(digests, self.decode_hidden_argument(STATE_ARGUMENT), is_private=self._is_private)
+            return take_state(digests, state, self.find_callers_imports(), is_private=self._is_private)
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
@@ -387,7 +388,7 @@ class FunctionCall:
     def find_callers_imports(self) -> ImportValues | None:
         """Return the values of the caller's import, unless the job is to keep its own."""
         directory = self.decode_hidden_argument(STATE_ARGUMENT).get("imports")
-        if not directory:
+        if not (directory and self._request["journal"]):  # A job on another host has no journal.
             return None
         from warrener.sdk.caller_state import ImportValues
 

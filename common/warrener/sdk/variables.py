@@ -1,7 +1,8 @@
 """Finds, compares, pickles and assigns the variables of the user's modules. `warrener.sdk.caller_state` says why.
 
-A variable has a *name* such as `flow:LIMIT`. The attributes of a class and the defaults of a function are variables
-too, as in `flow:Settings.limit`. So are the parts of a dictionary or an object that cannot be pickled as a whole.
+A variable has a *name* such as `flow:LIMIT`. The members of a class or a function are variables too, as in
+`flow:Settings.limit`. So are those of a dictionary or an object that cannot be pickled as a whole. See
+`warrener.sdk.members`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from importlib import import_module
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from warrener.sdk import pickling
+from warrener.sdk import members, pickling
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.pickling import DIRECTORY_REFERENCE
@@ -31,7 +32,8 @@ _SCALARS = (type(None), bool, int, float, complex, str, bytes)
 _CODE = (BuiltinFunctionType, ModuleType, type)
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "__dict__", "__globals__"})
 _NAMESPACE_CLASSES = ("SimpleNamespace", "Namespace")
-_GENERATED_ATTRIBUTES = ("__", "_abc_", "_is_", "model_fields", "model_computed_fields")
+_SET_OPCODES = (b"\x8f\x94", b"\x91\x94")
+"""A pickle with a set or a frozen set in it has one of these."""
 MISSING = object()
 
 
@@ -103,51 +105,52 @@ def list_constants(module: ModuleType) -> list[str]:
     return constants
 
 
-def is_named(variable: Variable) -> bool:
-    """Return whether a variable has the class or the function that was defined under its name."""
-    module = get_module_name(str(getattr(variable.value, "__module__", "")))
-    return variable.name == f"{module}:{getattr(variable.value, '__qualname__', '')}"
+def find_definition(code: Any) -> Variable | None:
+    """Return the variable under which a job finds a class or a function, perhaps inside decorators."""
+    name = _find_import_name(code)
+    with suppress(LookupError):
+        return None if name is None else Variable(name, read(name))
+    return None
 
 
-def iter_members(code: Any) -> Iterator[Variable]:
-    """Yield the attributes of a class, or the defaults of a function, if its name leads to it."""
-    prefix = _find_import_name(code)
-    if prefix is None:
-        return
-    if not isinstance(code, type):
-        for name in ("__defaults__", "__kwdefaults__"):
-            if value := getattr(_unwrap(code), name, None):
-                yield Variable(f"{prefix}.{name}", value)
-    elif not hasattr(code, "__members__"):  # An enum cannot be changed.
-        for name, value in [*vars(code).items()]:
-            if not name.startswith(_GENERATED_ATTRIBUTES):
-                yield Variable(f"{prefix}.{name}", value)
-
-
-def iter_parts(variable: Variable) -> Iterator[Variable]:
-    """Yield the entries of a dictionary, or the attributes of an object.
+def list_members(variable: Variable) -> list[Variable]:
+    """Return the members of a variable.
 
     Of a library's object, such as an HTTP client, only those count that the user's code can set.
     """
+    value = variable.value
+    if is_code(value):
+        return _list_code_members(variable)
     if variable.name.partition(":")[2].count(".") >= _MAX_PART_DEPTH:
-        return
-    entries = _get_entries(variable.value)
-    is_setting = variable.is_setting or not entries
-    for key, value in [*(entries or _get_settings(variable.value)).items()]:
-        if type(key) is str and key.isprintable() and {".", "{"}.isdisjoint(key):
-            yield Variable(f"{variable.name}.{key}", value, is_setting)
+        return []
+    is_plain = issubclass(type(value), dict) or _is_record(value)
+    return [
+        Variable(f"{variable.name}.{key}", member, variable.is_setting or not is_plain)
+        for key, member in members.list_members(value).items()
+        if key.isprintable() and (is_plain or _is_settable(type(value), key))
+    ]
 
 
-def _get_settings(value: Any) -> dict[str, Any]:
-    """Return the public attributes of an object, and those behind its properties that have a setter."""
-    attributes: dict[str, Any] = {}
-    with suppress(Exception):  # It may have slots, or be a proxy.
-        attributes = {} if is_code(value) else {**vars(value)}
-    return {
-        name: item
-        for name, item in attributes.items()
-        if name[:1] != "_" or getattr(getattr(type(value), name[1:], None), "fset", None) is not None
-    }
+def _list_code_members(variable: Variable) -> list[Variable]:
+    code = variable.value
+    if isinstance(code, ModuleType) or not _is_users(_unwrap(code)):
+        return []
+    found = members.list_members(code)
+    if isinstance(code, FunctionType) and not _is_users(code):  # It comes from a library's decorator.
+        found = {members.WRAPPED: found[members.WRAPPED]}
+    return [Variable(f"{variable.name}.{key}", value) for key, value in found.items()]
+
+
+def _is_users(code: Any) -> bool:
+    """Return whether the user has written a class or a plain function."""
+    if isinstance(code, FunctionType):
+        return is_user_module(sys.modules.get(code.__globals__.get("__name__", "")))
+    return isinstance(code, type) and is_user_module(sys.modules.get(code.__module__))
+
+
+def _is_settable(kind: type, name: str) -> bool:
+    """Return whether an attribute is public, or lies behind a property that has a setter."""
+    return name[:1] != "_" or getattr(getattr(kind, name[1:], None), "fset", None) is not None
 
 
 def is_opaque(variable: Variable) -> bool:
@@ -156,13 +159,9 @@ def is_opaque(variable: Variable) -> bool:
     return is_code(variable.value) or (variable.is_setting and not is_data)
 
 
-def _get_entries(value: Any) -> dict[Any, Any]:
-    kind = type(value)
-    if issubclass(kind, dict):
-        entries: dict[Any, Any] = value
-        return entries
-    is_record = kind.__name__ in _NAMESPACE_CLASSES or is_user_module(sys.modules.get(kind.__module__))
-    return getattr(value, "__dict__", {}) if is_record and not is_code(value) else {}
+def _is_record(value: Any) -> bool:
+    """Return whether all attributes of an object are the user's data."""
+    return not is_code(value) and (type(value).__name__ in _NAMESPACE_CLASSES or _is_users(type(value)))
 
 
 def is_user_module(module: Any) -> bool:
@@ -182,7 +181,7 @@ def _is_user_file(module: str, path: str) -> bool:
 def _unwrap(code: Any) -> Any:
     """Return the function inside decorators."""
     for _ in range(100):
-        inner = getattr(code, "__wrapped__", None) or getattr(code, "__func__", None)
+        inner = members.get_wrapped(code)
         if inner is None:
             break
         code = inner
@@ -205,12 +204,16 @@ def _find_import_name(code: Any) -> str | None:
 class ReadFinder:
     """Finds the variables that some code names, also through the user's functions and classes that it names.
 
+    Args:
+        list_members: Returns the members of a class or a function.
+
     Attributes:
         names: All names and texts in that code.
         modules: The user's modules that it can reach.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, list_members: Callable[[Any], Iterable[Variable]]) -> None:
+        self._list_members = list_members
         self.names: set[str] = set()
         self.modules: dict[str, ModuleType] = {}
         self._seen: dict[int, Any] = {}
@@ -235,17 +238,19 @@ class ReadFinder:
         inner = (getattr(code, name, None) for name in ("__wrapped__", "__func__", "fget", "func"))
         if not isinstance(code, (type, ModuleType)):
             pending += filter(is_code, inner)
+        if not isinstance(code, ModuleType):
+            yield from self._list_members(code)
         if isinstance(code, type) and is_user_module(sys.modules.get(code.__module__)):
             pending += code.__bases__
             pending += filter(is_code, vars(code).values())
-            yield from iter_members(code)
         elif isinstance(code, FunctionType):
+            if code.__globals__.get("__name__") == "functools":  # It may come from `singledispatch`.
+                pending += getattr(code, "registry", {}).values()
             for cell in code.__closure__ or ():
                 with suppress(ValueError):  # It is empty.
                     pending.append(cell.cell_contents if is_code(cell.cell_contents) else type(cell.cell_contents))
             module = sys.modules.get(code.__globals__.get("__name__", ""))
             if module is None or is_user_module(module):
-                yield from iter_members(code)
                 yield from self._iter_named(code, module, pending)
 
     def _iter_named(self, function: FunctionType, home: ModuleType | None, pending: list[Any]) -> Iterator[Variable]:
@@ -303,33 +308,32 @@ def list_related_modules(start: ModuleType) -> list[ModuleType]:
 
 
 class _Hasher:
-    """A file that keeps only the digest of what is written to it, and whether that has a text in it."""
+    """A file that keeps only the digest of what is written to it, and whether that has one of some texts in it."""
 
-    def __init__(self, wanted: str) -> None:
+    def __init__(self, *wanted: bytes) -> None:
         self.digest = import_module("hashlib").sha256()
-        self._wanted = os.fsencode(wanted)
+        self._wanted = [*filter(None, wanted)]
         self.has_text = False
 
     def write(self, data: Any) -> None:
         is_bytes = isinstance(data, bytes)
         self.digest.update(data if is_bytes or isinstance(data, bytearray) else data.raw())
-        self.has_text |= is_bytes and bool(self._wanted) and self._wanted in data
+        self.has_text |= is_bytes and any(text in data for text in self._wanted)
 
 
 def compute_digest(value: Any, directory: str) -> Digest:
-    """Return the digest of a value. It is the same for equal paths in `directory` wherever that is."""
+    """Return the digest of a value. Neither the order of its sets nor the place of `directory` in its paths counts."""
     code: list[Any] = []
-    hasher = _Hasher(directory)
-    if type(value) in (set, frozenset):  # Its order differs between processes.
-        value = (type(value), sorted(value, key=repr))
+    is_plain = type(value) in _SCALARS and not (type(value) is str and directory and directory in value)
+    hasher = _Hasher() if is_plain else _Hasher(os.fsencode(directory), *_SET_OPCODES)
     try:
-        if type(value) in _SCALARS and not (type(value) is str and directory and directory in value):
+        if is_plain:
             import_module("pickle").dump(value, hasher, 5)
         else:
             _dump(value, hasher, code.append, {})
-            if hasher.has_text:
-                hasher = _Hasher("")
-                _dump(value, hasher, id, {directory: DIRECTORY_REFERENCE})
+        if hasher.has_text:  # This way is slower.
+            hasher = _Hasher()
+            _dump(value, hasher, id, {directory: DIRECTORY_REFERENCE} if directory else {}, sorts_sets=True)
     except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
         return Digest("", (type(value),), str(error))
     return Digest(hasher.digest.hexdigest()[:16], tuple(code))
@@ -368,7 +372,9 @@ def dump(value: Any, secrets: Mapping[str, str], *, directory: str = "", on_code
     return data
 
 
-def _dump(value: Any, file: Any, on_code: Callable[[Any], Any], references: Mapping[str, str]) -> None:
+def _dump(
+    value: Any, file: Any, on_code: Callable[[Any], Any], references: Mapping[str, str], *, sorts_sets: bool = False
+) -> None:
     def reduce(item: Any) -> Any:
         if type(item).__module__.startswith("pathlib"):  # Their own pickles differ between versions of Python.
             return find_object("pathlib:Path" if hasattr(item, "exists") else "pathlib:PurePath"), (str(item),)
@@ -380,12 +386,14 @@ def _dump(value: Any, file: Any, on_code: Callable[[Any], Any], references: Mapp
         return reduce_code(item)
 
     def refer(item: Any) -> Any:
+        if sorts_sets and type(item) in (set, frozenset):
+            return type(item).__name__, sorted(item, key=repr)
         for text, name in references.items() if type(item) is str else ():
             if text in item:
                 return name, "" if name == DIRECTORY_REFERENCE else pickling.hash_secret(text), item.split(text)
         return None
 
-    pickling.create_pickler(file, reduce, refer if references else None).dump(value)
+    pickling.create_pickler(file, reduce, refer if references or sorts_sets else None).dump(value)
 
 
 def _find_sentinel(sentinel: object) -> str:
@@ -452,21 +460,17 @@ def _fill_function(function: FunctionType, state: tuple[dict[str, Any], dict[int
 def read(name: str) -> Any:
     """Return the value of a variable, or `MISSING`. This imports its module."""
     owner, key = _locate(name)
-    if isinstance(owner, dict):
-        return owner.get(key, MISSING)
-    return getattr(owner, key, MISSING) if isinstance(owner, FunctionType) else vars(owner).get(key, MISSING)
+    return _get_member(owner, key)
 
 
 def assign(name: str, value: Any, *, in_place: bool) -> None:
     """Give a variable a value. With `in_place`, other references to its present container see the new content too."""
-    present = read(name)
-    if in_place and type(present) is type(value) and _replace_content(present, value):
-        return
     owner, key = _locate(name)
-    if isinstance(owner, (type, FunctionType)):
-        setattr(owner, key, value)
-    else:
-        (owner if isinstance(owner, dict) else vars(owner))[key] = value
+    present = _get_member(owner, key)
+    if present is value:  # A singleton has taken its state when it was unpickled.
+        return
+    if not (in_place and type(present) is type(value) and _replace_content(present, value)):
+        members.set_member(owner, key, value)
 
 
 def _replace_content(present: Any, value: Any) -> bool:
@@ -475,21 +479,32 @@ def _replace_content(present: Any, value: Any) -> bool:
     elif type(present) is set:
         present.clear()
         present.update(value)
-    elif isinstance(present, dict) or (_get_entries(present) and not hasattr(type(present), "__members__")):
-        entries = _get_entries(present)
-        entries.clear()
-        for key, item in _get_entries(value).items():
-            entries[key] = item
+    elif isinstance(present, dict):
+        present.clear()
+        for key, item in value.items():
+            present[key] = item
+    elif _is_record(present) and not isinstance(present, (*_SCALARS, tuple, list, set, import_module("enum").Enum)):
+        removed = dict.fromkeys(members.list_attributes(present), members.DELETED)
+        for key, item in {**removed, **members.list_attributes(value)}.items():
+            members.set_attribute(present, key, item)
     else:
         return False
     return True
+
+
+def _get_member(owner: Any, key: str) -> Any:
+    if isinstance(owner, dict):
+        return dict.get(owner, members.decode_key(key), MISSING)
+    return members.list_members(owner).get(key, MISSING)
 
 
 def _locate(name: str) -> tuple[Any, str]:
     """Return the object that has a variable, and the variable's key there. Raise `LookupError` if there is none."""
     module, _, path = name.partition(":")
     *parents, key = path.split(".")
-    owner: Any = sys.modules["__main__"] if module == get_module_name("__main__") else import_module(module)
+    owner: Any = vars(sys.modules["__main__"] if module == get_module_name("__main__") else import_module(module))
     for parent in parents:
-        owner = (owner if isinstance(owner, dict) else vars(owner))[parent]
-    return _unwrap(owner) if key in ("__defaults__", "__kwdefaults__") else owner, key
+        owner = _get_member(owner, parent)
+        if owner is MISSING:
+            raise LookupError(name)
+    return owner, key

@@ -216,6 +216,88 @@ if __name__ == "__main__":
         except Exception as error:
             print("Session.kw.bind does not come from the import" in str(error))
 """
+MEMBERS = """
+import contextvars, dataclasses, enum, functools, sys, threading, time
+import pydantic
+from warrener import task, workflow
+
+STAGE = contextvars.ContextVar("stage", default="production")
+SHARED = {"lock": threading.Lock(), "db.url": "production", 1: "one", "removed": True}
+OFFSET = 1
+
+class Clock(enum.Enum):
+    STARTED = time.time_ns()
+
+class Settings(pydantic.BaseModel):
+    started: int = time.time_ns()
+    is_dry_run: bool = False
+
+class Base:
+    limit = 1
+
+class Child(Base):
+    limit = 2
+
+class Singleton:
+    instance = None
+
+    def __new__(cls):
+        cls.instance = cls.instance or super().__new__(cls)
+        return cls.instance
+
+@dataclasses.dataclass
+class Guarded:
+    __slots__ = ("lock", "count")
+    lock: object
+    count: int
+
+@functools.cache
+def get_settings():
+    return Settings()
+
+def create_counter(count):
+    def add(step):
+        nonlocal count
+        count += step
+        return count
+    return add
+
+@functools.singledispatch
+def shift(value):
+    return value
+
+shift.register(int, lambda value: value + OFFSET)
+add = create_counter(0)
+add.unit = "s"
+get_start = create_counter(time.time_ns())
+guarded = Guarded(threading.Lock(), 1)
+singleton = Singleton()
+singleton.count = 1
+options = Settings()
+
+@task
+def observe():
+    entries = {key: value for key, value in SHARED.items() if key != "lock"}
+    objects = guarded.count, singleton.count, options.model_dump(exclude_unset=True), get_settings().is_dry_run
+    started = Clock.STARTED.value + Settings().started + get_start(0)
+    return started, repr([STAGE.get(), entries, Child.limit, add(0), add.unit, shift(1), objects])
+
+@workflow
+def flow():
+    global OFFSET
+    OFFSET = guarded.count = singleton.count = 5
+    STAGE.set("test")
+    SHARED.update({"db.url": "test", 1: "two"})
+    del SHARED["removed"], Child.limit
+    options.is_dry_run = get_settings().is_dry_run = True
+    add(3)
+    add.unit = "ms"
+    return observe()
+
+if __name__ == "__main__":
+    started, seen = flow.run()
+    print(started == Clock.STARTED.value + Settings().started + get_start(0), seen)
+"""
 OWN_VALUES = """
 import os, sqlite3, time
 from warrener import task, workflow
@@ -286,6 +368,12 @@ def test_notebook_gives_the_results_of_plain_python_and_stores_a_variable_once(
     stored = read_stored_files(server)
     assert not any(TOKEN.encode() in content for content in stored)
     assert len({content for content in stored if 2_000_000 <= len(content) < 2_001_000}) == 1
+
+
+def test_members_of_functions_classes_and_objects_are_the_callers(server: Terminal, tmp_path: Path) -> None:
+    files = {"flow.py": MEMBERS}
+    expected = run_python(server, tmp_path / "plain", files | {"warrener.py": PLAIN_WARRENER}, "flow.py")
+    assert run_python(server, tmp_path / "real", files, "flow.py") == expected
 
 
 @pytest.mark.slow
