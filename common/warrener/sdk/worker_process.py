@@ -134,6 +134,7 @@ class _Call(FunctionCall):
         """Return the function with its arguments, after importing it and taking the state that it needs."""
         if process.first is self:
             self._prepare_imports(process.note_import)
+            self.take_constants_from(self.find_callers_imports())
         self._origins = process.first._origins  # noqa: SLF001
         nodes = self.request["kwargs"]
         key = json.dumps([self.request["function"], nodes.get(FUNCTION_ARGUMENT)])
@@ -196,7 +197,7 @@ class _ProcessState:
         self._imported_ids: dict[str, int] = {}
 
     def note_import(self, module: ModuleType) -> None:
-        self._imported_ids.update((name, id(value)) for name, value in variables.iter_variables(module))
+        self._imported_ids.update((one.name, id(one.value)) for one in variables.iter_variables(module))
 
     def is_rebound(self, name: str) -> bool:
         """Return whether a call has assigned a variable, such as a model that it has loaded for later calls."""

@@ -28,6 +28,7 @@ journal = open("journal", "a")
 COUNT = 100
 SETTINGS = {"size": 1}
 STAMP = time.time_ns()
+stamped = open(f"stamp-{STAMP}", "a")
 model = None
 
 
@@ -96,7 +97,7 @@ def load_model():
 
 @task(worker="model")
 def read_state():
-    return SETTINGS["size"], STAMP, model, os.environ["SHAPE"]
+    return SETTINGS["size"], STAMP, stamped.name, model, os.environ["SHAPE"]
 
 
 @task
@@ -121,7 +122,7 @@ def flow():
     assert crash() != described[0] == describe(5)[0]
     load_model()
     SETTINGS["size"] = 2
-    assert read_state() == (2, STAMP, "loaded", "round")
+    assert read_state() == (2, STAMP, f"stamp-{STAMP}", "loaded", "round")
     SETTINGS["size"] = 3
     try:
         read_state()
