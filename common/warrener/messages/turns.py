@@ -3,7 +3,8 @@
 Each turn of a driver is an attempt of its task. The dispatch has a `HistoryPage`, and the output of the attempt is a
 `TurnReport`. An entry of the history is one of these:
 
-    {"calls": [[name, signature, summary, n], …]}   the calls of a turn; `n` is null if a call has got no task
+    {"calls": [[name, signature, summary, n], …]}   the calls of a turn; `n` is null if a call has got no task,
+                                                    and is followed by the call's `variables` if it has any
     a `CallEnd`
     {"cancelled_at": position}                      the run was cancelled while the function was at that position
 
@@ -71,6 +72,8 @@ class NewCall(MessageModel):
     signature: str = Field(pattern=r"^[0-9a-f-]{1,64}$")
     """Identifies the call by its function, its arguments and the calls before it, in a replay and in a linked run."""
     summary: _Text
+    variables: dict[_Text, _Text] = Field(default={}, max_length=100)
+    """A short digest of each changed variable that it reads, so that a replay can name those which differ."""
     task: dict[str, Json] | None = None
     """Its fields, as in a workflow file."""
     problem: _Text = ""

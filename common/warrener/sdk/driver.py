@@ -74,6 +74,8 @@ MAX_TURN_CALLS = 200
 MAX_CALL_BYTES = 400 * 1024
 _MAX_TURN_BYTES = 100 * 1024
 _MAX_EDGES = 1_000
+_MAX_NAMED_VARIABLES = 100
+_PROCESS_STATE = "the environment, the command line or the directory"
 _MAX_COROUTINES = 500
 """How many items of a map over a workflow are active at once. Each has a thread."""
 _MIN_POLL_INTERVAL_S = 0.05
@@ -882,7 +884,7 @@ class Driver:
     def _check_worker_state(self, worker: str, digests: Mapping[str, str]) -> None:
         """Raise `RuntimeError` if a call needs another state than the earlier calls of its worker, which share it."""
         needed = {name: digest for name, digest in digests.items() if ":" in name}
-        needed["the environment, the command line or the directory"] = digests.get("process", "")
+        needed[_PROCESS_STATE] = digests.get("process", "")
         taken = self._worker_states.setdefault(worker, {})
         if changed := [name for name, digest in needed.items() if taken.get(name, digest) != digest]:
             raise RuntimeError(
@@ -1184,11 +1186,16 @@ class Driver:
             self._ends += 1
             self._finish(self._calls[entry["name"]], entry)
 
-    def _acknowledge(self, name: str, signature: str, summary: str, n: int | None) -> None:
+    def _acknowledge(
+        self, name: str, signature: str, summary: str, n: int | None, variables: Mapping[str, str] | None = None
+    ) -> None:
         call = self._calls.get(name)
         if call is None or call.signature != signature or call not in self._unrecorded:
             other = call if call is not None else next(iter(self._unrecorded), None)
             found = f"now it calls {other.summary}" if other else "now it does not"
+            if other and other.summary == summary:
+                different = _get_changed_variables(other).items() ^ (variables or {}).items()
+                found += f" after a different change to {format_variables(dict(different))}" if different else ""
             self._host.abort(
                 f"{other.location if other else self._main.location}: the workflow function does not repeat itself: "
                 f"it first called {summary} as {name}, but {found}. The function is executed again after a crash, "
@@ -1207,7 +1214,7 @@ class Driver:
             if len(calls) == MAX_TURN_CALLS or size_bytes > _MAX_TURN_BYTES:
                 break
             calls.append(self._describe(call))
-            size_bytes += len(json.dumps(calls[-1].get("task")))
+            size_bytes += len(json.dumps([calls[-1].get("task"), calls[-1].get("variables")]))
         has_more = len(calls) < len(self._unrecorded) or len(self._to_cancel) > _MAX_EDGES
         is_simple = self._coroutine_count == 1 and not self._held
         return {
@@ -1220,6 +1227,8 @@ class Driver:
     def _describe(self, call: Call) -> dict[str, Any]:
         """Return the `NewCall` for a call, with the `sources` and `values` from which its worker makes a manifest."""
         described: dict[str, Any] = {"name": call.name, "signature": call.signature, "summary": call.summary}
+        if variables := _get_changed_variables(call):
+            described["variables"] = variables
         if call.is_cancelled or not call.fields:  # The scheduler ends it at once.
             return described
         if call.is_hidden:
@@ -1274,6 +1283,17 @@ def _build_worker_fields(builder: FieldBuilder, call: Call) -> dict[str, Any]:
         "isolate": task.settings.get("isolate") or None,
     })  # fmt: skip
     return drop_empty({"description": describe(task), **fields, "cache": False})
+
+
+def _get_changed_variables(call: Call) -> dict[str, str]:
+    """Return the `variables` of a `NewCall`."""
+    nodes = call.arguments.get("nodes", {})
+    changed = nodes.get(STATE_ARGUMENT, {}).get("values", ())
+    digests = nodes.get(VARIABLES_ARGUMENT, {})
+    named = {name: digests[name] for name in sorted(digests) if name in changed or ":" not in name}
+    if "process" in named:
+        named[_PROCESS_STATE] = named.pop("process")
+    return {name: named[name][-8:] for name in [*named][:_MAX_NAMED_VARIABLES]}
 
 
 def _fingerprint(call: Call) -> int:

@@ -313,7 +313,17 @@ class FunctionCall:
 
     def _check_left_files(self, placed: dict[str, str]) -> None:
         kept = [*self._request["outputs"], *(os.path.relpath(path, self._directory) for path in self._returned)]
-        if left := [name for name in list_written_files(self._directory, placed) if not is_declared(name, kept)]:
+        left = [name for name in list_written_files(self._directory, placed) if not is_declared(name, kept)]
+        gone = [name for name in placed if not os.path.lexists(os.path.join(self._directory, name))]
+        changed = [f"deleted {name}" for name in gone if not is_declared(name, self._request["outputs"])]
+        changed += [f"changed {name}" for name in left if name in placed]
+        if changed:
+            self.is_retryable = False
+            raise UndeclaredFileError(
+                f"{self._location} {changed[0]}, but only in a copy, because its host cannot see the workflow's "
+                "directory; do that in a task with target='local', or write a new file and return its Path"
+            )
+        if left:
             self.is_retryable = False
             more = f" and {len(left) - _MAX_NAMED_FILES:,} more" if len(left) > _MAX_NAMED_FILES else ""
             raise UndeclaredFileError(

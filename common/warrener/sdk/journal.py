@@ -19,7 +19,7 @@ import binascii
 import json
 import os
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -143,7 +143,7 @@ class Writes:
         """Return whether a path is as the chain's calls have left it.
 
         A file to which they only append, or which they update in place, holds state that other runs add to as well. It
-        counts as long as it is the same file.
+        counts as long as it is the same file, and still has room for what they have appended.
         """
         now = get_signature(path)
         writes = self._list_call_writes(path)
@@ -157,15 +157,20 @@ class Writes:
             return True
         uses = {write.use for write in writes}
         is_state = REPLACED not in uses and not uses.isdisjoint({UPDATED, APPENDED})
-        return is_state and writes[-1].signature is not None and writes[-1].signature[0] == now[0]
+        if not is_state or (last := writes[-1].signature) is None or last[0] != now[0]:
+            return False
+        return UPDATED in uses or now[1:2] >= last[1:2]
 
-    def find_undone_calls(self) -> dict[str, str]:
-        """Return the calls whose files have been changed or deleted since, each with one of these files."""
+    def find_undone_calls(self, needed_logs: Container[str] = ()) -> dict[str, str]:
+        """Return the calls whose files have been changed or deleted since, each with one of these files.
+
+        People rotate and delete logs, so a file to which calls have only appended counts only among `needed_logs`.
+        """
         undone = {}
         for path in self.by_path:
             writes = self._list_call_writes(path)
-            is_log = all(write.use == APPENDED for write in writes)  # People rotate and delete logs.
-            if not is_log and not self.is_left_by_calls(path):
+            is_log = all(write.use == APPENDED for write in writes)
+            if (not is_log or path in needed_logs) and not self.is_left_by_calls(path):
                 undone.update(dict.fromkeys(self.list_calls(path), path))
         return undone
 

@@ -43,8 +43,9 @@ from warrener.sdk.journal import (
     read_lines,
 )
 
-# The uses of a path that only this module tells apart. The journal has the first as `REPLACED`.
+# The uses of a path that only this module tells apart. The journal has the first two as `REPLACED`.
 _DELETED = "deleted"
+_EMPTIED = "emptied"
 _LISTED = "listed"
 _TESTED = "tested"
 
@@ -52,6 +53,8 @@ _SPAWN_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "o
 _CHANGE_EVENTS = frozenset(
     {"open", "os.remove", "os.rename", "os.truncate", "os.mkdir", "shutil.rmtree", "sqlite3.connect", *_SPAWN_EVENTS}
 )
+_EMPTY_TABLE_EVENT = "warrener.empty_table"
+_EMPTY_TABLE_PATTERN = r"(?i)(?:\s|--.*\n|/\*[^*]*\*/)*(?:drop\s+table\b|delete\s+from\s+\S+\s*;?\s*$)"
 _SEARCH_EVENTS = frozenset({"os.listdir", "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
 _SYSTEM_DIRS = ("/dev", "/proc", "/sys", "/etc")
 _NO_DESCRIPTOR = (-1, None)
@@ -206,6 +209,8 @@ class JobEffects(_Watcher):
         refuse: Fails the job with a message. It must not raise an exception, which the code could catch.
     """
 
+    events = _CHANGE_EVENTS | {_EMPTY_TABLE_EVENT}
+
     def __init__(
         self, request: dict[str, Any], locate_caller: Callable[[], str], refuse: Callable[[str], NoReturn]
     ) -> None:
@@ -223,6 +228,8 @@ class JobEffects(_Watcher):
         self._tolerate_directories()
         if self._has_writes():
             self._watch_databases()
+        if self._journal is not None and self._project:
+            _call_on_import("sqlite3", _announce_emptied_tables)
 
     def _handle_deleted_rows(self, path: str) -> None:
         if self._is_importing and self._load().list_calls(path):
@@ -249,7 +256,10 @@ class JobEffects(_Watcher):
             self._pass_on(path, RETURNED)
 
     def _handle(self, path: str, use: str) -> None:
-        if self._is_importing or (use in (REPLACED, _DELETED) and _is_in_import()):
+        if use == _EMPTIED:
+            if not self._is_importing:
+                self._note(path, REPLACED)
+        elif self._is_importing or (use in (REPLACED, _DELETED) and _is_in_import()):
             if use != READ and self._is_users_doing():
                 self._guard(path, use)
         elif use == _DELETED:
@@ -369,6 +379,12 @@ class FunctionEffects(_Watcher):
         self._undone: dict[str, str] = {}
         """The calls of earlier runs whose files are gone, each with one of these files."""
         self._must_look_for_undone = self._is_linked
+        self._intact_at_spawn: set[str] | None = None
+        """The files that were as calls had left them when the function of a linked run started its first program."""
+        self._found_own: dict[str, bool] = {}
+        """The paths that exist only because an earlier process has made them, each with `is_replaying` at the test."""
+        self._read_own: set[str] = set()
+        """Those of them that this process has read."""
         super().__init__(request, locate_caller)
         self._tolerate_directories()
         if self._has_writes():
@@ -419,7 +435,7 @@ class FunctionEffects(_Watcher):
             with self._unwatched():
                 writes = self._load()
                 self._undone.update(self._journal.find_outdated_readers(writes) if self._journal else {})
-                self._undone.update(writes.find_undone_calls())
+                self._undone.update(writes.find_undone_calls(self._intact_at_spawn or ()))
         return self._describe(self._undone.get(signature) or self._undone.get(UNKNOWN_CALL, ""))
 
     def _handle(self, path: str, use: str) -> None:
@@ -437,22 +453,33 @@ class FunctionEffects(_Watcher):
             return
         self._has_effects = True
         self._must_look_for_undone = self._is_linked
+        if self._is_linked and self._intact_at_spawn is None:
+            writes = self._load()
+            self._intact_at_spawn = {*filter(writes.is_left_by_calls, writes.by_path)}
         if self.is_replaying:
             writes = self._load()
             if any(map(writes.list_calls, writes.by_path)):
                 self._refuse_replay("would start a program again, which could destroy the files of finished calls")
 
     def _handle_read(self, path: str, use: str) -> None:
-        if path in self._written or (use, path) in self._observed:
+        if (use, path) in self._observed:
+            return
+        if path in self._written:
+            if use == READ and not self._is_importing:  # A replay may find the file, and read it without writing it.
+                self._remember(path, use, _observe(path, use))
             return
         state = _observe(path, use)
         if self._is_importing:  # The variables of the first import replace what this one computes.
             self.imported.append((use, path, state))
             return
-        has_changed = self.is_replaying and self._earlier.get((use, path), state) != state
-        # It is usual to create a file or a directory unless it exists.
-        if has_changed and not (use == _TESTED and self._is_own(path, self._load())):
-            self._refuse_replay(f"finds that {self._describe(path)} has changed since it first ran")
+        if self._earlier.get((use, path), state) != state:
+            is_own = use != _LISTED and self._is_own(path, self._load())
+            if is_own and use == _TESTED:  # It is usual to create a file or a directory unless it exists.
+                self._found_own[path] = self.is_replaying
+            elif is_own or self.is_replaying:  # What it has written in a turn that was not accepted counts too.
+                self._refuse_replay(f"finds that {self._describe(path)} has changed since it first ran")
+        if use == READ and state and path in self._found_own:
+            self._read_own.add(path)
         self._remember(path, use, state)
 
     def _remember(self, path: str, use: str, state: Any) -> None:
@@ -466,6 +493,9 @@ class FunctionEffects(_Watcher):
             return
         if self._is_importing and use in (APPENDED, UPDATED):  # Every job opens this log or database too.
             return
+        is_repeated = path in self._read_own and (self.is_replaying or not self._found_own[path])
+        if is_repeated and use in (REPLACED, APPENDED, UPDATED):
+            self._refuse_replay(f"would update {self._describe(path)} after reading what it wrote when it first ran")
         if path not in self._open and self._signatures.get(path, now) != now:  # A child process of a call may have.
             self._add(path, REPLACED, now, UNKNOWN_CALL)
             self._written.discard(path)
@@ -535,6 +565,48 @@ def is_user_code(filename: str, code_dir: str) -> bool:
     return filename.startswith(code_dir) or (filename.startswith("<") and ": " in filename)
 
 
+def _call_on_import(package: str, function: Callable[[], None]) -> None:
+    """Call a function before the user's code gets a package, which most jobs need not spend time on importing."""
+    pending = [function]
+
+    def receive(event: str, args: tuple[Any, ...]) -> None:
+        if event == "import" and pending and args[0].partition(".")[0] == package and package not in sys.modules:
+            pending.pop()()
+
+    if package in sys.modules:
+        function()
+    else:
+        sys.addaudithook(receive)
+
+
+def _announce_emptied_tables() -> None:
+    """Raise an audit event whenever a statement drops a table of a SQLite database, or deletes all of its rows.
+
+    This reads the statements, because SQLite does not ask an authorizer about `drop table if exists` without a table.
+    """
+    import re
+    import sqlite3
+
+    original: Any = sqlite3.connect
+    pattern = re.compile(_EMPTY_TABLE_PATTERN)
+
+    def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
+        connection = original(database, *args, **kwargs)
+        paths = [os.path.abspath(name) for name, use in _list_uses("sqlite3.connect", (database,)) if use == UPDATED]
+
+        def trace(statement: str) -> None:
+            if pattern.match(statement):
+                sys.audit(_EMPTY_TABLE_EVENT, paths[0])
+
+        # A callback can deadlock a connection that threads share, because it needs the GIL while SQLite holds a lock.
+        is_for_one_thread = kwargs.get("check_same_thread", all(args[3:4]))
+        if paths and is_for_one_thread:
+            connection.set_trace_callback(trace)
+        return connection
+
+    sqlite3.connect = sqlite3.dbapi2.connect = connect
+
+
 def _list_uses(event: str, args: tuple[Any, ...]) -> list[tuple[str, str]]:  # noqa: PLR0911 - one for each event
     """Return the paths that an audit event is about, each with its use."""
     if event in _SPAWN_EVENTS:
@@ -549,6 +621,8 @@ def _list_uses(event: str, args: tuple[Any, ...]) -> list[tuple[str, str]]:  # n
         return [] if name in (":memory:", ".") else [(name, READ if "mode=ro" in options else UPDATED)]
     if event in _SEARCH_EVENTS:
         return _list_searches(event, path, args)
+    if event == _EMPTY_TABLE_EVENT:
+        return [(path, _EMPTIED)]
     if event == "os.truncate":
         return [(path, REPLACED)]
     # With a descriptor, the path is relative to an unknown directory. `rmtree` has announced the whole tree before.

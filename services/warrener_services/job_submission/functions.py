@@ -98,7 +98,7 @@ class FunctionJobs:
         code = {n: path if host.is_local else support / n for n, path in self.get_code_dirs(dispatch, spec).items()}
         request = {
             "function": spec.function,
-            "kwargs": replace_url_arguments(spec.kwargs, spec.inputs),
+            "kwargs": replace_url_arguments(self._files.adapt_arguments(spec).kwargs, spec.inputs),
             "code": str(code["code"]),
             "values": str(self.get_values_dir(dispatch)),
             "support": str(support),

@@ -62,7 +62,7 @@ from warrener.messages.files import (
     TaskFiles,
 )
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
-from warrener.sdk.encoding import VALUE, iter_references
+from warrener.sdk.encoding import TAG, VALUE, iter_references
 from warrener.sdk.journal import Writes
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
 from warrener.targets.host_checks import INHERITED_ENV_VARS
@@ -215,6 +215,22 @@ class JobFiles:
             return None
         message = f"the task has `workdir: project`, but {problem}; or declare its files, and set `workdir: private`"
         raise TaskFailedError(FailureCause.REJECTED, message)
+
+    def adapt_arguments(self, spec: JobSpec) -> JobSpec:
+        """Return a job with relative paths in its function's arguments for what is sent to its host. This blocks."""
+        if self.host.is_local or spec.function is None or spec.directory is None:
+            return spec
+        prefix = f"{spec.directory}/"
+
+        def convert(node: Json) -> Json:
+            if not isinstance(node, dict):
+                return [*map(convert, node)] if isinstance(node, list) else node
+            path = node.get(VALUE) if node.get(TAG) == "Path" else None
+            if isinstance(path, str) and path.startswith(prefix) and ".." not in path.split("/"):
+                return {**node, VALUE: path.removeprefix(prefix)} if os.path.lexists(path) else node
+            return {key: convert(value) for key, value in node.items()}
+
+        return spec.model_copy(update={"kwargs": convert(spec.kwargs)})
 
     def get_job_dir(self, dispatch: Dispatch, spec: JobSpec) -> Path:
         """Return a job's working directory on its host. This blocks."""
@@ -369,6 +385,7 @@ class JobFiles:
         self, batch: _Batch, spec: JobSpec, job: InputQuery | Dispatch, given: Manifest | None = None
     ) -> _Selected:
         """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run. This blocks."""
+        spec = self.adapt_arguments(spec)
         upstream = build_view(job.layers, batch.manifests)
         upload = _unwrap(batch.uploads.get(spec.code))
         direct = {layer.task for layer in job.layers if layer.is_direct}

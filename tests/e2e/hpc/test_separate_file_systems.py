@@ -33,6 +33,31 @@ def flow(how: str, path: Path) -> int:
     return search(how, path, Path("more"))
 """
 
+CHANGES = """
+from pathlib import Path
+from warrener import task, workflow
+
+@task(target="local")
+def create() -> Path:
+    Path("new.txt").write_text("new")
+    return Path("new.txt").resolve()
+
+@task
+def read(path: Path) -> str:
+    return path.read_text()
+
+@task
+def change(path: Path, is_deleted: bool) -> None:
+    path.unlink() if is_deleted else path.write_text("changed")
+
+@workflow
+def flow() -> None:
+    path = create()
+    assert read(path) == read(create.submit()) == "new"
+    for is_deleted in (False, True):
+        print(change.submit(path, is_deleted).exception())
+"""
+
 
 @pytest.fixture
 async def laptop(tmp_path: Path) -> AsyncIterator[Laptop]:
@@ -94,3 +119,11 @@ async def test_function_fails_if_it_finds_less_than_it_would_locally(laptop: Lap
         params = ("-p", f"how={how}", "-p", f"path={path}")
         output = await laptop.call("run", "flow.py", laptop.target, *params, succeeds=not message)
         assert message in " ".join(output.split())
+
+
+async def test_function_gets_a_copy_of_an_absolute_project_path_and_must_not_change_it(laptop: Laptop) -> None:
+    (laptop.project / "flow.py").write_text(CHANGES)
+    output = " ".join((await laptop.call("run", "flow.py", laptop.target)).split())
+    assert "change() changed new.txt, but only in a copy" in output
+    assert "change() deleted new.txt, but only in a copy" in output
+    assert (laptop.project / "new.txt").read_text() == "new"

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sqlite3
 import tempfile
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent, indent
@@ -107,6 +109,9 @@ def test_replay_of_harmless_code_gives_the_files_of_one_execution(project: Proje
         os.mkdir("reports")
         if not os.path.exists("cache"):
             os.makedirs("cache")
+        if not os.path.exists("defaults"):
+            Path("defaults").write_text("x")
+        Path("defaults").read_text()
         Path("settings").write_text("first")
         with open("history", "a") as history:
             print("new", file=history)
@@ -138,6 +143,53 @@ def test_replay_fails_before_it_destroys_or_misreads_a_file(project: Project, li
     assert (code, calls, project.list_outputs(), project.read("rows")[-1]) == (1, "a b", "a", "b")
     assert "flow.py:46: the workflow function does not repeat itself safely" in output
     assert problem in output
+
+
+@pytest.mark.parametrize(
+    "crash",
+    [
+        "lose_process()",
+        pytest.param(
+            'if not os.path.exists("../killed"):\n    os.mkdir("../killed")\n    os.kill(os.getpid(), 9)',
+            marks=pytest.mark.slow,
+        ),
+    ],
+)
+def test_replay_does_not_increment_a_counter_again(project: Project, crash: str) -> None:
+    increment = 'path = Path("count")\npath.write_text(str(int(path.read_text()) + 1 if path.exists() else 1))'
+    project.write(f"{increment}\n{crash}")
+    code, _, output = project.run()
+    assert (code, project.read("count")) == (1, "1")
+    assert "would update count after reading what it wrote" in output
+
+
+@pytest.mark.slow
+def test_replay_names_the_variables_that_differ(project: Project) -> None:
+    show = "SAME = OTHER = 0\n@task\ndef show():\n    return SAME, OTHER"
+    project.write("global SAME, OTHER\nSAME = 1\nOTHER = os.getpid()\nshow()\nlose_process()", show)
+    assert "but now it calls show() after a different change to OTHER." in project.run()[2]
+
+
+@pytest.mark.slow
+def test_rerun_repeats_the_calls_whose_log_or_table_is_lost(project: Project) -> None:
+    tasks = """
+        @task
+        def add(name):
+            log(name)
+            with open("rows", "a") as file:
+                print(name, file=file)
+
+        @task
+        def stage():
+            log("stage")
+            sqlite3.connect("db").executescript("drop table if exists t; create table t (x); insert into t values (1)")
+    """
+    project.write('os.system("rm -f rows")\nstage()\nadd("a")\nadd("b")\nadd("c")', dedent(tasks))
+    assert project.run(broken="c")[:2] == (1, "stage a b c")
+    with closing(sqlite3.connect(project.directory / "db")) as database:
+        database.executescript("update t set x = 2")
+        assert project.rerun()[:2] == (0, "stage a b c")
+        assert (project.read("rows"), database.execute("select x from t").fetchall()) == ("a b c", [(1,)])
 
 
 @pytest.mark.slow

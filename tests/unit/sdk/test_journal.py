@@ -40,6 +40,7 @@ def run_call(journal: Journal, path: Path, command: str) -> None:
         ("rm data", "echo again > data", False, True),
         ("echo row >> data", "echo row >> data", True, False),
         ("echo row >> data", "rm data", False, False),
+        ("echo row >> data", ": > data", False, False),
     ],
 )
 def test_change_counts_as_the_runs_own_until_somebody_else_replaces_it(
@@ -51,6 +52,16 @@ def test_change_counts_as_the_runs_own_until_somebody_else_replaces_it(
     run_shell(tmp_path, by_others)
     writes = journal.load()
     assert (writes.is_left_by_calls(str(path)), "a" in writes.find_undone_calls()) == (is_left, is_undone)
+
+
+@pytest.mark.parametrize("command", ["rm data", "echo head > data"])
+def test_loss_of_a_needed_log_undoes_its_calls(journal: Journal, tmp_path: Path, command: str) -> None:
+    path = tmp_path / "data"
+    path.write_text("head\n")
+    run_call(journal, path, "echo row >> data")
+    assert journal.load().find_undone_calls({str(path)}) == {}
+    run_shell(tmp_path, command)
+    assert journal.load().find_undone_calls({str(path)}) == {"a": str(path)}
 
 
 def test_database_may_be_updated_by_other_runs_but_not_deleted(journal: Journal, tmp_path: Path) -> None:

@@ -97,7 +97,8 @@ def _add_calls(tick: Tick, run: RunRow, driver: TaskRow, calls: list[NewCall]) -
                 n = row.n
             except InvalidWorkflowError as error:
                 problem = "; ".join(error.problems)[:_MAX_PROBLEM_LENGTH]
-        recorded.append([call.name, call.signature, call.summary, n])
+        variables: list[Json] = [{**call.variables}] if call.variables else []
+        recorded.append([call.name, call.signature, call.summary, n, *variables])
         if n is None:
             ends.append({"name": call.name, "state": "invalid" if problem else "cancelled", "message": problem})
     for entry in ({"calls": recorded}, *ends):
