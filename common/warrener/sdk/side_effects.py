@@ -123,10 +123,14 @@ class _Watcher:
                 self._busy_threads.remove(get_ident())
 
     def _is_users_doing(self) -> bool:
-        """Return whether the user's code causes the present event, and not the import of a library."""
+        """Return whether the user's code causes the present event, and not the import of a library.
+
+        Nor does it count that an import takes its caller's constants from their temporary files.
+        """
         frame: Any = sys._getframe(1)  # noqa: SLF001
         while frame is not None and not is_user_code(frame.f_code.co_filename, self._request["code"]):
-            if frame.f_code.co_filename.startswith("<frozen importlib"):
+            is_taking_state = frame.f_globals.get("__name__") == "warrener.sdk.caller_state"
+            if is_taking_state or frame.f_code.co_filename.startswith("<frozen importlib"):
                 return False
             frame = frame.f_back
         return True

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import sqlite3
+import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing
@@ -241,6 +243,18 @@ def test_reader_runs_again_if_a_restored_file_comes_out_differently(project: Pro
     (project.directory / "out/a").unlink()
     (project.directory / "out/time").unlink()
     assert project.rerun()[:2] == (0, "a stamp read c")
+
+
+@pytest.mark.slow
+def test_rerun_keeps_a_timestamp_of_the_program_that_has_started_the_run(project: Project) -> None:
+    program = 'write(STAMP)\nwrite("b")'
+    project.write(program, "STAMP = str(time.time_ns())")
+    with (project.directory / "flow.py").open("a") as file:
+        file.write('\nif __name__ == "__main__":\n    flow.run()')
+    (marker := project.directory.parent / "break-b").touch()
+    subprocess.run([sys.executable, "flow.py"], cwd=project.directory, env=project.terminal.environment, check=False)
+    marker.unlink()
+    assert project.rerun()[:2] == (0, "b")
 
 
 @pytest.mark.slow
