@@ -195,6 +195,8 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
         arguments.pop(STATE_ARGUMENT, None)
         parts["values of its variables"] = arguments.pop(VARIABLES_ARGUMENT, None)
         body = {**body, field: arguments}
+        if not arguments:  # A rendered spec has no such field if there are not even hidden arguments.
+            del body[field]
     for name, value in body.items():
         if name not in _IGNORED_FIELDS:
             part = parts.setdefault(_PART_BY_FIELD.get(name, "command"), {})
