@@ -44,7 +44,12 @@ def run_workflow(
     except InvalidWorkflowError as error:
         raise error.with_traceback(None) from None
     run = partial(_run_on_server, workflow, args, kwargs)
-    return _run_in_thread(run) if is_awaited else run(ProgressPrinter())
+    if is_awaited:
+        return _run_in_thread(run)
+    try:
+        return run(ProgressPrinter())
+    except KeyboardInterrupt as interrupt:
+        raise interrupt.with_traceback(None) from None  # Where this process was waiting is of no use to the user.
 
 
 async def _run_in_thread(run: Callable[[ProgressCallback], Any]) -> Any:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import signal
+import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -226,6 +229,22 @@ def test_repeated_command_resumes(project: Project, number: signal.Signals, expe
     (project.root / "hold-hold").unlink()
     assert "Returned: 'holdz'" in project.terminal.check_output("run", "flow.py")
     assert f"{logs[1]} {project.take_log()}".strip() == expected
+
+
+@pytest.mark.slow
+def test_interrupted_script_has_a_short_traceback(project: Project) -> None:
+    project.write('step("hold")')
+    (project.root / "hold-hold").touch()
+    with subprocess.Popen(
+        [sys.executable, "-c", "from flow import flow; flow.run()"],
+        cwd=project.terminal.directory, env=project.terminal.environment, stderr=subprocess.PIPE, text=True,
+    ) as process:  # fmt: skip
+        assert process.stderr is not None
+        assert any("holding" in line for line in process.stderr)
+        process.send_signal(signal.SIGINT)
+        rest = process.stderr.read()
+    assert re.findall(r", in (\S+)", rest) == ["<module>", "run", "run_workflow"], rest
+    assert "was interrupted. Repeat the command to resume." in rest
 
 
 @pytest.mark.slow
