@@ -39,8 +39,9 @@ class _FinishedFuture(Future[Any]):
         yield from ()
         return self.result()
 
-    def cancel(self) -> None:
+    def cancel(self) -> bool:
         self.is_retrieved = True
+        return False
 
 
 class DirectRunner:

@@ -295,8 +295,9 @@ class _CallFuture(Future[Any]):
         self.call.is_retrieved = True
         return self._driver.get_error(self.call)
 
-    def cancel(self) -> None:
+    def cancel(self) -> bool:
         self._driver.cancel(self.call)
+        return self.call.end is None or self.call.end["state"] == "cancelled"
 
 
 class Driver:

@@ -54,8 +54,13 @@ class Future(Awaitable[R_co], _Value, Generic[R_co]):  # type: ignore[misc]
         """Return whether the call has ended, without waiting for that. A replay gets the same answers."""
         raise NotImplementedError
 
-    def cancel(self) -> None:
-        """Stop the call unless it has ended. `result` then raises `CancelledError`."""
+    def cancel(self) -> bool:
+        """Stop the call unless it has ended, even if it is running. `result` then raises `CancelledError`.
+
+        Returns:
+            False if the call is known to have succeeded or failed, and otherwise True. A running call may still
+            end before the request reaches it; `cancelled` tells that once it has ended.
+        """
         raise NotImplementedError
 
     def cancelled(self) -> bool:

@@ -57,8 +57,12 @@ def caught():
     errors += [get_error(do, threading.Lock()), get_error(do.options(timeout="1s"), "hang"), get_error(shell, "exit 4")]
     future = do.submit("hang")
     note("started")
-    future.cancel()
+    assert future.cancel() is True
     errors += [get_error(future.result), get_error(wait_for, File("absent", timeout="1s"))]
+    assert future.cancel() is True
+    failed = do.submit("divide")
+    failed.exception()
+    assert failed.cancel() is False
     return [*errors, approve("Go on?", timeout=1)]
 
 @workflow
