@@ -18,7 +18,7 @@ import stat
 import tempfile
 import time
 import unicodedata
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -111,10 +111,19 @@ class DirectoryStore:
         self.receive(key, [data])
         return key
 
+    def add_missing(self, contents: Mapping[str, bytes]) -> None:
+        """Store those of some contents, by key, that the store lacks, and `sync` all of them."""
+        for key in self.find_missing(contents):
+            self.receive(key, [contents[key]])
+        self.sync(contents)
+
     def receive(self, key: str, chunks: Iterable[bytes]) -> None:
         """Store content once it is complete. Raise `DigestMismatchError` if it does not match its key."""
         with self._create(self.locate(key), key) as descriptor:
             _write_verified(chunks, descriptor, key)
+            # Stored Python values have this mode and time. A link with any other would need a copy of the content.
+            os.fchmod(descriptor, 0o444)
+            os.utime(descriptor, ns=(0, 0))
 
     def add_copy(self, entry: Entry, source: int) -> None:
         """Store a clone or a copy of an open file. Raise `DigestMismatchError` if it is not the entry's content."""

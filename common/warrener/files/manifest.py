@@ -23,6 +23,11 @@ PARAM_FILES_DIR = ".uploads"
 """The directory of an upload with the files that were given as the parameters of one run."""
 FUNCTIONS_DIR = ".warrener/functions"
 """The directory of an upload that has the modules of a Python workflow, by their import names."""
+VARIABLES_DIR = f"{FUNCTIONS_DIR}/.variables"
+"""The directory of an upload with the values that a workflow function gets from its caller, by their digests.
+
+The user's own server gets their contents directly in its store. The manifest lists them so that a cleanup keeps them.
+"""
 EMPTY_DIGEST = hashlib.sha256().hexdigest()
 CONFLICT = "conflict"
 """The `base` of a file that several tasks have written, none of which had the version of the others."""

@@ -34,6 +34,7 @@ from warrener.files.directory_store import DigestMismatchError, DirectoryStore, 
 from warrener.files.manifest import (
     FUNCTIONS_DIR,
     UPLOAD_STORE,
+    VARIABLES_DIR,
     Entry,
     FileView,
     Manifest,
@@ -251,7 +252,7 @@ class RunFiles:
 
     async def install_functions(self, digest: str) -> None:
         """Place the modules of a Python workflow, or else all files of an upload, in the site's `get_code_dir`."""
-        files = _list_files(await self._list_upload(digest))
+        files = [e for e in _list_files(await self._list_upload(digest)) if not is_selected(e.path, VARIABLES_DIR)]
         prefix = f"{FUNCTIONS_DIR}/"
         modules = [file._replace(path=file.path.removeprefix(prefix)) for file in files if file.path.startswith(prefix)]
         await self._place(modules or files, self._site.site.get_code_dir(self._project, digest))

@@ -231,9 +231,7 @@ class ValueSender:
                 self._uploaded[call.code.digest] = None
         contents = {value.digest: value.content for call in calls for value in call.values}
         if self._store is not None:
-            for digest in self._store.find_missing(contents):
-                self._store.receive(digest, [contents[digest]])
-            self._store.sync(contents)
+            self._store.add_missing(contents)
         elif new := [digest for digest in contents if digest not in self._uploaded]:
             self._client.upload(Upload.from_contents({f"argument-{digest}": contents[digest] for digest in new}))
             self._uploaded.update(dict.fromkeys(new))

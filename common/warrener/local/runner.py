@@ -9,7 +9,7 @@ import signal
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, TextIO
@@ -199,6 +199,7 @@ def _create_starter(
 ) -> RunStarter:
     if connection.is_embedded:
         _reject_other_targets(workflow, connection.target)
+    workflow = _store_variables(connection, workflow, options.get("project"))
     state_dir = connection.state_dir or Settings.read().state
     options = options | {"target": connection.target}
     return RunStarter(
@@ -210,6 +211,19 @@ def _create_starter(
         target_description=connection.target_description,
         supply_env=connection.supply_env,
     )
+
+
+def _store_variables(connection: Connection, workflow: LoadedWorkflow, project: str | None) -> LoadedWorkflow:
+    """Put the caller's values into the store of the user's own server, and return a workflow that uploads the rest."""
+    package = workflow.package
+    if package is None or not package.variables or connection.site is None:
+        return workflow
+    from warrener.files.workspace import open_store
+
+    store = open_store(connection.site, project or connection.client.get_identity().project)
+    # A cleanup keeps the values only if it finds their manifest, and no worker has fetched that while the run waits.
+    store.add_missing({**package.variables, package.digest: package.manifest_bytes})
+    return replace(workflow, package=replace(package, are_variables_stored=True))
 
 
 def _reject_other_targets(workflow: LoadedWorkflow, run_target: str | None) -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 import sys
 from pathlib import Path
 from types import ModuleType
 from typing import Any, NamedTuple
 
 from warrener.core.json_utils import Json
+from warrener.files.manifest import FUNCTIONS_DIR, VARIABLES_DIR
 from warrener.sdk.caller_state import Baseline, Caller, ImportValues
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.decorators import WorkflowFunction
@@ -46,7 +48,9 @@ def capture_run_state(
     """
 
     def store(data: bytes) -> Json:
-        return build_reference(constants.write(lambda file: file.write(data)), "bytes")
+        digest = hashlib.sha256(data).hexdigest()
+        constants.files[f"{VARIABLES_DIR}/{digest}".removeprefix(f"{FUNCTIONS_DIR}/")] = data
+        return build_reference(digest, "bytes")
 
     baseline = workflow.baseline or Baseline(str(Path.cwd()), is_complete=False)
     caller = Caller(baseline, store, ImportValues(str(imports_dir)) if imports_dir else None)

@@ -22,6 +22,7 @@ from warrener.files.digests import DigestCache
 from warrener.files.manifest import (
     FUNCTIONS_DIR,
     PARAM_FILES_DIR,
+    VARIABLES_DIR,
     Entry,
     Manifest,
     is_inner_path,
@@ -39,12 +40,14 @@ _FIXED_MTIME_NS = 946_684_800 * 10**9
 
 @dataclass(frozen=True, eq=False)
 class Upload:
-    """Files to upload. The fields after `contents` are those of the workflow's `code`."""
+    """Files to upload. `source`, `python` and `directory` are those of the workflow's `code`."""
 
     manifest: Manifest
     """A file is read from its `source`, unless `contents` has it."""
     contents: Mapping[str, bytes] = field(default_factory=dict, repr=False)
     """The contents that are in memory, by digest."""
+    are_variables_stored: bool = field(default=False, kw_only=True)
+    """Whether the server's store has the `variables` already, so that they are not sent."""
     source: str = ""
     python: str = ""
     directory: str = ""
@@ -79,6 +82,11 @@ class Upload:
     def paths(self) -> list[str]:
         """The paths of the files that can be inputs."""
         return [entry.path for entry in self.manifest if entry.digest and not is_selected(entry.path, FUNCTIONS_DIR)]
+
+    @property
+    def variables(self) -> dict[str, bytes]:
+        """The values that a workflow function gets from its caller, by digest."""
+        return {entry.digest: self.contents[entry.digest] for entry in self.manifest.select(VARIABLES_DIR)}
 
     @property
     def modules(self) -> dict[str, bytes]:

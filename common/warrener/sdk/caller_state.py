@@ -433,6 +433,10 @@ class Caller:
         except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
             raise _build_unsendable_error(name, str(error)) from None
 
+    def add_reference(self, digest: str, reference: Any) -> None:
+        """Let the variables with a digest refer to a pickle that has been stored already."""
+        self._references[digest] = reference
+
     def forget_values(self) -> None:
         """Empty `code`, and store each value again when a call needs it."""
         self._references.clear()

@@ -40,7 +40,14 @@ from warrener.sdk.caller_state import (
 )
 from warrener.sdk.conversion import find_object
 from warrener.sdk.driver import Call, Driver
-from warrener.sdk.encoding import FUNCTION_ARGUMENT, STATE_ARGUMENT, VALUES_DIR, VARIABLES_ARGUMENT, SerializationError
+from warrener.sdk.encoding import (
+    FUNCTION_ARGUMENT,
+    STATE_ARGUMENT,
+    VALUE,
+    VALUES_DIR,
+    VARIABLES_ARGUMENT,
+    SerializationError,
+)
 from warrener.sdk.file_access import FileWatcher
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
 from warrener.sdk.job import (
@@ -122,6 +129,7 @@ class DriverProcess:
         seed_workflow(request["chain"], is_imported=True)
         self._caller = Caller(self._baseline, self._values.store, self._imports, request["secrets"])
         apply_changes(self._call.decode_hidden_argument(STATE_ARGUMENT), is_private=request["is_private"])
+        self._refer_to_given_values()
         self._caller.keep_imports(workflow.function)
         self._caller.start_function()
         args, kwargs = self._call.load_arguments(workflow, self._watcher)
@@ -131,6 +139,13 @@ class DriverProcess:
         if not request["is_strict"]:
             self._watcher.watch_existence_tests(request["code"])
         return workflow, args, kwargs
+
+    def _refer_to_given_values(self) -> None:
+        """Let calls get the variables that the run's caller has changed from the pickles that it has stored."""
+        state = self._request["kwargs"].get(STATE_ARGUMENT, {}).get(VALUE, {})
+        digests = self._call.decode_hidden_argument(VARIABLES_ARGUMENT)
+        for name, (reference, _) in state.get("values", {}).items():
+            self._caller.add_reference(digests[name], reference)
 
     def _note_import(self, module: ModuleType) -> None:
         self._baseline.add(module)

@@ -38,7 +38,7 @@ from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import place_values, select_values, store_values
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.functions import FunctionJobs
+from warrener_services.job_submission.functions import FunctionJobs, fetch_callers_values
 from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
 from warrener_services.job_submission.logs import JobLogFollower
 
@@ -92,7 +92,7 @@ class _Process:
         self.position = 0
         self.unsent = list[Json]()
         self.values: dict[str, list[Entry]] = {}
-        """The files of the values that it has stored, by digest."""
+        """The files of the values that it has stored or has got from its caller, by digest."""
         self.lease_lock = asyncio.Lock()
         """Keeps a late extension of a turn's lease from overwriting what applies after the turn."""
         self.pipes = ExitStack()
@@ -222,7 +222,11 @@ class DriverProcesses:
             removal.add_done_callback(self._removals.discard)
 
     async def _run_turn(self, assignment: AssignedAttempt, process: _Process, page: HistoryPage) -> dict[str, Json]:
+        files = self._files.open(assignment.dispatch, assignment.report_wait)
         if process.assignment is None:
+            with translate_os_errors("cannot get the variables of the program that has started the run"):
+                given = await fetch_callers_values(assignment.parse_spec(JobSpec), files)
+                process.values = {entry.digest: [entry] for entry in await files.share(given)}
             if page.replay_reason is not None:
                 reason = _REPLAY_NOTES[page.replay_reason]
                 note = f"the workflow function is executed again from its start {reason}"
@@ -235,7 +239,6 @@ class DriverProcesses:
         assignment.is_suspendable = process.assignment.is_suspendable
         assignment.redact = process.started.redactor.redact_message
         process.log.continue_in(assignment)
-        files = self._files.open(assignment.dispatch, assignment.report_wait)
         message = {"entries": process.unsent, "replayed": page.replayed}
         process.unsent = []
         try:

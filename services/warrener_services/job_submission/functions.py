@@ -41,7 +41,14 @@ from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.caller_state import format_own_variables
-from warrener.sdk.encoding import CONTENT_FILE, VALUES_DIR, SerializationError, get_digest, iter_references
+from warrener.sdk.encoding import (
+    CONTENT_FILE,
+    STATE_ARGUMENT,
+    VALUES_DIR,
+    SerializationError,
+    get_digest,
+    iter_references,
+)
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX, is_executor_call
 from warrener.sdk.storage import ValueStore
 from warrener.targets.base import ContainerMount, Job
@@ -200,6 +207,8 @@ class FunctionJobs:
             for reference in references
             if "parameter" in reference
         }
+        if spec.is_driver:
+            found |= {entry.digest: [entry] for entry in await fetch_callers_values(spec, files)}
         return await select_values(references, upstream, files, constants, found)
 
     async def _download(
@@ -294,6 +303,11 @@ def find_own_interpreter(python: str) -> str:
     """Return the interpreter that `UploadSpec.python` names if this host has it, and otherwise that of this process."""
     host, _, path = python.partition(":")
     return path if host == system.get_host_name() and os.access(path, os.X_OK) else sys.executable
+
+
+async def fetch_callers_values(driver: JobSpec, files: RunFiles) -> list[Entry]:
+    """Return the files of the values that a workflow function gets from the program that has started its run."""
+    return await fetch_sent_values([*iter_references(driver.kwargs.get(STATE_ARGUMENT))], files)
 
 
 def _lacks_project(spec: JobSpec, project_dir: Path | None) -> bool:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.terminal import Terminal
+from warrener.files.directory_store import MIN_LINKED_BYTES
 
 PLAIN_WARRENER = """
 def task(function):
@@ -325,6 +326,28 @@ def flow():
 TOKEN = "a-token-from-the-environment"
 PASSWORD = "a-password-from-a-file"
 
+LARGE = """
+import os, sys
+from warrener import task, workflow
+
+SIZE = int(sys.argv[1])
+SENT = ASSIGNED = b""
+
+@task
+def measure(n):
+    return len(SENT) - len(ASSIGNED) + n
+
+@workflow
+def flow():
+    global ASSIGNED
+    ASSIGNED = os.urandom(SIZE)
+    return measure.map(range(2))
+
+if __name__ == "__main__":
+    SENT = os.urandom(SIZE + 1)
+    print(flow.run())
+"""
+
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Terminal]:
@@ -367,7 +390,17 @@ def test_notebook_gives_the_results_of_plain_python_and_stores_a_variable_once(
     assert run_python(server, tmp_path / "real", {"empty": ""}, "-c", NOTEBOOK) == expected
     stored = read_stored_files(server)
     assert not any(TOKEN.encode() in content for content in stored)
-    assert len({content for content in stored if 2_000_000 <= len(content) < 2_001_000}) == 1
+    assert sum(2_000_000 <= len(content) < 2_001_000 for content in stored) == 1
+
+
+def test_large_variables_are_stored_once_and_survive_a_cleanup(server: Terminal, tmp_path: Path) -> None:
+    def count_copies() -> int:
+        return sum(len(content) >= MIN_LINKED_BYTES for content in read_stored_files(server))
+
+    assert run_python(server, tmp_path, {"flow.py": LARGE}, "flow.py", str(MIN_LINKED_BYTES)) == "[1, 2]\n"
+    assert count_copies() == 2
+    assert server.run("clean", "--yes").returncode == 0
+    assert count_copies() == 2
 
 
 def test_members_of_functions_classes_and_objects_are_the_callers(server: Terminal, tmp_path: Path) -> None:

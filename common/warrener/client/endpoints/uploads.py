@@ -26,7 +26,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_size
 from warrener.core.users import TokenScanner
-from warrener.files.manifest import Entry, Manifest, parse_entry
+from warrener.files.manifest import VARIABLES_DIR, Entry, Manifest, parse_entry
 
 if TYPE_CHECKING:
     from warrener.client.requests import WorkflowSource
@@ -171,7 +171,8 @@ class UploadApi(ClientApiBase):
             InvalidRequestError: If a file contains a Warrener token, or has changed since it was listed.
             ConflictError: If the files exceed the project's quota.
         """
-        files = {entry.digest: entry for entry in upload.manifest if entry.kind == "file"}
+        stored = {*upload.manifest.select(VARIABLES_DIR)} if upload.are_variables_stored else set()
+        files = {entry.digest: entry for entry in upload.manifest if entry.kind == "file" and entry not in stored}
         listing = Entry("the list of files", "file", size_bytes=len(upload.manifest_bytes), digest=upload.digest)
         reader = _ContentReader(
             {**files, upload.digest: listing}, {**upload.contents, upload.digest: upload.manifest_bytes}

@@ -37,7 +37,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.users import TokenScanner
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import UploadRow
-from warrener.files.manifest import PARAM_FILES_DIR, Entry, InvalidManifestError, Manifest
+from warrener.files.manifest import PARAM_FILES_DIR, VARIABLES_DIR, Entry, InvalidManifestError, Manifest, is_selected
 from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.signing import is_same_token
@@ -123,7 +123,7 @@ async def register_manifest(digest: ManifestParam, project: ProjectDep, gateway:
 
         def register(tx: Transaction) -> None:
             rows = tx.uploads.list_contents(project, {digest, *(file.digest for file in files)}, gateway.clock.now())
-            for file in files:
+            for file in (file for file in files if not is_selected(file.path, VARIABLES_DIR)):
                 found = rows.get(file.digest)
                 if found is None or not found.is_verified or found.size_bytes != file.size_bytes:
                     raise InvalidRequestError(
