@@ -322,7 +322,8 @@ class InputResolver:
         ]
         named = [*dict.fromkeys(self._named)]
         conflicts = [entry.path for entry in given if _is_conflict(entry)]
-        return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), sorted(self._ignored), words, conflicts)
+        ignored = sorted(self._ignored.difference(self._found))
+        return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), ignored, words, conflicts)
 
     def explain_failure(self, error_text: str) -> str:
         """Return a hint if a failed job's error names a file that exists but was not given to it, or else nothing.
@@ -409,7 +410,7 @@ class InputResolver:
         if self._directory is not None and self._is_source(match):
             entries += self._reader.list_entries(match, _join(self._directory, match))
         for entry in entries:
-            if entry.path in self._found or self._upstream.is_replaced(entry.path):
+            if self._upstream.is_replaced(entry.path):
                 continue
             if entry.path == pattern or entry.path not in self._upstream_outputs:
                 yield entry
