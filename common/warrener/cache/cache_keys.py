@@ -29,6 +29,7 @@ _IGNORED_FIELDS = frozenset(
     {
         "resources",
         "notice",
+        "index_hint",
         "target_options",
         "checkpoint",
         "once",

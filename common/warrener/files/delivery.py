@@ -132,7 +132,7 @@ class Delivery:
         for entry in plan.entries:
             self._check_allowed(entry)
             found = self._inspect(entry.path, is_followed=entry.kind == "directory")
-            if found is None or found.identity != entry.identity or fold_path(entry.path) in removed:
+            if found is None or not found.is_identical(entry) or fold_path(entry.path) in removed:
                 changes.append(entry)
             self._record.begin(entry, found, run)
         files = [entry for entry in changes if entry.kind == "file"]

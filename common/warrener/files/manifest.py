@@ -7,6 +7,7 @@ import hashlib
 import json
 import posixpath
 import re
+import stat
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
@@ -37,6 +38,11 @@ _MAX_NAMED_CHANGES = 3
 _MAX_MODE = 0o777
 _MAX_PATH_LENGTH = 4_096
 _MAX_LINK_DEPTH = 8
+_CHECKSUM_OR_BACKUP_PATTERN = re.compile(
+    r"(md5|sha\d*|b2|b3|blake\w+|crc\w*|xxh\w*)(sums?)?|cksum|checksums?|(bak|bkp|backup|old|orig)([-_\d].*)?|.*~",
+    re.IGNORECASE,
+)
+"""Matches the extensions of checksums and backups, without their dot."""
 
 
 class Entry(NamedTuple):
@@ -90,8 +96,17 @@ class Entry(NamedTuple):
 
     @property
     def identity(self) -> str:
-        """What a result can depend on. The modification time is left out, so that `touch` reruns nothing."""
-        return f"{self.kind} {self.digest}{self.target} {self.mode if self.kind == 'file' else 0:o}"
+        """What a result can depend on: the content, and whether the owner may execute it.
+
+        The time and the other permissions are left out, so that `touch` and `chmod a-w` rerun nothing.
+        """
+        if self.kind != "file":
+            return f"{self.kind} {self.digest}{self.target} 0"
+        return f"file {self.digest} {'755' if self.mode & stat.S_IXUSR else '644'}"
+
+    def is_identical(self, other: Entry) -> bool:
+        """Return whether another entry has the same identity and, if they are files, the same permissions."""
+        return self.identity == other.identity and (self.kind != "file" or self.mode == other.mode)
 
 
 class InvalidManifestError(OSError):
@@ -128,7 +143,7 @@ class Manifest:
 
     @property
     def content_digest(self) -> str:
-        """A digest that is equal for manifests with the same paths, contents and modes."""
+        """A digest that is equal for manifests with the same paths and identities."""
         text = json.dumps([(entry.path, entry.identity) for entry in self if entry.kind != "removed"])
         return hashlib.sha256(text.encode()).hexdigest()[:32]
 
@@ -342,10 +357,13 @@ def iter_parents(path: str) -> Iterator[str]:
 def iter_stems(path: str) -> Iterator[str]:
     """Yield the paths of which a file would be a companion, such as `a.bam` and `a` for `a.bam.bai`.
 
-    A hidden file is no companion, so that `.env` does not take `.env.production` to another host.
+    A hidden file is no companion, so that `.env` does not take `.env.production` to another host. Nor is a checksum
+    or a backup, because people add those to data that has not changed.
     """
-    while (name := path.rpartition("/")[2]).find(".") > 0:
-        path = path[: name.rindex(".") - len(name)]
+    while path.rpartition("/")[2].find(".") > 0:
+        path, _, extension = path.rpartition(".")
+        if _CHECKSUM_OR_BACKUP_PATTERN.fullmatch(extension):
+            return
         yield path
 
 

@@ -6,6 +6,7 @@ up in those outputs first, then in the files that were uploaded with the workflo
 An absolute path is read in place on the job's host. URLs are left to the job worker.
 
 Each file `X` among them brings its *companions*, the files `X.*` beside it, because programs open indexes unasked.
+Checksums and backups are no companions; see `iter_stems`.
 
 The workflow's directory belongs to the user, so its symlinks are followed, as far as `LocalAccess` allows.
 
@@ -630,9 +631,9 @@ def _index_suffixes(directory: str, _version: tuple[int, ...]) -> dict[str, list
     names = set(os.listdir(directory))
     suffixes = dict[str, list[str]]()
     for name in names:
-        stem = "" if name[0] == "." else name  # This is `iter_stems`, which takes several times as long.
+        stem = "" if name[0] == "." else name  # `iter_stems` takes several times as long, and most names have no stem.
         while stem := stem.rpartition(".")[0]:
-            if stem in names:
+            if stem in names and stem in iter_stems(name):
                 suffixes.setdefault(stem, []).append(name.removeprefix(stem))
     return suffixes
 

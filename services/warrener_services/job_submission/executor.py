@@ -424,7 +424,8 @@ class JobExecutor:
         note = ""
         with contextlib.suppress(TaskFailedError):
             note, _ = await self._check_inputs(assignment.dispatch, spec, job)
-        assignment.failure_note = note or await self._files.explain_failure(assignment.dispatch, spec, errors, failed)
+        note = note or await self._files.explain_failure(assignment.dispatch, spec, errors, failed)
+        assignment.failure_note = note or spec.index_hint
 
     async def extend_lease(self, assignment: AssignedAttempt) -> None:
         if assignment.dispatch.history is not None:

@@ -735,7 +735,7 @@ def _add_base(entry: Entry, upstream: FileView, published: PathPatterns) -> Entr
     if entry.kind != "file" or entry.path.startswith(".values/"):
         return entry
     old = next((e for e in upstream.select(entry.path) if (e.path, e.kind) == (entry.path, "file")), None)
-    if old and not old.base and old.identity != entry.identity and entry.path in published:
+    if old and not old.base and not old.is_identical(entry) and entry.path in published:
         message = f"the job changed {entry.path}, but `publish` waits only for the tasks that declare it"
         raise TaskFailedError(FailureCause.REJECTED, f"{message}; list it in this task's outputs")
     return entry._replace(base=old.digest if old else EMPTY_DIGEST)

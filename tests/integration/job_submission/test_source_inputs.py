@@ -155,6 +155,13 @@ async def test_failure_mentions_file_that_is_not_an_input(project: Project) -> N
     assert assignment.failure_note.startswith("small.txt exists in the workflow's directory, but is not an input")
 
 
+async def test_missing_index_is_mentioned_only_after_a_failure(project: Project) -> None:
+    await project.worker.executor.execute(succeeded := project.assign("true", index_hint="add the index"))
+    assert (succeeded.warning, project.worker.output["stderr"]) == ("", "")
+    await project.worker.expect_failure(failed := project.assign("false", index_hint="add the index"))
+    assert failed.failure_note == "add the index"
+
+
 @pytest.mark.parametrize("files", [{}, {"inputs": ["small.txt"]}])
 async def test_virtual_environment_of_project_is_used_in_place(project: Project, files: dict[str, Any]) -> None:
     venv.create(project.path / ".venv", symlinks=True)

@@ -148,6 +148,13 @@ def test_directory_is_backed_up_after_an_edited_result_in_it(project: Project) -
     assert read(backups["out/a"]) == {"notes": "mine"}
 
 
+def test_result_gets_a_new_mode_although_its_content_is_the_same(project: Project) -> None:
+    [entry] = project.describe({"out": "1"})
+    project.publish([entry], 1)
+    project.publish([entry._replace(mode=0o400)], 2)
+    assert (project.results / "out").stat().st_mode & 0o777 == 0o400
+
+
 def test_unchanged_files_need_no_content_and_missing_content_changes_nothing(project: Project) -> None:
     entries = project.describe({"out": "/", "out/a": "1", "out/b": "2", "out/empty": "/"})
     project.publish(entries, 1)

@@ -174,6 +174,16 @@ async def test_batch_gives_the_answers_of_single_queries_and_examines_shared_fil
     assert (threads.call_count, scans.call_count, searches.call_count) == (1, 2, 1)
 
 
+@pytest.mark.parametrize(("change", "is_same"), [
+    ("chmod a-w notes", True), ("chmod go-rwx notes", True), ("md5sum notes > notes.md5", True), ("chmod +x notes", False),
+])  # fmt: skip
+async def test_key_follows_only_what_a_result_can_depend_on(jobs: Jobs, change: str, is_same: bool) -> None:
+    [before] = await jobs.ask([{"shell": "true", **NOTES}])
+    bash(change, jobs.project)
+    [after] = await jobs.ask([{"shell": "true", **NOTES}])
+    assert (before["digest"] == after["digest"]) == is_same
+
+
 async def test_remembered_program_is_hashed_again_after_a_change(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(programs, "is_settled", lambda _: True)
     jobs, digests = Jobs(tmp_path), []

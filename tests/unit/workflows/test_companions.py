@@ -24,7 +24,7 @@ ACCESS = LocalAccess(trusts_workflows=True)
 
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
-    for name in ("g.fa", "g.fa.fai", "g.fa.gz", "g.fasta", "g.fa.d/x", "a.bam.old", ".env", ".env.production"):
+    for name in ("g.fa", "g.fa.fai", "g.fa.gz", "g.fasta", "g.fa.d/x", "a.bam.crai", ".env", ".env.production"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()
     return tmp_path
@@ -57,14 +57,26 @@ def test_source_brings_the_same_companions_when_it_is_uploaded(project: Path, jo
     assert resolve(project, **job) == resolve(None, upload=upload, **job) == expected
 
 
+@pytest.mark.parametrize("suffix", ["md5", "MD5", "md5sum", "sha256", "fai.md5", "md5.txt", "bak", "bak2", "old", "fai~"])
+def test_checksum_or_backup_is_no_companion(project: Path, suffix: str) -> None:
+    (project / f"g.fa.{suffix}").touch()
+    assert resolve(project, inputs=["g.fa"]) == ["g.fa", "g.fa.fai", "g.fa.gz"]
+
+
+def test_backup_that_is_an_input_brings_its_own_index(project: Path) -> None:
+    (project / "g.fa.old").touch()
+    (project / "g.fa.old.fai").touch()
+    assert resolve(project, inputs=["g.fa.old"]) == ["g.fa.old", "g.fa.old.fai"]
+
+
 def test_absolute_input_brings_its_companions(project: Path) -> None:
     assert resolve(None, inputs=[f"{project}/g.fa"]) == [f"{project}/g.fa{end}" for end in ("", ".fai", ".gz")]
 
 
 def test_output_brings_upstream_companions_that_are_kept_for_the_job(project: Path) -> None:
-    earlier = [Entry("a.bam.unsorted", "file", tag="1"), Entry("a.bam.md5", "file")]
+    earlier = [Entry("a.bam.unsorted", "file", tag="1"), Entry("a.bam.csi", "file"), Entry("a.bam.md5", "file")]
     producer = [Entry("a.bam", "file", tag="2"), Entry("a.bam.bai", "file", tag="3")]
-    assert resolve(project, earlier, producer, inputs=["a.bam"]) == ["a.bam", "a.bam.bai", "a.bam.md5"]
+    assert resolve(project, earlier, producer, inputs=["a.bam"]) == ["a.bam", "a.bam.bai", "a.bam.csi"]
 
 
 def test_leftover_of_an_output_is_no_companion(project: Path) -> None:
@@ -100,4 +112,4 @@ INDEX = {"inputs": BAM, "outputs": f"{BAM}.bai"}
 ])  # fmt: skip
 def test_plan_names_an_index_that_a_job_cannot_get(tasks: dict[str, Any], entry: str) -> None:
     definition = parse({"align": {"for_each": ["A"], "outputs": BAM}, "index": INDEX, **tasks})
-    assert definition.task_templates[2].spec.get("notice", "").partition("add to inputs: ")[2] == entry
+    assert definition.task_templates[2].spec.get("index_hint", "").partition("add to inputs: ")[2] == entry

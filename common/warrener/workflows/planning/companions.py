@@ -1,7 +1,7 @@
 """Finds the declared outputs that have the form `X.*` for a file `X` that another job reads.
 
 `InputResolver` gives a job these *companions* of its inputs. It sees only one job, so the plan tells it which files of
-the workflow's directory are leftovers of such outputs, and warns of an index that the job cannot get.
+the workflow's directory are leftovers of such outputs, and which index to mention if the job fails.
 
 An output counts as an index of `X` if its task reads or writes `X`, and no task reads it without `X`. That leaves out
 results such as `X.gz` and `X.stats`, which are published or processed by themselves.
@@ -72,7 +72,7 @@ class CompanionFinder:
         return {to_stars(pattern): text for text in texts for pattern in self._parser.parse(text, None)}
 
     def iter_jobs(self) -> Iterator[tuple[int, tuple[str, ...], str]]:
-        """Yield the number, the `companion_outputs` and the warning of each job that has any."""
+        """Yield the number, the `companion_outputs` and the `index_hint` of each job that has any."""
         forms = defaultdict[int, set[str]](set)
         missing = defaultdict[int, dict[str, int]](dict)
         for path, readers in self._readers.items():
@@ -85,7 +85,7 @@ class CompanionFinder:
             for n in (n for n in readers if outputs and self._tasks[n].kind is TaskKind.JOB):
                 forms[n].update(output.path for output in outputs if output.n != n)
                 missing[n] |= self._find_missing(n, path, indexes)
-        yield from ((n, tuple(sorted(paths)), self._format_warning(missing[n])) for n, paths in forms.items() if paths)
+        yield from ((n, tuple(sorted(paths)), self._format_hint(missing[n])) for n, paths in forms.items() if paths)
 
     def _list_readers(self, path: str) -> set[int]:
         reads = (str(read) for read in self._read_index.iter_candidates(path))
@@ -114,13 +114,13 @@ class CompanionFinder:
         is_kept = texts[index.path] not in temporary or texts.get(index.stem) in temporary
         return is_kept or any(read == index.path or _may_include(read, index.path) for read in self._read[n])
 
-    def _format_warning(self, missing: Mapping[str, int]) -> str:
+    def _format_hint(self, missing: Mapping[str, int]) -> str:
         if not missing:
             return ""
         writers = " and ".join(dict.fromkeys(f"'{self._tasks[n].name}'" for n in missing.values()))
         entries = ", ".join(f'"{text}"' for text in missing)
         return (
-            f"the job does not get the files of {writers} beside its input; if it uses them, add to inputs: {entries}"
+            f"the job did not get the files of {writers} beside its input; if it uses them, add to inputs: {entries}"
         )
 
 

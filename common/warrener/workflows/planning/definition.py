@@ -502,7 +502,7 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
         files = graph.files.by_task.get(n, _NO_FILES)
         fields = {
             name: getattr(files, name)
-            for name in ("produced", "upstream_outputs", "companion_outputs", "notice", "may_be_empty")
+            for name in ("produced", "upstream_outputs", "companion_outputs", "index_hint", "may_be_empty")
         }
         if graph.workflow.selection is not None:
             fields["companion_outputs"] = tuple(graph.workflow.selection.companion_outputs.get(task.name, ()))

@@ -108,8 +108,8 @@ class TaskFileDependencies:
     """See `JobSpec.upstream_outputs`."""
     companion_outputs: tuple[str, ...] = ()
     """See `JobSpec.companion_outputs`."""
-    notice: str = ""
-    """See `JobSpec.notice`."""
+    index_hint: str = ""
+    """See `JobSpec.index_hint`."""
 
 
 class FileDependencies(NamedTuple):
@@ -146,10 +146,10 @@ def infer_file_dependencies(
         problems.append(ValidationProblem(("tasks",), f"{message}; give the files of each step their own directory"))
         return FileDependencies({}, needs_params=False)
     order = Ancestry([{*needs, *by_task[n].edges} if n in by_task else needs for n, needs in enumerate(declared)])
-    for n, outputs, notice in CompanionFinder(tasks, known, order.is_before).iter_jobs():
+    for n, outputs, index_hint in CompanionFinder(tasks, known, order.is_before).iter_jobs():
         result = by_task.setdefault(n, TaskFileDependencies())
         result.companion_outputs = outputs
-        result.notice = notice
+        result.index_hint = index_hint
     return FileDependencies(by_task, matcher.parser.needs_params)
 
 

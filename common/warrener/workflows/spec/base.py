@@ -25,6 +25,7 @@ _MISPLACED_FIELD_MESSAGES = {
         "setup": "can be set only in the targets file; see `warrener admin get targets`",
         "notice": "cannot be set; use description",
         "companion_outputs": "cannot be set; Warrener finds the outputs of other tasks",
+        "index_hint": "cannot be set; use description",
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
         "file_layout": "is set by Warrener; write the names in inputs and outputs",

@@ -228,6 +228,7 @@ LITERAL_FIELDS = {
         "file_layout",
         "upstream_outputs",
         "companion_outputs",
+        "index_hint",
         "notice",
         "workdir",
         "input_mode",
@@ -727,6 +728,8 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """Patterns for the outputs of other tasks that an input may include. Source files of that form are left out."""
     companion_outputs: SkipJsonSchema[tuple[str, ...]] = ()
     """Patterns for the outputs of other tasks beside an input. Source files of that form are not its companions."""
+    index_hint: SkipJsonSchema[str] = ""
+    """Names the indexes of its inputs that other tasks write and that it does not get. It is shown if the job fails."""
     outputs: DeclaredFiles = ()
     """The files and directories that are kept when the job has succeeded. The default is whatever it has written."""
     workdir: Workdir | None = None
