@@ -231,7 +231,8 @@ def create_state_dir(state: Path, *, is_named_by_project: bool = False) -> None:
             )
         _require_private(state)
         if state.name == STATE_DIR_NAME and not os.path.lexists(ignore_file := state / ".gitignore"):
-            ignore_file.write_text("# Warrener keeps this project's runs and cache here.\n*\n")
+            # A plain `*` would also hide the files in the jobs' directories from programs that search them.
+            ignore_file.write_text("# Warrener keeps this project's runs and cache here.\n/*\n")
 
 
 def _require_private(state: Path) -> None:

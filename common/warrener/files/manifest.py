@@ -43,6 +43,9 @@ _CHECKSUM_OR_BACKUP_PATTERN = re.compile(
     re.IGNORECASE,
 )
 """Matches the extensions of checksums and backups, without their dot."""
+_VOLATILE_PATTERN = re.compile(
+    r"((?:.*/)?\.git)/(?:modules/.+/)?(?:index|ORIG_HEAD|FETCH_HEAD|logs(?:/.*)?)|((?:.*?/)??__pycache__)(?:/.*)?"
+)
 
 
 class Entry(NamedTuple):
@@ -365,6 +368,23 @@ def iter_stems(path: str) -> Iterator[str]:
         if _CHECKSUM_OR_BACKUP_PATTERN.fullmatch(extension):
             return
         yield path
+
+
+def find_volatile_root(path: str) -> str:
+    """Return the `.git` or `__pycache__` directory of a path that is *volatile*, and otherwise an empty string.
+
+    Programs rewrite such files when they merely use a directory, as `git status` does with `.git/index`. A job gets
+    them with their directory, but may change them, and they do not count for the cache. Commits and branches do count.
+    """
+    found = (".git/" in path or "__pycache__" in path) and _VOLATILE_PATTERN.fullmatch(path)
+    return (found[1] or found[2]) if found else ""
+
+
+def drop_volatile(entries: Iterable[Entry]) -> list[Entry]:
+    """Return entries without the volatile ones that have come with their directory, instead of by their own names."""
+    entries = [*entries]
+    directories = {entry.path for entry in entries if entry.kind == "directory" and entry.path}
+    return [entry for entry in entries if find_volatile_root(entry.path) not in directories]
 
 
 def compute_fast_digest(entry: Entry) -> str:

@@ -6,6 +6,7 @@
     <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
     <site>/work/<attempt>/results/failure/   the large values of the exception that it raises
     <site>/work/<attempt>/linked/     a second link to each linked input, to check it even if the job has removed it
+    <site>/work/<attempt>/.git        inside a Git repository, ends the upward search for it and for its ignore files
     <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
     <site>/work/<attempt>/inputs      the paths of the inputs, which the runner checks before it starts the job
     <site>/work/<attempt>/trace.*     with `--check-inputs`, what `strace` has recorded for each of its commands
@@ -39,6 +40,7 @@ from warrener.files.manifest import (
     Entry,
     Manifest,
     PathPatterns,
+    find_volatile_root,
     is_inner_link,
     is_inner_path,
     is_selected,
@@ -210,6 +212,7 @@ class Workspace:
         nesting = _get_nesting(entry.path for entry in inner)
         if not plan.project_dir:
             _create_directories(f"{self._path}/files/{nesting}")
+            self._hide_repository()
         missing = self._place(inner, "files", nesting, placed)
         missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}, placed.linked))
         if plan.support:
@@ -232,6 +235,16 @@ class Workspace:
             os.utime(f"{self._path}/oldest", (1, 1))
         write_new_file(f"{self._path}/plan", json.dumps(placed).encode())  # An incomplete plan counts as missing.
         return missing
+
+    def _hide_repository(self) -> None:
+        """Keep programs in the private directory from using a Git repository around it.
+
+        Git itself stops before this file, at the job's `GIT_CEILING_DIRECTORIES`. But libraries, ripgrep and ruff
+        ignore that variable, and some programs remove it. Outside a repository, the file would only suggest one.
+        """
+        parents = iter_parents(self._real_dir)
+        if any(os.access(f"{parent}/.git", os.F_OK) for parent in (*parents, "")):
+            write_new_file(f"{self._path}/.git", b"gitdir: no-repository\n")
 
     def _create_directory(self) -> None:
         try:
@@ -498,7 +511,7 @@ class _OutputScan:
         changed = [
             name
             for name, version in self._placed.signatures.items()
-            if name[0] == "/" and _get_version(name) != version
+            if name[0] == "/" and _get_version(name) != version and not find_volatile_root(name)
         ]
         return CollectedOutputs(
             [*Manifest(self._entries).validate()],
@@ -546,6 +559,8 @@ class _OutputScan:
     def _check_input(self, entry: Entry, stats: os.stat_result) -> None:
         """Raise `TaskFailedError` if an input was modified, unless that makes it one of the job's outputs."""
         is_output = not self._plan.outputs and entry.task >= 0
+        if not is_output and find_volatile_root(entry.path):
+            return
         if not self._is_modified(entry, stats):
             if is_output and _is_touched(entry, stats) and entry.kind == "file" and stat.S_ISREG(stats.st_mode):
                 self._add(entry.path, f"{self._job_dir}/{entry.path}", stats)

@@ -347,12 +347,13 @@ class RunStarter:
         )
         if not code.get("directory"):
             return ""
-        from warrener.files.manifest import describe_file_change
+        from warrener.files.manifest import describe_file_change, drop_volatile
         from warrener.packaging.uploads import replace_directory
 
         _, upload = replace_directory(workflow.definition, [workflow.params], workflow.package)
         manifests = (client.get_upload(code["digest"], project=run.project), upload.manifest if upload else ())
-        return describe_file_change(*({entry.path: entry.identity for entry in files} for files in manifests))
+        before, after = ({entry.path: entry.identity for entry in drop_volatile(files)} for files in manifests)
+        return describe_file_change(before, after)
 
     def _stop_if_changed(self, run: RunDetailView) -> str:
         """Stop an abandoned run whose inputs have changed, so that it can be rerun. For any other run, name them."""

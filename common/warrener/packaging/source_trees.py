@@ -15,6 +15,7 @@ from pathlib import Path, PurePosixPath
 from tempfile import TemporaryDirectory
 
 from warrener.core.errors import InvalidRequestError
+from warrener.core.shell_and_paths import GIT_REPOSITORY_ENV_VARS
 from warrener.files.manifest import PARAM_FILES_DIR
 from warrener.fs.safe_io import read_bytes
 
@@ -22,8 +23,6 @@ GIT_PREFIX = "git+"
 _GIT_SOURCE_PATTERN = re.compile(r"git\+((?:https?|ssh|git|file)://[^/\s]*/[^\n]+)@(\w[\w./+-]*)")
 _USERINFO_PATTERN = re.compile(r"(?<=://)[^/\s]*@")
 _GIT_SAFE_CONFIG = ("core.hooksPath=/dev/null", "core.fsmonitor=false", "core.autocrlf=false")
-_GIT_REPOSITORY_ENV_VARS = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_QUARANTINE_PATH")
-"""These are set when a git hook deploys a workflow. They refer to the hook's repository, so they are removed."""
 
 
 @contextmanager
@@ -96,7 +95,7 @@ def _fetch_and_checkout(directory: Path, url: str, revision: str) -> str:
 
 def _run_git(directory: Path, *args: str) -> str:
     command = ["git", "-C", str(directory), *(arg for option in _GIT_SAFE_CONFIG for arg in ("-c", option)), *args]
-    env = {name: value for name, value in os.environ.items() if name not in _GIT_REPOSITORY_ENV_VARS}
+    env = {name: value for name, value in os.environ.items() if name not in GIT_REPOSITORY_ENV_VARS}
     try:
         # no shell is involved
         result = subprocess.run(command, env=env, stdin=subprocess.DEVNULL, capture_output=True, check=False)  # noqa: S603

@@ -25,6 +25,7 @@ from warrener.files.manifest import (
     VARIABLES_DIR,
     Entry,
     Manifest,
+    drop_volatile,
     is_inner_path,
     is_selected,
     iter_parents,
@@ -220,10 +221,10 @@ def list_needed_sources(
 
 def find_changed_source(needed: Iterable[Entry], uploaded: Manifest, directory: Path) -> str | None:
     """Return the path of a file that is needed but not in an upload, or that has changed in the directory since."""
-    for entry in needed:
+    for entry in drop_volatile(needed):
         if entry.path not in uploaded.entries:
             return entry.path
-    for entry in (entry for entry in uploaded if entry.digest and not is_selected(entry.path, FUNCTIONS_DIR)):
+    for entry in (e for e in drop_volatile(uploaded) if e.digest and not is_selected(e.path, FUNCTIONS_DIR)):
         if is_selected(entry.path, PARAM_FILES_DIR):
             continue  # It has come from a browser.
         path = directory / entry.path

@@ -108,7 +108,8 @@ SMALL_BYTES = 64 * 1024
 END_BYTES = 4096  # Reserved for `exit.json`, so that a full disk cannot prevent the exit report.
 SPEC_BYTES = 16 * 1024 * 1024  # More than the kernel accepts for arguments and environment.
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # Each step, with the spec key of its command.
-ATTEMPT_VARIABLES = (b"WARRENER_", b"TRACEPARENT")  # How the variables begin that differ between equal jobs.
+ATTEMPT_VARIABLES = (b"WARRENER_", b"TRACEPARENT", b"GIT_CEILING_DIRECTORIES")
+"""How the variables begin that differ between equal jobs."""
 SHELLS = ("sh", "ash", "bash", "dash", "ksh", "zsh")
 ERRNO_MESSAGES = {
     2: "there is no such file",

@@ -58,8 +58,10 @@ if TYPE_CHECKING:
 
 _MISSING_MODULE_PATTERN = re.compile(r"No module named '([\w.]+)'")
 _QUOTED_PATTERN = re.compile(r"""['"‘]([^'"‘’\n]+)['"’]""")
-_IGNORED_NAMES = frozenset({".warrener", ".git", "__pycache__"})
-"""Directories that change by themselves. They are left out when a directory that contains them is an input."""
+_STATE_NAMES = frozenset({".warrener"})
+"""The only thing that is left out of a directory that a job gets, because it has keys and the jobs' own directories."""
+_IGNORED_NAMES = _STATE_NAMES | {".git", "__pycache__"}
+"""Directories that change by themselves. Mentioning one in a command does not make it an input."""
 _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
 _VALUES_DIR = ".values"
 _NOT_UPLOADED = "is not among the uploaded files, which are only those that the workflow named when it was submitted"
@@ -141,10 +143,13 @@ class SourceReader:
         found = self.find(path)
         return self.access.check(path, found[0] if found else os.path.realpath(path))
 
-    def list_entries(self, name: str, path: Path | str, *, root: Path | None = None) -> Iterator[Entry]:
+    def list_entries(
+        self, name: str, path: Path | str, *, root: Path | None = None, is_whole: bool = False
+    ) -> Iterator[Entry]:
         """Yield the file or directory at a path, and everything in it, without digests. The job calls it `name`.
 
         `root` is a directory of Warrener that has the path, and may be read although `access` does not allow that.
+        Only with `is_whole` does a directory include `.git` and `__pycache__`.
 
         Raises:
             TaskFailedError: If a path is not allowed.
@@ -152,6 +157,7 @@ class SourceReader:
         path = str(path)
         found = self.find(path)
         path = path if root is not None else self.resolve(path)
+        skipped = _STATE_NAMES if is_whole else _IGNORED_NAMES
         pending: list[tuple[str, str, os.stat_result, tuple[str, ...]]]
         pending = [(name, path, found[1] if found else os.stat(path), ())]
         while pending:
@@ -160,7 +166,7 @@ class SourceReader:
                 yield Entry(name, "file", stats.st_mode & 0o777, stats.st_mtime_ns, stats.st_size, source=path)
             elif stat.S_ISDIR(stats.st_mode) and path not in ancestors:
                 yield Entry(name, "directory", stats.st_mode & 0o777, stats.st_mtime_ns, source=path)
-                for base in filterfalse(_IGNORED_NAMES.__contains__, os.listdir(path)):
+                for base in filterfalse(skipped.__contains__, os.listdir(path)):
                     child = f"{path.rstrip('/')}/{base}"
                     real_path = os.path.realpath(child) if os.path.islink(child) else child
                     is_own = root is not None and f"{real_path}/".startswith(f"{root}/")
@@ -216,7 +222,8 @@ class SourceReader:
             if not (matches := match_source_paths(Path("/"), name)):
                 hint = suggest_path(Path("/"), name)
                 raise TaskFailedError(FailureCause.ERROR, f"the job's input {name} does not exist on {host}{hint}")
-            found.update((entry.path, entry) for match in matches for entry in self.list_entries(match, Path(match)))
+            for match in matches:
+                found.update((entry.path, entry) for entry in self.list_entries(match, Path(match), is_whole=True))
         for entry in _list_single_files(found):
             for name in self.list_companions(entry.path, Path("/")):
                 found.update((one.path, one) for one in self.list_optional(name, Path(name), is_fast=inputs.is_fast))
@@ -409,7 +416,7 @@ class InputResolver:
             return
         entries = [*self._uploaded.select(match)] if match in self._uploaded.entries else []
         if self._directory is not None and self._is_source(match):
-            entries += self._reader.list_entries(match, _join(self._directory, match))
+            entries += self._reader.list_entries(match, _join(self._directory, match), is_whole=True)
         for entry in entries:
             if self._upstream.is_replaced(entry.path):
                 continue

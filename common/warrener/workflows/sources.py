@@ -97,7 +97,7 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
         matches = match_source_paths(directory, pattern)
         files = (match for match in matches if (directory / match).is_file())
         for name in (*matches, *(name for file in files for name in reader.list_companions(file, directory))):
-            found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name))
+            found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name, is_whole=True))
     return [*found.values()]
 
 

@@ -18,7 +18,7 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.shell_and_paths import is_url
 from warrener.files.base import UploadedFiles
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns
+from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, drop_volatile
 from warrener.sdk.journal import Writes
 from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -50,7 +50,7 @@ class ChangeFinder:
 
     def by_name(self, entries: Iterable[Entry]) -> dict[str, Entry]:
         """Return entries by the names that they have among the parts of a digest."""
-        return {entry.path.removeprefix(f"{self._spec.directory}/"): entry for entry in entries}
+        return {entry.path.removeprefix(f"{self._spec.directory}/"): entry for entry in drop_volatile(entries)}
 
     def compare(
         self, before: Mapping[str, Entry], now: Mapping[str, Entry], parts: Mapping[str, str]

@@ -55,7 +55,7 @@ from warrener_services.job_submission.drivers import DriverJobs, DriverProcesses
 from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.inherited_env import InheritedEnv
 from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
-from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
+from warrener_services.job_submission.job_files import JobFiles, explain_earlier_directory, translate_os_errors
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import (
     UsedFiles,
@@ -414,8 +414,9 @@ class JobExecutor:
         await self._checkpoints.save(assignment)
         failed = await self._files.keep_failed(assignment, [] if errors else list_stderr_targets(spec.argv, spec.env))
         await self._files.share_exception(assignment, error, failed)
-        for name, text in failed.tails.items():
-            if lines := redactor.redact_text(text).strip().splitlines():
+        tails = {name: redactor.redact_text(text) for name, text in failed.tails.items()}
+        for name, text in tails.items():
+            if lines := text.strip().splitlines():
                 assignment.log("stderr", "\n".join([f"note: the end of {name}:", *lines[-_ERROR_FILE_LINES:], ""]))
         if spec.function is not None and error.cause is FailureCause.ERROR:
             errors = "\n".join([str(error), *failed.written])  # A missing database is created, and not named.
@@ -424,6 +425,7 @@ class JobExecutor:
         note = ""
         with contextlib.suppress(TaskFailedError):
             note, _ = await self._check_inputs(assignment.dispatch, spec, job)
+        note = note or explain_earlier_directory("\n".join([errors, *tails.values()]), assignment.ref)
         note = note or await self._files.explain_failure(assignment.dispatch, spec, errors, failed)
         assignment.failure_note = note or spec.index_hint
 

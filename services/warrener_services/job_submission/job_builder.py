@@ -11,7 +11,7 @@ from pathlib import Path
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.redaction import SECRET_PREFIX
-from warrener.core.shell_and_paths import add_shell_fallback, hide_script
+from warrener.core.shell_and_paths import GIT_REPOSITORY_ENV_VARS, add_shell_fallback, hide_script
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.run_directory import CHECKPOINTS_DIR
 from warrener.fs.secrets import read_secret
@@ -118,6 +118,7 @@ def build_job(
     With `strace`, the commands are traced. `key` decrypts the dispatch's secrets.
     Raise `TaskFailedError` with the cause `REJECTED` if a secret is missing.
     """
+    base = _hide_repository(base, directory, site.get_attempt_work_dir(dispatch.ref))
     trace_env = {TRACEPARENT_VARIABLE: dispatch.traceparent} if dispatch.traceparent else {}
     env = {**trace_env, **spec.env}
     task_env = {
@@ -166,6 +167,14 @@ def build_job(
         project=dispatch.project,
         priority=dispatch.priority,
     )
+
+
+def _hide_repository(inherited: Mapping[str, str], directory: Path, attempt_dir: Path) -> Mapping[str, str]:
+    """Return inherited variables with which Git finds no repository outside a job's directory, if that is private."""
+    if not str(directory).startswith(f"{attempt_dir}/"):
+        return inherited
+    kept = {name: value for name, value in inherited.items() if name not in GIT_REPOSITORY_ENV_VARS}
+    return kept | {"GIT_CEILING_DIRECTORIES": str(attempt_dir.absolute())}
 
 
 def _get_secret(dispatch: Dispatch, reference: str, directory: Path, key: str) -> str:

@@ -25,6 +25,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
@@ -42,6 +43,7 @@ from warrener.files.manifest import (
     Manifest,
     PathPatterns,
     describe_file_change,
+    drop_volatile,
     iter_stems,
     overlay,
 )
@@ -97,6 +99,8 @@ _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
 _CONTEXT = TypeAdapter(tuple[str, str, list[str]])
 _TASK_FILES = TypeAdapter(TaskFiles)
+_PRIVATE_PATH_PATTERN = re.compile(r"/work/(\w{16}-\d+-\d+)/files\b/?(?:\.job/)*([^\s:'\"‘’]{0,200})")
+"""Matches a path in the private directory of an attempt, on any host."""
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 _ABSENT_PATH_PATTERN = re.compile(
     r"""(?<![^\s'])(/[^\s:']+)'?: No such file|No such file or directory: ['"](/.*)['"]"""
@@ -429,7 +433,8 @@ class JobFiles:
                     raise TaskFailedError(error.cause, f"the job's input {hint}") from None
                 raise
             inputs = inputs._replace(entries=[*inputs.entries, *found])
-        parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in inputs.entries}
+        relevant = drop_volatile(inputs.entries)
+        parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in relevant}
         parts |= await self._url_inputs.list_versions(spec, report_wait)
         return _Resolved(selected, inputs.entries, parts, _hash(sorted(parts.items())))
 
@@ -685,6 +690,18 @@ class JobFiles:
         with suppress(TaskFailedError):
             return await run_in_thread(explain) if error_text else ""
         return ""
+
+
+def explain_earlier_directory(error_text: str, ref: AttemptRef) -> str:
+    """Return a hint if the error output of an attempt has a path in the private directory of another, or nothing."""
+    names = [name for attempt, name in _PRIVATE_PATH_PATTERN.findall(error_text) if attempt != ref.file_name]
+    if not names:
+        return ""
+    return (
+        f"the job used {f'the absolute path of {names[0]}' if names[0] else 'a path'} in the private directory of an "
+        "earlier job, which is deleted when that job ends; make that job write relative paths, or give both tasks "
+        "`workdir: project`"
+    )
 
 
 def _is_new_job(query: InputQuery) -> bool:

@@ -155,6 +155,32 @@ async def test_failure_mentions_file_that_is_not_an_input(project: Project) -> N
     assert assignment.failure_note.startswith("small.txt exists in the workflow's directory, but is not an input")
 
 
+@pytest.mark.parametrize("redirection", ["", "2> errors"])
+async def test_failure_on_a_path_in_an_earlier_directory_is_explained(project: Project, redirection: str) -> None:
+    await project.run("realpath small.txt > list", outputs=["list"])
+    assignment = project.assign(f"xargs cat < list {redirection}", inputs=["list", "small.txt"])
+    await project.worker.expect_failure(assignment)
+    assert assignment.failure_note.startswith("the job used the absolute path of small.txt in the private directory")
+    assert assignment.failure_note.endswith("`workdir: project`")
+
+
+COMMIT = "git add . && git -c user.name=a -c user.email=a@example.org commit -qm"
+
+
+@pytest.mark.parametrize("workdir", ["private", "project"])
+async def test_git_acts_on_the_repository_of_an_input(project: Project, workdir: str) -> None:
+    project.write("tool/build.sh", "echo built")
+    await project.run(f"cd tool && git init -q && {COMMIT} first && git reset -q", workdir="project")
+    script = "cd tool && git status -s && git reset -q --hard && git log --format=%s"
+    assert await project.run(script, inputs=["tool"], workdir=workdir) == "first\n"
+
+
+async def test_git_does_not_find_a_repository_around_a_private_directory(project: Project) -> None:
+    await project.run("git init -q ..", workdir="project")
+    script = "git rev-parse || echo none; env -i git rev-parse || echo none; git hash-object /dev/null | cut -c 1-7"
+    assert await project.run(script) == "none\nnone\ne69de29\n"
+
+
 async def test_missing_index_is_mentioned_only_after_a_failure(project: Project) -> None:
     await project.worker.executor.execute(succeeded := project.assign("true", index_hint="add the index"))
     assert (succeeded.warning, project.worker.output["stderr"]) == ("", "")

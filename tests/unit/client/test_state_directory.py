@@ -48,7 +48,7 @@ def test_project_is_found_from_below_if_a_server_has_used_it_and_user_owns_it(
     (below := state.parent / "below").mkdir()
     (below / ".warrener").mkdir()  # Another tool's directory, such as the one that this repository's scripts use.
     assert states.find_project_state(below) == state
-    assert "*" in (state / ".gitignore").read_text().splitlines()
+    assert "/*" in (state / ".gitignore").read_text().splitlines()
     monkeypatch.setattr(os, "geteuid", lambda: 54321)
     assert states.find_project_state(below) is None
     with pytest.raises(InvalidSettingsError, match="belongs to another user"):

@@ -175,12 +175,31 @@ async def test_batch_gives_the_answers_of_single_queries_and_examines_shared_fil
 
 
 @pytest.mark.parametrize(("change", "is_same"), [
-    ("chmod a-w notes", True), ("chmod go-rwx notes", True), ("md5sum notes > notes.md5", True), ("chmod +x notes", False),
+    ("chmod a-w notes", True), ("chmod go-rwx notes", True),
+    ("md5sum notes > notes.md5", True), ("chmod +x notes", False),
 ])  # fmt: skip
 async def test_key_follows_only_what_a_result_can_depend_on(jobs: Jobs, change: str, is_same: bool) -> None:
     [before] = await jobs.ask([{"shell": "true", **NOTES}])
     bash(change, jobs.project)
     [after] = await jobs.ask([{"shell": "true", **NOTES}])
+    assert (before["digest"] == after["digest"]) == is_same
+
+
+@pytest.mark.parametrize(("declared", "name", "is_same"), [
+    ("data", "data/.git/index", True),
+    ("data", "data/.git/logs/HEAD", True),
+    ("data", "data/__pycache__/a.pyc", True),
+    ("data", "data/.git/HEAD", False),
+    ("data", "data/.git/refs/heads/index", False),
+    ("data/.git/index", "data/.git/index", False),
+])  # fmt: skip
+async def test_volatile_file_arrives_but_does_not_count(jobs: Jobs, declared: str, name: str, is_same: bool) -> None:
+    bash("mkdir data/.git; touch data/.git/index", jobs.project)
+    [before] = await jobs.ask([{"shell": "true", "inputs": [declared]}])
+    bash(f"mkdir -p $(dirname {name}); echo new > {name}", jobs.project)
+    [after] = await jobs.ask([{"shell": "true", "inputs": [declared]}])
+    await jobs.run(f"cat {name}", inputs=[declared])
+    assert jobs.stdout == "new\n"
     assert (before["digest"] == after["digest"]) == is_same
 
 

@@ -55,6 +55,19 @@ def test_job_env_has_run_task_and_attempt(tmp_path):
     assert job.timeout_s == 9
 
 
+def test_only_a_private_directory_hides_the_repository_of_a_git_hook(tmp_path):
+    dispatch = make_dispatch()
+    site = SiteLayout("s", Path("/site"))
+    spec = JobSpec(argv=["true"])
+    inherited = {"GIT_DIR": "/project/.git"}
+    private = build_job(dispatch, spec, Path("/site/work/0123456789abcdef-1-2/files"), inherited, tmp_path, site=site)
+    in_project = build_job(dispatch, spec, Path("/project"), inherited, tmp_path, site=site)
+    assert "GIT_DIR" not in private.env
+    assert private.env["GIT_CEILING_DIRECTORIES"] == "/site/work/0123456789abcdef-1-2"
+    assert in_project.env["GIT_DIR"] == "/project/.git"
+    assert "GIT_CEILING_DIRECTORIES" not in in_project.env
+
+
 def test_secrets_are_kept_separate_from_env(tmp_path):
     (tmp_path / "db").touch(0o600)
     (tmp_path / "db").write_text("canary")

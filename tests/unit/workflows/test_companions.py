@@ -57,7 +57,9 @@ def test_source_brings_the_same_companions_when_it_is_uploaded(project: Path, jo
     assert resolve(project, **job) == resolve(None, upload=upload, **job) == expected
 
 
-@pytest.mark.parametrize("suffix", ["md5", "MD5", "md5sum", "sha256", "fai.md5", "md5.txt", "bak", "bak2", "old", "fai~"])
+@pytest.mark.parametrize(
+    "suffix", ["md5", "MD5", "md5sum", "sha256", "fai.md5", "md5.txt", "bak", "bak2", "old", "fai~"]
+)
 def test_checksum_or_backup_is_no_companion(project: Path, suffix: str) -> None:
     (project / f"g.fa.{suffix}").touch()
     assert resolve(project, inputs=["g.fa"]) == ["g.fa", "g.fa.fai", "g.fa.gz"]

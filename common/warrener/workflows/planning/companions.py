@@ -119,9 +119,7 @@ class CompanionFinder:
             return ""
         writers = " and ".join(dict.fromkeys(f"'{self._tasks[n].name}'" for n in missing.values()))
         entries = ", ".join(f'"{text}"' for text in missing)
-        return (
-            f"the job did not get the files of {writers} beside its input; if it uses them, add to inputs: {entries}"
-        )
+        return f"the job did not get the files of {writers} beside its input; if it uses them, add to inputs: {entries}"
 
 
 def _may_include(read: str, path: str) -> bool:
