@@ -37,4 +37,4 @@ def write_outputs(site: SiteLayout, files: TaskFiles | None, directory: Path) ->
         (path if entry.kind == "directory" else path.parent).mkdir(parents=True, exist_ok=True)
         if entry.kind == "file":
             path.unlink(missing_ok=True)
-            store.check_out(entry, path, may_link=False)
+            store.check_out(entry, path)

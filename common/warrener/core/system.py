@@ -704,6 +704,20 @@ def try_reflink(source: int, target: int) -> bool:
     return True
 
 
+def try_copy_range(source: int, target: int, offset: int, size_bytes: int) -> int:
+    """Let the kernel copy a part of an open file to the same offset of another. Return how much, or 0 if it cannot."""
+    if _IS_PORTABLE:
+        return 0
+    try:
+        return os.copy_file_range(source, target, size_bytes, offset, offset)
+    except (OSError, AttributeError):  # Some builds of Python lack it, and it may refuse two file systems.
+        os.lseek(target, offset, os.SEEK_SET)
+    try:
+        return os.sendfile(target, source, offset, size_bytes)
+    except OSError:
+        return 0
+
+
 def watch_opening(paths: list[bytes]) -> int | None:
     """Return a descriptor that becomes readable when any process opens one of some files, if that can be observed."""
     if _IS_PORTABLE:

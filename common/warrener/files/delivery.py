@@ -30,7 +30,6 @@ from warrener.files.base import MissingContentError
 from warrener.files.delivery_record import DeliveryPlan, DeliveryRecord, Publication
 from warrener.files.digests import lock
 from warrener.files.directory_store import (
-    DigestMismatchError,
     DirectoryStore,
     copy_content,
     fold_path,
@@ -43,7 +42,7 @@ from warrener.fs.safe_io import (
     close_on_fork,
     open_directory,
     open_regular_file,
-    open_resolved_file,
+    open_resolved_fd,
     try_lock,
     write_atomically,
 )
@@ -144,8 +143,18 @@ class Delivery:
             with suppress(FileNotFoundError), _open_path(self._directory) as root:
                 shutil.rmtree(self._temporary_name, ignore_errors=True, dir_fd=root)
         self._set_directory_modes(plan.entries)
+        if run is not None:
+            self._add_locations(plan.entries)
         self._record.finish(plan)
         self._save()
+
+    def _add_locations(self, entries: Iterable[Entry]) -> None:
+        """Tell the store where the results are, so that a cleanup can free its own copies."""
+        for entry in entries:
+            parent, _, name = entry.path.rpartition("/")
+            if entry.kind == "file" and (directory := self._find_directory(parent)):
+                with suppress(OSError):  # The store then keeps its copy.
+                    self._store.add_location(entry.key, f"{directory}/{name}")
 
     def _is_foreign(self, name: str) -> bool:
         found = self._inspect(name)
@@ -191,14 +200,14 @@ class Delivery:
         elif entry.kind == "file":
             descriptor = os.open(name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=dir_fd)
             try:
-                is_guarded = entry.source and not self._access.trusts_workflows  # Jobs can read the unverified copy.
-                open_file = open_resolved_file if is_guarded else open_regular_file
-                with open_file(Path(entry.source or self._store.get_path(entry.key))) as source:
-                    copy_content(source.fileno(), descriptor, entry, self._store.digests)
-            except (FileNotFoundError, DigestMismatchError):
+                if entry.source and not self._access.trusts_workflows:  # Jobs can read the unverified copy.
+                    with open_resolved_fd(entry.source) as source:
+                        copy_content(source, descriptor, entry, self._store.digests)
+                else:
+                    self._store.copy(entry, descriptor)
+            except FileNotFoundError:
                 if entry.source:
                     raise
-                self._store.delete([entry.key])
                 raise ContentNeededError([entry]) from None
             finally:
                 os.close(descriptor)

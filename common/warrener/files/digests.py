@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 from warrener.fs.safe_io import open_directory, read_regular_file, write_atomically
 from warrener.fs.threads import raise_if_cancelled
 
-_MIN_REMEMBERED_BYTES = 64 * 1024
+MIN_REMEMBERED_BYTES = 64 * 1024
 """Smaller files are simply read again."""
 _TICK_S = 0.02
 _COARSE_TICK_S = 2.0
@@ -80,7 +80,7 @@ class DigestCache:
         `is_final` says that no process can still write to the file. Raises `OSError`.
         """
         stats = os.fstat(descriptor)
-        if stats.st_size < _MIN_REMEMBERED_BYTES:
+        if stats.st_size < MIN_REMEMBERED_BYTES:
             return _compute_digest(descriptor)
         with lock(stats.st_ino):
             stats = os.fstat(descriptor)
@@ -96,7 +96,7 @@ class DigestCache:
 
     def keep_digest(self, descriptor: int, digest: str = "") -> AbstractContextManager[None]:
         """Keep an open file's digest while the caller links, unlinks or renames it, which moves its change time."""
-        is_small = os.fstat(descriptor).st_size < _MIN_REMEMBERED_BYTES
+        is_small = os.fstat(descriptor).st_size < MIN_REMEMBERED_BYTES
         return nullcontext() if is_small else self._keep_digest(descriptor, digest)
 
     @contextmanager
@@ -111,7 +111,7 @@ class DigestCache:
 
     def remember(self, stats: os.stat_result, digest: str) -> None:
         """Record the digest that a file has while it has this status."""
-        if stats.st_size >= _MIN_REMEMBERED_BYTES:
+        if stats.st_size >= MIN_REMEMBERED_BYTES:
             with suppress(OSError):
                 self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
                 with open_directory(self._directory) as dir_fd:
@@ -119,7 +119,7 @@ class DigestCache:
 
     def find(self, stats: os.stat_result) -> str | None:
         """Return the digest of a file with this status, if it is known."""
-        if stats.st_size >= _MIN_REMEMBERED_BYTES:
+        if stats.st_size >= MIN_REMEMBERED_BYTES:
             path = f"{self._directory}/{_get_record_name(stats)}"
             with suppress(OSError):
                 known, _, digest = read_regular_file(path, _MAX_RECORD_BYTES).decode(errors="replace").partition("=")

@@ -1,42 +1,49 @@
 """A store of contents in a directory, which also gives them to jobs as regular files.
 
-    <root>/<first two characters>/<key>                  the content
-    <root>/<first two characters>/<key>.<mode>.<mtime>   a copy of large content, for links that need other metadata
-    <root>/incoming/                                     content that has not been verified yet
+    <root>/<first two characters>/<key>        the content
+    <root>/<first two characters>/<key>.at/    symbolic links to its *locations*: files of the user that had it
+    <root>/incoming/                           content that has not been verified yet
 
-Nothing in the directory is trusted. Small content is verified whenever it is copied. Large content is verified whenever
-its change time has moved (see `digests.py`), because jobs get it as a hard link and could write to it. Content that
-does not match its key is deleted, and is then missing like any other.
+The store keeps no copy of what a job has written in the workflow's directory, and need not keep one of a published
+result. It records only their locations. A location counts while the file there still has the content.
+
+Nothing in the directory is trusted. Content is verified before each use, which reads it only if its signature has
+changed (see `digests.py`). Content that does not match its key is deleted, and is then missing like any other.
 """
 
 from __future__ import annotations
 
+import errno
 import hashlib
 import os
 import secrets
+import shutil
 import stat
 import tempfile
 import time
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
-from warrener.core.system import try_reflink
-from warrener.files.digests import DigestCache, get_signature, lock, read_chunks
+from warrener.core.system import try_copy_range, try_reflink
+from warrener.files.digests import MIN_REMEMBERED_BYTES, DigestCache, get_signature, read_chunks
 from warrener.files.manifest import KEY_PATTERN, Entry
-from warrener.fs.safe_io import fsync_path, open_regular_fd
+from warrener.fs.safe_io import fsync_path, open_regular_fd, open_resolved_fd
+from warrener.fs.threads import raise_if_cancelled
 
-MIN_LINKED_BYTES = 16 * 1024 * 1024
-"""The size from which a job gets a hard link instead of a copy, unless the file system can clone files."""
-
+_LOCATIONS_SUFFIX = ".at"
+_COPY_STEP_BYTES = 8 * 1024 * 1024
 _RENEWAL_AGE_S = 1.0
 _MAX_SINGLE_SYNCS = 1_000
 
 
 class StoredContent(NamedTuple):
-    """One content of a store. `stored_at_s` is the Unix time at which it was last stored or linked."""
+    """One content of a store. `stored_at_s` is the Unix time at which it was last stored or linked.
+
+    `size_bytes` is the space that it takes, which is 0 if the store has only its locations.
+    """
 
     key: str
     size_bytes: int
@@ -56,35 +63,70 @@ class DirectoryStore:
         self.incoming_dir = root / "incoming"
 
     def get_path(self, key: str) -> Path:
-        """Return where the content with a key is kept. Raise `OSError` if the key is malformed."""
-        return Path(self.locate(key))
+        """Return where a content can be read: the store's copy, or else a location. The former if there is neither."""
+        path = self.locate(key)
+        return Path(path if os.access(path, os.F_OK) else self.find_location(key) or path)
 
     def locate(self, key: str) -> str:
-        """Return the result of `get_path` as a string, which is much faster."""
+        """Return the path of the store's own copy of a content. Raise `OSError` if the key is malformed."""
         if not KEY_PATTERN.fullmatch(key):
             raise OSError(f"{key[:100]!r} is not the key of any content")
         return f"{self.root}/{key[:2]}/{key}"
 
-    def find_missing(self, keys: Iterable[str]) -> set[str]:
-        """Return the keys that the store does not have. This does not verify the others."""
-        return {key for key in keys if not os.access(self.locate(key), os.F_OK)}
+    def has_copy(self, key: str) -> bool:
+        """Return whether the store has its own copy of a content. This does not verify it."""
+        return os.access(self.locate(key), os.F_OK)
 
-    def open(self, key: str) -> AbstractContextManager[int]:
+    def find_location(self, key: str) -> str | None:
+        """Return the real path of a file of the user that has a content now, if one is known."""
+        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(self.locate(key) + _LOCATIONS_SUFFIX) as links:
+            for link in links:
+                path = os.path.realpath(link.path)
+                with suppress(OSError), open_resolved_fd(path) as file:
+                    if not path.startswith(f"{self._real_root}/") and self.digests.get_digest(file) == key[:64]:
+                        return path
+        return None
+
+    def add_location(self, key: str, real_path: str) -> None:
+        """Record that a file of the user has a content."""
+        directory = f"{self._real_root}/{key[:2]}/{os.path.basename(self.locate(key))}{_LOCATIONS_SUFFIX}"
+        target = os.path.relpath(real_path, directory)  # The store and the file usually move together.
+        link = f"{directory}/{hashlib.sha256(os.fsencode(target)).hexdigest()[:16]}"
+        if not os.path.islink(link):
+            _create_parent(directory)
+            _create_parent(link)
+            with suppress(FileExistsError):
+                os.symlink(target, link)
+
+    def free_copy(self, key: str) -> None:
+        """Delete the store's own copy of a content, provided that a location has it."""
+        if location := self.find_location(key):
+            fsync_path(location)
+            Path(self.locate(key)).unlink(missing_ok=True)
+
+    @property
+    def _real_root(self) -> str:
+        return os.path.realpath(self.root)
+
+    def find_missing(self, keys: Iterable[str]) -> set[str]:
+        """Return the keys that the store does not have. This does not verify its own copies."""
+        return {key for key in keys if not (self.has_copy(key) or self.find_location(key))}
+
+    @contextmanager
+    def open(self, key: str) -> Iterator[int]:
         """Yield a descriptor of verified content. Raise `FileNotFoundError` if it is missing or was damaged."""
-        return self._open_verified(self.locate(key), key)
+        with self._open_unverified(key) as descriptor:
+            if self.digests.get_digest(descriptor, is_final=True) != key[:64]:
+                self._reject_damaged(key)
+            yield descriptor
 
     def read(self, key: str) -> bytes:
         """Return verified content, with the same errors as `open`."""
-        path = self.locate(key)
-        with open_regular_fd(path) as descriptor:
-            if os.fstat(descriptor).st_size >= MIN_LINKED_BYTES:  # A damaged file may not fit into memory.
-                self._verify(path, key, self.digests.get_digest(descriptor, is_final=True))
-            data = b"".join(read_chunks(descriptor))
-        self._verify(path, key, hashlib.sha256(data).hexdigest())
-        return data
+        with self.open(key) as descriptor:
+            return b"".join(read_chunks(descriptor))
 
     def list_contents(self) -> Iterator[StoredContent]:
-        """Yield everything that the store has. The size of a content includes its copies."""
+        """Yield everything that the store has, or has had at a location."""
         for shard in self.root.glob("??"):
             found: dict[str, StoredContent] = {}
             for path in shard.iterdir():
@@ -92,18 +134,15 @@ class DirectoryStore:
                     stats = path.lstat()
                     key = path.name.partition(".")[0]
                     _, size_bytes, at_s = found.get(key, (key, 0, 0.0))
-                    found[key] = StoredContent(key, size_bytes + stats.st_size, max(at_s, stats.st_ctime))
+                    size_bytes += stats.st_size if stat.S_ISREG(stats.st_mode) else 0
+                    found[key] = StoredContent(key, size_bytes, max(at_s, stats.st_ctime))
             yield from (content for content in found.values() if KEY_PATTERN.fullmatch(content.key))
 
     def delete(self, keys: Iterable[str]) -> None:
-        """Delete contents, if they exist. Jobs keep the files that they already have."""
-        for path in map(self.get_path, keys):
-            try:
-                has_copies = path.lstat().st_size >= MIN_LINKED_BYTES
-            except FileNotFoundError:
-                has_copies = True
-            for copy in (path, *(path.parent.glob(f"{path.name}.*") if has_copies else ())):
-                copy.unlink(missing_ok=True)
+        """Delete contents and forget their locations. The files there stay, and so do those that jobs have got."""
+        for path in map(self.locate, keys):
+            Path(path).unlink(missing_ok=True)
+            shutil.rmtree(path + _LOCATIONS_SUFFIX, ignore_errors=True)
 
     def add_bytes(self, data: bytes) -> str:
         """Store a small content, such as a manifest, and return its key."""
@@ -113,17 +152,15 @@ class DirectoryStore:
 
     def add_missing(self, contents: Mapping[str, bytes]) -> None:
         """Store those of some contents, by key, that the store lacks, and `sync` all of them."""
-        for key in self.find_missing(contents):
-            self.receive(key, [contents[key]])
+        for key, data in contents.items():
+            if not self.has_copy(key):
+                self.receive(key, [data])
         self.sync(contents)
 
     def receive(self, key: str, chunks: Iterable[bytes]) -> None:
         """Store content once it is complete. Raise `DigestMismatchError` if it does not match its key."""
         with self._create(self.locate(key), key) as descriptor:
             _write_verified(chunks, descriptor, key)
-            # Stored Python values have this mode and time. A link with any other would need a copy of the content.
-            os.fchmod(descriptor, 0o444)
-            os.utime(descriptor, ns=(0, 0))
 
     def add_copy(self, entry: Entry, source: int) -> None:
         """Store a clone or a copy of an open file. Raise `DigestMismatchError` if it is not the entry's content."""
@@ -149,91 +186,55 @@ class DirectoryStore:
 
     def sync(self, keys: Iterable[str]) -> None:
         """Flush contents to disk, so that they survive a power failure, and make the collector count them as new."""
-        paths = {*map(self.locate, keys)}
-        for path in paths:
+        paths = set[str]()
+        for key in {*keys}:
+            path = self.locate(key)
             with suppress(OSError):
-                if time.time() - (stats := os.lstat(path)).st_ctime > _RENEWAL_AGE_S:
+                if not self.has_copy(key):
+                    path += _LOCATIONS_SUFFIX
+                    os.utime(path)
+                elif time.time() - (stats := os.lstat(path)).st_ctime > _RENEWAL_AGE_S:
                     with open_regular_fd(path) as file, self.digests.keep_digest(file):
                         os.fchmod(file, stat.S_IMODE(stats.st_mode))
-        if len(paths) > _MAX_SINGLE_SYNCS:
-            os.sync()
-            return
-        for path in (*paths, *{path.rpartition("/")[0] for path in paths}):
-            with suppress(FileNotFoundError):
-                fsync_path(path)
+            paths.add(path)
+        sync_files(paths)
 
-    def check_out(self, entry: Entry, path: Path | str, *, may_link: bool) -> bool:
-        """Create a regular file with an entry's content, mode and time, and return whether it is a hard link.
+    def check_out(self, entry: Entry, path: Path | str) -> None:
+        """Create a clone or a copy of an entry's content, with its mode and time. The errors are those of `copy`."""
+        with _create_file(path) as descriptor:
+            self.copy(entry, descriptor)
 
-        The content comes from the store, or from the entry's `source`. The user's file is linked only if this process
-        cannot write to it.
+    def copy(self, entry: Entry, target: int) -> None:
+        """Give an empty file an entry's content, mode and time. The content comes from its `source`, or the store.
 
         Raises:
             FileNotFoundError: If the content is missing or was damaged.
             DigestMismatchError: If the source has changed since it was hashed.
         """
-        may_link &= entry.size_bytes >= MIN_LINKED_BYTES
-        with open_regular_fd(entry.source or self.locate(entry.key)) as origin:
+        with open_regular_fd(entry.source) if entry.source else self._open_unverified(entry.key) as origin:
             try:
-                if may_link and not _can_clone(origin, path) and self._link(entry, origin, Path(path)):
-                    return True
-                with _create_file(path) as descriptor:
-                    copy_content(origin, descriptor, entry, self.digests)
+                copy_content(origin, target, entry, self.digests)
             except DigestMismatchError:
                 if entry.source:
                     raise
-                self.delete([entry.key])
-                raise FileNotFoundError(f"the stored content of {entry.path} was damaged") from None
-        return False
-
-    def link(self, path: Path, new: Path) -> None:
-        """Add another hard link to one from `check_out`, without making the next user of its content verify that."""
-        with open_regular_fd(path) as file, self.digests.keep_digest(file):
-            os.link(path, new)
+                self._reject_damaged(entry.key)
 
     def unlink(self, path: Path) -> None:
-        """Remove a hard link from `check_out`, without making the next user of its content verify that again."""
+        """Remove a hard link to the store's copy of a content, without making its next user verify that again."""
         with suppress(OSError), open_regular_fd(path) as file, self.digests.keep_digest(file):
             os.unlink(path)
 
-    def _link(self, entry: Entry, origin: int, path: Path) -> bool:
-        is_protected = entry.source and not os.access(entry.source, os.W_OK)
-        if is_protected and self._try_link(Path(entry.source), entry, path):
-            return True
-        stored = self.get_path(entry.key)
-        copy = stored.with_name(f"{entry.key}.{entry.mode:o}.{entry.mtime_ns}")
-        with lock(stored):
-            if any(self._try_link(candidate, entry, path) for candidate in (stored, copy)):
-                return True
-            new = copy if os.path.lexists(stored) else stored
-            if _has_metadata(stored, entry) or _has_metadata(copy, entry):
-                return False  # This file system has no hard links.
-            with self._create(str(new), entry.key) as descriptor:
-                copy_content(origin, descriptor, entry, self.digests)
-            return self._try_link(new, entry, path)
+    def _open_unverified(self, key: str) -> AbstractContextManager[int]:
+        try:
+            return open_regular_fd(self.locate(key))
+        except FileNotFoundError:
+            if (location := self.find_location(key)) is None:
+                raise
+            return open_resolved_fd(location)
 
-    def _try_link(self, original: Path, entry: Entry, path: Path) -> bool:
-        if not _has_metadata(original, entry):
-            return False
-        with suppress(OSError), self._open_verified(str(original), entry.key) as descriptor:
-            with self.digests.keep_digest(descriptor):
-                os.link(original, path)
-            if os.path.samestat(path.lstat(), os.fstat(descriptor)):
-                return True
-            os.unlink(path)  # The original was replaced in the meantime.
-        return False
-
-    @contextmanager
-    def _open_verified(self, path: str, key: str) -> Iterator[int]:
-        with open_regular_fd(path) as descriptor:
-            self._verify(path, key, self.digests.get_digest(descriptor, is_final=True))
-            yield descriptor
-
-    def _verify(self, path: str, key: str, digest: str) -> None:
-        if digest != key[:64]:
-            if Path(path).parent.parent == self.root:
-                Path(path).unlink(missing_ok=True)
-            raise FileNotFoundError(f"the stored content {key} was damaged")
+    def _reject_damaged(self, key: str) -> NoReturn:
+        Path(self.locate(key)).unlink(missing_ok=True)
+        raise FileNotFoundError(f"the stored content {key} was damaged")
 
     @contextmanager
     def _create(self, path: str, key: str) -> Iterator[int]:
@@ -246,13 +247,22 @@ class DirectoryStore:
     def _install(self, descriptor: int, temporary: Path | str, path: str, key: str) -> None:
         """Rename a verified file to its place. This replaces an earlier copy, which may have been damaged."""
         stats = os.fstat(descriptor)
-        if stats.st_size < MIN_LINKED_BYTES:
-            os.fchmod(descriptor, stat.S_IMODE(stats.st_mode) & 0o111 | 0o444)
-        else:
+        os.fchmod(descriptor, stat.S_IMODE(stats.st_mode) & 0o111 | 0o444)
+        if stats.st_size >= MIN_REMEMBERED_BYTES:
             fsync_path(temporary)  # After a power failure, the remembered digest must not describe unwritten data.
         _create_parent(path)
         with self.digests.keep_digest(descriptor, key[:64]):
             os.rename(temporary, path)
+
+
+def sync_files(paths: Collection[str]) -> None:
+    """Flush some files and their directories to disk, as far as they exist."""
+    if len(paths) > _MAX_SINGLE_SYNCS:
+        os.sync()
+        return
+    for path in (*paths, *{path.rpartition("/")[0] for path in paths}):
+        with suppress(FileNotFoundError):
+            fsync_path(path)
 
 
 def _create_parent(path: str) -> None:
@@ -267,16 +277,47 @@ def copy_content(source: int, target: int, entry: Entry, digests: DigestCache) -
     Raises:
         DigestMismatchError: If the file does not have the entry's content.
     """
-    before = entry.size_bytes >= MIN_LINKED_BYTES and get_signature(os.fstat(source))
-    if before and try_reflink(source, target):
-        if digests.get_digest(source) != entry.digest or (
-            get_signature(os.fstat(source)) != before and digests.get_digest(target, is_final=True) != entry.digest
-        ):
-            raise DigestMismatchError(f"{entry.path} changed while it was copied")
-    else:
+    if entry.size_bytes < MIN_REMEMBERED_BYTES:  # It has to be read anyway.
         _write_verified(read_chunks(source), target, entry.digest, entry.path)
+    else:
+        before = get_signature(os.fstat(source))
+        is_intact = digests.get_digest(source) == entry.digest
+        if is_intact and not try_reflink(source, target):
+            _copy_data(source, target)
+        if is_intact and get_signature(os.fstat(source)) != before:  # A new link or mode also changes the signature.
+            is_intact = digests.get_digest(target, is_final=True) == entry.digest
+        if not is_intact:
+            raise DigestMismatchError(f"{entry.path} changed while it was copied")
     os.fchmod(target, entry.mode)
     os.utime(target, ns=(entry.mtime_ns, entry.mtime_ns))
+
+
+def _copy_data(source: int, target: int) -> None:
+    size_bytes = os.fstat(source).st_size
+    for offset, end in _iter_data_ranges(source, size_bytes):
+        while offset < end:
+            raise_if_cancelled()
+            step_bytes = min(end - offset, _COPY_STEP_BYTES)
+            copied_bytes = try_copy_range(source, target, offset, step_bytes)
+            copied_bytes = copied_bytes or os.pwrite(target, os.pread(source, step_bytes, offset), offset)
+            if not copied_bytes:  # The file has shrunk, which its signature shows.
+                return
+            offset += copied_bytes  # noqa: PLW2901
+    os.ftruncate(target, size_bytes)
+
+
+def _iter_data_ranges(descriptor: int, size_bytes: int) -> Iterator[tuple[int, int]]:
+    """Yield the start and the end of each part of a file that is not a hole."""
+    end = 0
+    while end < size_bytes:
+        try:
+            start = os.lseek(descriptor, end, os.SEEK_DATA)
+            end = os.lseek(descriptor, start, os.SEEK_HOLE)
+        except OSError as error:
+            if error.errno != errno.ENXIO:  # The file system knows no holes.
+                yield end, size_bytes
+            return
+        yield start, end
 
 
 def _write_verified(chunks: Iterable[bytes], descriptor: int, key: str, name: str = "") -> None:
@@ -309,18 +350,11 @@ def _create_file(path: Path | str) -> Iterator[int]:
         os.close(descriptor)
 
 
-def _can_clone(source: int, path: Path | str) -> bool:
-    with _create_file(path) as descriptor:
-        os.unlink(path)
-        return try_reflink(source, descriptor)
-
-
-def _has_metadata(path: Path, entry: Entry) -> bool:
-    try:
-        stats = path.lstat()
-    except OSError:
-        return False
-    return (stats.st_mode & 0o777, stats.st_mtime_ns, stats.st_size) == (entry.mode, entry.mtime_ns, entry.size_bytes)
+def can_clone(source: Path | str, directory: Path | str) -> bool:
+    """Return whether a copy of a file in a directory would share its blocks."""
+    with suppress(OSError), open_regular_fd(source) as original, tempfile.TemporaryFile(dir=directory) as probe:
+        return try_reflink(original, probe.fileno())
+    return False
 
 
 def fold_path(path: str) -> str:

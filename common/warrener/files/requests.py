@@ -218,7 +218,9 @@ async def _read(tree: _Tree, path: str, start: int, files: RunFiles, *, is_previ
 
     def read() -> bytes:
         with (
-            open_regular_fd(files.local.locate(entry.key)) if is_partial else files.local.open(entry.key) as descriptor
+            open_regular_fd(files.local.locate(entry.key))
+            if is_partial and files.local.has_copy(entry.key)
+            else files.local.open(entry.key) as descriptor
         ):
             return os.pread(descriptor, PAGE_BYTES, start)
 

@@ -1,7 +1,8 @@
 """Shows a run's files in its run directory, which is only a view for people. No task reads or writes it.
 
 Its files are clones of the site's stored contents, or else hard links to them, so that it takes no space. A write to
-such a link damages the stored content, which the store notices before it serves that content again.
+such a link damages the stored content, which the store notices before it serves that content again. Where the store
+has only the location of a content, such as an output in the workflow's directory, the view has a symbolic link.
 
 A manifest beside the directory records what was put there. Any other file is a person's work, and is never deleted.
 """
@@ -69,6 +70,12 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     return absent
 
 
+def refresh_run_directory(directory: Path, store: DirectoryStore) -> None:
+    """Make a directory show the same files as before, from where the store has their contents now."""
+    if files := _read_record(directory):
+        update_run_directory(directory, files, store)
+
+
 def _get_record_path(directory: Path) -> Path:
     return directory.with_name(f".{directory.name}.manifest")
 
@@ -120,7 +127,10 @@ def _is_current(entry: Entry, path: Path, mode: int, store: DirectoryStore) -> b
         return stat.S_ISDIR(mode)
     if entry.kind == "link":
         return stat.S_ISLNK(mode) and str(path.readlink()) == str(Path(entry.target))
-    if not stat.S_ISREG(mode) or (mode ^ entry.mode) & stat.S_IXUSR or (entry.tag and store.find_missing([entry.key])):
+    has_copy = store.has_copy(entry.key)
+    if not has_copy and (location := store.find_location(entry.key)):
+        return stat.S_ISLNK(mode) and os.path.realpath(path) == location
+    if not stat.S_ISREG(mode) or (mode ^ entry.mode) & stat.S_IXUSR or (entry.tag and not has_copy):
         return False
     return _has_content(entry, path, store)
 
@@ -138,6 +148,9 @@ def _has_content(entry: Entry, path: Path, store: DirectoryStore) -> bool:
 
 def _add_file(entry: Entry, path: str, store: DirectoryStore, *, can_clone: bool) -> bool:
     """Clone or link stored content, and return whether it was cloned. It is copied only if neither is possible."""
+    if not store.has_copy(entry.key) and (location := store.find_location(entry.key)):
+        os.symlink(os.path.relpath(location, os.path.realpath(os.path.dirname(path))), path)
+        return can_clone
     with store.open(entry.key) as content:
         if can_clone:
             with open(path, "xb") as file:

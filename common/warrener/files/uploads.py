@@ -197,7 +197,7 @@ def place_files(entries: Iterable[Entry], directory: Path, store: DirectoryStore
         path.parent.mkdir(parents=True, exist_ok=True)
         try:
             copy = store.get_incoming_path(secrets.token_hex(16))
-            store.check_out(entry, copy, may_link=False)
+            store.check_out(entry, copy)
         except FileNotFoundError:
             lacking.append(entry)
         else:

@@ -5,7 +5,6 @@
     <site>/work/<attempt>/support/inputs   the paths of its inputs, from which it can tell what else it reads
     <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
     <site>/work/<attempt>/results/failure/   the large values of the exception that it raises
-    <site>/work/<attempt>/linked/     a second link to each linked input, to check it even if the job has removed it
     <site>/work/<attempt>/.git        inside a Git repository, ends the upward search for it and for its ignore files
     <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
     <site>/work/<attempt>/inputs      the paths of the inputs, which the runner checks before it starts the job
@@ -26,6 +25,7 @@ import os
 import posixpath
 import shutil
 import stat
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property, lru_cache
@@ -35,7 +35,8 @@ from typing import Any, Literal, NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.files.digests import DigestCache, get_signature, read_chunks
-from warrener.files.directory_store import MIN_LINKED_BYTES, DigestMismatchError, DirectoryStore, reject_name_collisions
+from warrener.files.directory_store import DigestMismatchError, DirectoryStore, reject_name_collisions, sync_files
+from warrener.files.disk_space import release_space, reserve_space
 from warrener.files.manifest import (
     Entry,
     Manifest,
@@ -61,12 +62,14 @@ from warrener.fs.threads import raise_if_cancelled
 from warrener.fs.tree_removal import remove_tree
 from warrener.sdk.encoding import FAILURE_DIR
 
-InputMode = Literal["link", "copy", "symlink"]
+InputMode = Literal["copy", "symlink"]
 
 _MAX_LISTED_NAMES = 100
 _MAX_NAMED_FILES = 3
 _TAIL_BYTES = 64 * 1024
 _MAX_DEPTH = 100
+_LAST_FREE_BYTES = 16 * 1024 * 1024
+"""A disk with less free space keeps only the small files of a failed job."""
 
 
 class WorkspacePlan(NamedTuple):
@@ -77,7 +80,7 @@ class WorkspacePlan(NamedTuple):
         outputs: The declared outputs. Without any, a private directory's outputs are whatever the job has written.
         temporary: Those of the outputs that are temporary.
         optional: Those of the outputs that need not exist.
-        input_mode: How large inputs are placed.
+        input_mode: Whether inputs are clones or copies, or else symbolic links.
         writable: The inputs that are always copies, like those that are also outputs.
         project_dir: The directory in which the job works, unless it has a private one. No input is placed there.
         inline_files: The files that the target writes for the job.
@@ -88,7 +91,7 @@ class WorkspacePlan(NamedTuple):
     inputs: Sequence[Entry] = ()
     outputs: Sequence[str] = ()
     temporary: Sequence[str] = ()
-    input_mode: InputMode = "link"
+    input_mode: InputMode = "copy"
     project_dir: str = ""
     inline_files: Sequence[str] = ()
     support: Sequence[Entry] = ()
@@ -139,7 +142,6 @@ class FailedOutputs(NamedTuple):
         directory: Where its files are kept. It is empty if there are none.
         written: The first few of the files that it has written.
         tails: The last lines of the requested files, by name.
-        linked: The first few of the inputs that were hard links.
         host: The host that has `directory`, unless that is the job's.
         values: The stored values of a function's exception, whose contents are now in the store of the job's host.
     """
@@ -147,17 +149,15 @@ class FailedOutputs(NamedTuple):
     directory: str = ""
     written: Sequence[str] = ()
     tails: dict[str, str] = {}  # noqa: RUF012 - it is never modified
-    linked: Sequence[str] = ()
     host: str = ""
     values: Sequence[Entry] = ()
 
 
 class _Placed(NamedTuple):
-    """The plan, the signature of each input as the job got it, and the paths of the inputs that are hard links."""
+    """The plan, and the signature of each input as the job got it."""
 
     plan: WorkspacePlan
     signatures: dict[str, str]
-    linked: list[str]
 
 
 @lru_cache(maxsize=64)
@@ -193,28 +193,40 @@ class Workspace:
         self._store = open_store(site, project)
         self.directory = site.get_attempt_work_dir(ref)
         self._path = str(self.directory.absolute())
+        self._linked: set[Entry] = set()
+        self._taken: set[str] = set()
 
-    def fill(self, plan: WorkspacePlan) -> set[str]:
+    def fill(self, plan: WorkspacePlan, *, takes_contents: bool = False) -> set[str]:
         """Create the directory from nothing, unless the store lacks some contents.
+
+        With `takes_contents`, they are moved out of the store, which no other job may use.
 
         Returns:
             The keys of the missing contents. The directory is complete only after a call that returns none.
 
         Raises:
             DigestMismatchError: If a source file has changed since it was hashed.
+            DiskFullError: If the copies will fit on the disk only when other jobs have ended.
+            TaskFailedError: If they will not fit at all.
         """
         inner = [entry for entry in plan.inputs if not plan.project_dir and not entry.path.startswith("/")]
         stored = (entry.key for entry in (*inner, *plan.support) if entry.kind == "file" and not entry.source)
         if missing := self._store.find_missing(stored):
             return missing
         self._create_directory()
-        placed = _Placed(plan, {}, [])
+        placed = _Placed(plan, {})
         nesting = _get_nesting(entry.path for entry in inner)
         if not plan.project_dir:
             _create_directories(f"{self._path}/files/{nesting}")
             self._hide_repository()
-        missing = self._place(inner, "files", nesting, placed)
-        missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}, placed.linked))
+        files = [entry for entry in (*inner, *plan.support) if entry.kind == "file"]
+        uses = Counter(entry.key for entry in files)
+        self._taken = {key for key, count in uses.items() if count == 1 and takes_contents}
+        self._linked = self._select_linked(inner, plan)
+        copied = [entry for entry in files if entry not in self._linked and entry.key not in self._taken]
+        with reserve_space(self._path, copied, self._store):
+            missing = self._place(inner, "files", nesting, placed)
+            missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}))
         if plan.support:
             write_new_file(f"{self._path}/support/inputs", json.dumps([entry.path for entry in plan.inputs]).encode())
             os.mkdir(f"{self._path}/results")
@@ -246,6 +258,12 @@ class Workspace:
         if any(os.access(f"{parent}/.git", os.F_OK) for parent in (*parents, "")):
             write_new_file(f"{self._path}/.git", b"gitdir: no-repository\n")
 
+    def _select_linked(self, inputs: Sequence[Entry], plan: WorkspacePlan) -> set[Entry]:
+        """Return the files among some inputs that become symbolic links."""
+        written = PathPatterns((*plan.outputs, *plan.writable))
+        files = (entry for entry in inputs if entry.kind == "file" and plan.input_mode == "symlink")
+        return {e for e in files if e.path not in written and (e.source or self._store.has_copy(e.key))}
+
     def _create_directory(self) -> None:
         try:
             os.mkdir(self._path, 0o700)
@@ -262,26 +280,22 @@ class Workspace:
         base = f"{self._path}/{root}"
         missing = set[str]()
         reject_name_collisions(paths, base)
-        outputs = PathPatterns((*placed.plan.outputs, *placed.plan.writable))
         for parent in sorted({name.rpartition("/")[0] for name in paths}):
             _create_directories(f"{base}/{parent}")
-        linked = set[tuple[str, int, int]]()  # Programs such as `tar` and `cp -a` would notice two links to one file.
         for name, entry in sorted(paths.items()):
             raise_if_cancelled()
             path = f"{base}/{name}"
-            mode = "copy" if entry.path in outputs else placed.plan.input_mode
             if entry.kind == "directory":
                 _create_directories(path)
-            elif entry.kind == "link" or mode == "symlink":
-                os.symlink(entry.target or entry.source or self._store.get_path(entry.key).absolute(), path)
+            elif entry.kind == "link" or entry in self._linked:
+                os.symlink(entry.target or entry.source or os.path.abspath(self._store.locate(entry.key)), path)
+            elif entry.key in self._taken:
+                os.rename(self._store.locate(entry.key), path)
+                os.chmod(path, entry.mode)
+                os.utime(path, ns=(entry.mtime_ns, entry.mtime_ns))
             else:
-                file = (entry.digest, entry.mode, entry.mtime_ns)
                 try:
-                    if self._store.check_out(entry, path, may_link=mode == "link" and file not in linked):
-                        linked.add(file)
-                        (self.directory / "linked").mkdir(exist_ok=True)
-                        self._store.link(Path(path), self.directory / f"linked/{len(placed.linked)}")
-                        placed.linked.append(f"{root}/{name}")
+                    self._store.check_out(entry, path)
                 except FileNotFoundError as error:
                     if entry.source:
                         raise DigestMismatchError(f"{entry.path} was removed while it was copied") from error
@@ -317,18 +331,19 @@ class Workspace:
             collected = CollectedOutputs.from_json(fields)
         except (FileNotFoundError, ValueError):
             scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
-            scan.check_shared_inputs(f"{self._real_dir}/linked")
+            scan.check_delivered_inputs()
             collected = scan.run(f"{self._real_dir}/results")
             origins = scan.origins
             self._check_for_purge(placed.plan, collected)
             if origins:
                 with open_directory(self._path) as dir_fd:
                     write_atomically(dir_fd, "outputs", json.dumps((collected, origins)).encode())
-        files = {entry.key: entry for entry in collected.entries if entry.kind == "file"}
-        for entry in files.values():
+        files = [entry for entry in collected.entries if entry.kind == "file"]
+        for entry in {entry.key: entry for entry in files if not entry.is_in_project}.values():
             raise_if_cancelled()
             self._store_output(entry, origins[entry.path], is_own=not placed.plan.project_dir)
-        self._store.sync(files)
+        self._add_locations({origins[entry.path]: entry.key for entry in files if entry.is_in_project})
+        self._store.sync(entry.key for entry in files)
         return collected
 
     def _check_for_purge(self, plan: WorkspacePlan, collected: CollectedOutputs) -> None:
@@ -344,13 +359,21 @@ class Workspace:
             message = f"a purge of the file system ran during the job, and may have deleted files in {unknown[0]}"
             raise TaskFailedError(FailureCause.LOST, message)
 
+    def _add_locations(self, keys: dict[str, str]) -> None:
+        """Record the outputs in the workflow's directory, given the key for each path, and flush them to disk."""
+        for path, key in keys.items():
+            raise_if_cancelled()
+            self._store.add_location(key, path)
+        sync_files(keys)
+
     def _store_output(self, entry: Entry, path: str, *, is_own: bool) -> None:
         is_movable = is_own and path.startswith(f"{self._real_dir}/") and os.access(path.rpartition("/")[0], os.W_OK)
+        if self._store.has_copy(entry.key):  # A new one would take more space, because run directories link to this.
+            with suppress(FileNotFoundError), self._store.open(entry.key):
+                return
         try:
             if is_movable and os.lstat(path).st_nlink == 1:
                 self._store.adopt(entry.key, path)
-                return
-            with suppress(FileNotFoundError), self._store.open(entry.key):
                 return
             with open_resolved_fd(path) as file:
                 self._store.add_copy(entry, file)
@@ -375,23 +398,19 @@ class Workspace:
             if get_signature(stats).split()[:3] != placed.signatures.get(name, "").split()[:3]
         }
         is_kept = False
-        is_full = shutil.disk_usage(self.directory).free < MIN_LINKED_BYTES
+        is_full = shutil.disk_usage(self.directory).free < _LAST_FREE_BYTES
         with suppress(OSError):  # If the quota runs out on the way, the logs matter more than the large files.
             for name in sorted(sizes, key=sizes.__getitem__) if any(sizes.values()) else ():
-                if is_full and sizes[name] >= MIN_LINKED_BYTES:  # It would make all later jobs fail too.
+                if is_full and sizes[name] >= _LAST_FREE_BYTES:  # It would make all later jobs fail too.
                     break
                 (kept_dir / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 _link_or_copy(job_dir / name, kept_dir / name)
                 is_kept = True
         ends = {name: _read_end(job_dir / name) for name in tails if name in sizes}
-        linked = [
-            posixpath.relpath(self.directory / name, job_dir) for name in placed.linked if name.startswith("files/")
-        ]
         return FailedOutputs(
             str(kept_dir.absolute()) if is_kept else "",
             sorted(sizes)[:_MAX_LISTED_NAMES],
             ends,
-            linked[:_MAX_LISTED_NAMES],
             values=values,
         )
 
@@ -414,12 +433,8 @@ class Workspace:
 
     def remove(self) -> None:
         """Remove the directory, which may hold millions of files."""
-        if os.access(f"{self._path}/linked", os.F_OK) and (placed := self._read_plan()):
-            for name in (*placed.linked, *(f"linked/{number}" for number in range(len(placed.linked)))):
-                path = Path(self._real_dir, name)
-                if path.resolve() == path:
-                    self._store.unlink(path)
         remove_tree(self._path)
+        release_space(self._path)
 
     @cached_property
     def _real_dir(self) -> str:
@@ -437,8 +452,8 @@ class Workspace:
 
     def _read_plan(self) -> _Placed | None:
         try:
-            plan, signatures, linked = self._read("plan")
-            return _Placed(WorkspacePlan.from_json(plan), signatures, linked)
+            plan, signatures = self._read("plan")
+            return _Placed(WorkspacePlan.from_json(plan), signatures)
         except (FileNotFoundError, ValueError, TypeError):
             return None
 
@@ -460,14 +475,8 @@ class _OutputScan:
         self._discarded: list[str] = []
         self.origins: dict[str, str] = {}
 
-    def check_shared_inputs(self, linked_dir: str) -> None:
-        """Raise `TaskFailedError` if an input has changed that other jobs, which may have written to it, use too."""
-        root = f"files/{_get_nesting(self._inputs)}"
-        for number, name in enumerate(self._placed.linked):
-            entry = self._inputs.get(posixpath.relpath(name, root))
-            with suppress(FileNotFoundError):
-                if entry is not None:
-                    self._check_link(entry, Path(linked_dir, str(number)))
+    def check_delivered_inputs(self) -> None:
+        """Raise `TaskFailedError` if an input has changed that was copied into the workflow's directory for the job."""
         for entry in _list_delivered(self._plan):
             path = posixpath.join(self._plan.project_dir, entry.path)
             if entry.path not in self._outputs and _get_version(path) not in (self._placed.signatures[path], "missing"):
@@ -476,20 +485,6 @@ class _OutputScan:
                     f"the input {entry.path} changed in the workflow's directory while the job ran; if the job updates "
                     "it, list it in outputs as well; if another run has replaced it, set `workdir: private`",
                 )
-
-    def _check_link(self, entry: Entry, link: Path) -> None:
-        if self._hash(link) != entry.digest:
-            raise _build_modified_error(entry, may_copy=not self._plan.outputs and entry.task >= 0)
-        # A file that was rewritten with the same content was incomplete for a while, and only its time shows that.
-        stats = link.stat()
-        if stats.st_mtime_ns != entry.mtime_ns or (
-            _is_touched(entry, stats) and entry.source and link.samefile(entry.source)
-        ):
-            raise TaskFailedError(
-                FailureCause.REJECTED,
-                f"the time or mode of the input {entry.path} changed while the job had a hard link to it; if a job "
-                "does that, give it `input_mode: copy`",
-            )
 
     def run(self, results_dir: str) -> CollectedOutputs:
         if self._plan.project_dir:
@@ -726,7 +721,7 @@ def _refresh(path: Path | str) -> os.stat_result | None:
 def _build_modified_error(entry: Entry, *, may_copy: bool) -> TaskFailedError:
     advice = "to keep the new version as a result, list it in outputs as well"
     if may_copy:
-        advice = "jobs share this large file; to give the job its own, set `input_mode: copy`"
+        advice = "to give the job its own copy, remove `input_mode: symlink`"
     if entry.task < 0:
         advice = f"to change the file in the workflow's directory, set `workdir: project`; {advice}"
     return TaskFailedError(FailureCause.REJECTED, f"the input {entry.path} was modified while the job ran; {advice}")

@@ -14,6 +14,7 @@
 <root>/work/<run>-<n>-<attempt>/      the private working directory of a job that declares its files
 <root>/failed/<run>/<n>/              the files that a task's last attempt wrote, if it failed
 <root>/digests/<inode>-<size>         the remembered digest of a large file
+<root>/sources/<run>                  the versions of the source files that a run uses
 <root>/logs/<run>-<n>-<attempt>       the full text of a long log, kept for a limited time
 <root>/inputs/<sha256>.<project>      a symlink to a stored download; workers advertise these digests
 <root>/remote/<store>/                the requests for the files on a job host; see `warrener.files.relay`
@@ -97,6 +98,10 @@ class SiteLayout:
     @property
     def digests_dir(self) -> Path:
         return self.root / "digests"
+
+    @property
+    def sources_dir(self) -> Path:
+        return self.root / "sources"
 
     @property
     def journals_dir(self) -> Path:

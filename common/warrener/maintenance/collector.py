@@ -22,6 +22,8 @@ from operator import attrgetter
 from typing import Protocol, runtime_checkable
 
 from warrener.files.base import ContentStore, JobHost, Storage
+from warrener.files.directory_store import StoredContent
+from warrener.files.manifest import NO_TASK
 from warrener.files.run_files import LocalStore, RunFiles, SiteFiles
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
@@ -32,10 +34,18 @@ from warrener.maintenance.site_cleanup import (
     SiteSurvey,
     clean_site,
     delete_stale_records,
+    free_copies,
     survey_site,
 )
 from warrener.messages.files import Layer
-from warrener.messages.run_files import MAX_CLEANED_RUNS, CleanupOrder, FreedSpace, RunFileRequest, RunFileResponse
+from warrener.messages.run_files import (
+    MAX_CLEANED_RUNS,
+    PUBLISHED_COPIES,
+    CleanupOrder,
+    FreedSpace,
+    RunFileRequest,
+    RunFileResponse,
+)
 
 _BATCH_KEYS = 500
 _MAX_PROBLEMS = 20
@@ -106,15 +116,40 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
         unused = [
             one for one in listed if one.key not in kept and _is_before(one.stored_at_s, order.spared_s + offset_s)
         ]
-        sizes = {"stored files": [content.size_bytes for content in unused]}
+        sizes = {"stored files": [content.size_bytes for content in unused if content.size_bytes]}
         if site is not None:
             result = await site.clean_site(_build_plan(request, order, offset_s, is_shared=bool(owners)))
             sizes |= result.sizes_bytes
             response.problems.extend(result.errors[:_MAX_PROBLEMS])
-        for start in range(0, 0 if order.is_dry_run else len(unused), _BATCH_KEYS):
-            await store.delete([content.key for content in unused[start : start + _BATCH_KEYS]])
+        await _delete(store, () if order.is_dry_run else unused)
+        if site is own_site:
+            old = [one for one in listed if one.size_bytes and _is_before(one.stored_at_s, order.spared_s + offset_s)]
+            sizes[PUBLISHED_COPIES] = await _free_published_copies(request, old, stores, files)
         response.freed.extend(FreedSpace(name, kind, len(one), sum(one)) for kind, one in sizes.items() if one)
     return RunFileResponse.model_validate(response.model_dump())
+
+
+async def _delete(store: ContentStore, contents: Sequence[StoredContent]) -> None:
+    for start in range(0, len(contents), _BATCH_KEYS):
+        await store.delete([content.key for content in contents[start : start + _BATCH_KEYS]])
+
+
+async def _free_published_copies(
+    request: RunFileRequest, contents: Sequence[StoredContent], stores: SiteFiles, files: RunFiles
+) -> list[int]:
+    """Delete the copies of those contents that a task can create again and that are published. Return their sizes."""
+    keys = set[str]()
+    for role, apply in ((CleanupOrder.CACHED, keys.update), (CleanupOrder.UNCACHED, keys.difference_update)):
+        digests = [layer.manifest for layer in request.layers if layer.task == role]
+        for start in range(0, len(digests), _BATCH_KEYS):
+            manifests = await files.load_manifests(digests[start : start + _BATCH_KEYS])
+            # The entries of a merged manifest have the numbers of the tasks whose own manifests list them too.
+            apply(entry.key for one in manifests.values() for entry in one if entry.task == NO_TASK)
+    candidates = [content for content in contents if content.key in keys]
+    freed = await run_in_thread(lambda: [one for one in candidates if files.local.find_location(one.key)])
+    if freed and request.cleanup is not None and not request.cleanup.is_dry_run:
+        await run_in_thread(free_copies, stores.site, request.project, [content.key for content in freed])
+    return [content.size_bytes for content in freed]
 
 
 async def _measure(layers: Sequence[Layer], files: RunFiles, stores: Mapping[str, ContentStore]) -> RunFileResponse:

@@ -17,7 +17,13 @@ from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId
 from warrener.files.manifest import Manifest
-from warrener.files.run_directory import BACKUPS_DIR, CHECKPOINTS_DIR, STAGING_DIR, update_run_directory
+from warrener.files.run_directory import (
+    BACKUPS_DIR,
+    CHECKPOINTS_DIR,
+    STAGING_DIR,
+    refresh_run_directory,
+    update_run_directory,
+)
 from warrener.files.workspace import open_store
 from warrener.fs.safe_io import get_filesystem_time_s, open_directory, read_regular_file
 from warrener.fs.site_layout import SiteLayout
@@ -89,7 +95,7 @@ def _get_owner_path(site: SiteLayout, owner: str) -> Path:
 def survey_site(site: SiteLayout, project: str, owner: str) -> SiteSurvey:
     """Return what a cleanup needs to know about a site."""
     runs = {*_list_run_paths(site, project), *(run for path in _list_environments(site) for run in list_uses(path))}
-    runs |= _group_by_run([site.logs_dir, site.journals_dir]).keys()
+    runs |= _group_by_run([site.logs_dir, site.journals_dir, site.sources_dir]).keys()
     others = [
         f"{read_regular_file(path, 10_000).decode(errors='replace')} (if that is gone, delete {path})"
         for path in _list(site.owners_dir)
@@ -161,6 +167,9 @@ class _Cleanup:
             for run, paths in _group_by_run([directory]).items():
                 if self._plan.runs.get(run) in ("deleted", "unknown"):
                     self.delete(kind, paths, float("inf"))
+        for run, paths in () if self._plan.is_dry_run else _group_by_run([self._site.sources_dir]).items():
+            if run in self._plan.runs:  # The versions of its sources have mattered only while it ran.
+                paths[0].unlink(missing_ok=True)
 
     def _remove_view(self, view: Path) -> bool:
         update_run_directory(view, Manifest(), self.store)  # This keeps the files that people have written there.
@@ -178,6 +187,17 @@ class _Cleanup:
                 _remove(get_uses_dir(directory) / run for run in ended)
                 if not uses:
                     record_use(directory, UNKNOWN_RUN)
+
+
+def free_copies(site: SiteLayout, project: str, keys: Collection[str]) -> None:
+    """Delete the store's copies of contents that are intact elsewhere, and their hard links in run directories."""
+    store = open_store(site, project)
+    for key in keys:
+        raise_if_cancelled()
+        store.free_copy(key)
+    for view in _list(site.get_run_dir(UNKNOWN_RUN, project).parent, _RUN_PATTERN):
+        if not view.is_symlink():
+            refresh_run_directory(view, store)
 
 
 def delete_stale_records(site: SiteLayout, now_s: float) -> None:

@@ -28,6 +28,8 @@ LAYER_PAGE: Final = -2
 _RequestId = Annotated[str, StringConstraints(pattern=r"^[0-9a-z]{1,32}$")]
 _Path = Annotated[str, Field(max_length=MAX_PATH_LENGTH)]
 _Size = Annotated[int, Field(ge=0, le=2**62)]
+PUBLISHED_COPIES = "copies of published results"
+"""The `kind` of the `FreedSpace` for the contents of `CleanupOrder.CACHED`."""
 
 
 class CleanupOrder(MessageModel):
@@ -38,6 +40,10 @@ class CleanupOrder(MessageModel):
 
     UPLOAD: ClassVar[int] = -3
     """The `task` of a layer that is the manifest of an upload."""
+    CACHED: ClassVar[int] = -4
+    """The `task` of a layer with the outputs of a cached task. The copies of those that are published are freed."""
+    UNCACHED: ClassVar[int] = -5
+    """The `task` of a layer with the outputs of another task. Their copies stay, even if a `CACHED` layer has them."""
 
     runs: dict[RunIdText, Literal["finished", "expired", "deleted", "unknown"]] = Field(max_length=MAX_CLEANED_RUNS)
     decided_s: UnixTime

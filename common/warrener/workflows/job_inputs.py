@@ -31,7 +31,6 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.base import MAX_SCRIPT_BYTES, AbsoluteInputs, UploadedFiles
 from warrener.files.digests import DigestCache, is_settled
-from warrener.files.directory_store import MIN_LINKED_BYTES
 from warrener.files.local_access import LocalAccess, OtherDirectoryError
 from warrener.files.manifest import (
     CONFLICT,
@@ -63,6 +62,7 @@ _STATE_NAMES = frozenset({".warrener"})
 _IGNORED_NAMES = _STATE_NAMES | {".git", "__pycache__"}
 """Directories that change by themselves. Mentioning one in a command does not make it an input."""
 _VIRTUAL_DIRECTORIES = ("/dev/", "/proc/", "/sys/")
+_SCRIPT_SUFFIXES = (".py", ".sh", ".bash", ".R", ".r", ".Rmd", ".pl", ".jl", ".awk")
 _VALUES_DIR = ".values"
 _NOT_UPLOADED = "is not among the uploaded files, which are only those that the workflow named when it was submitted"
 _MAX_SUGGESTIONS = 2_000
@@ -72,6 +72,8 @@ _OPAQUE_TAGS = frozenset({"stored", "file", "parameter", "bytes", "pickle", "npy
 """The tags of encoded values that contain no paths of the user; see `warrener.sdk.encoding`."""
 _MAX_PATH_LENGTH = 4_096
 _NO_FILES = Manifest()
+MIN_FAST_BYTES = 16 * 1024 * 1024
+"""The size from which `cache: {inputs: fast}` lets the size and the time of a file stand for its content."""
 
 
 class JobInputs(NamedTuple):
@@ -84,6 +86,7 @@ class JobInputs(NamedTuple):
         ignored: The files of the workflow's directory that were left out, because they have the form of an output.
         words: The possible paths and programs in its commands, and in the scripts that those name.
         conflicts: The upstream files that were left out, because several tasks have written them independently.
+        code: The paths of the scripts and modules among the entries.
     """
 
     entries: Sequence[Entry]
@@ -91,6 +94,7 @@ class JobInputs(NamedTuple):
     ignored: Sequence[str]
     words: Collection[CommandWord]
     conflicts: Sequence[str]
+    code: Collection[str]
 
 
 class SourceReader:
@@ -178,7 +182,7 @@ class SourceReader:
         """Return a source file with its digest. With `is_fast`, that of a large file comes from its size and time."""
         if entry.kind != "file" or entry.digest or self._digests is None:
             return entry
-        if is_fast and entry.size_bytes >= MIN_LINKED_BYTES:
+        if is_fast and entry.size_bytes >= MIN_FAST_BYTES:
             return entry._replace(digest=compute_fast_digest(entry))
         if (known := self._known.get(entry.source)) is None:
             with open_resolved_fd(entry.source) as file:
@@ -258,6 +262,7 @@ class InputResolver:
         self._found: dict[str, Entry] = {}
         self._ignored: set[str] = set()
         self._named: list[str] = []
+        self._code: set[str] = set()
         self._is_private = True
         self._declared = PathPatterns(spec.inputs)
         self._produced = PathPatterns(spec.produced)
@@ -331,7 +336,7 @@ class InputResolver:
         named = [*dict.fromkeys(self._named)]
         conflicts = [entry.path for entry in given if _is_conflict(entry)]
         ignored = sorted(self._ignored.difference(self._found))
-        return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), ignored, words, conflicts)
+        return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), ignored, words, conflicts, self._code)
 
     def explain_failure(self, error_text: str) -> str:
         """Return a hint if a failed job's error names a file that exists but was not given to it, or else nothing.
@@ -471,6 +476,7 @@ class InputResolver:
             for script in self._add_word(word) if word.use == "read" else ():
                 if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
                     scanned.add(script.path)
+                    self._code.update([script.path] if _is_code(script) else ())
                     key = script, self._spec.directory, self._spec.code, *self._spec.env.items()
                     if (found := self._reader.script_words.get(key)) is None:
                         found = self._reader.script_words[key] = [*dict.fromkeys(self._scan_script(script))]
@@ -580,6 +586,18 @@ class InputResolver:
             elif name.endswith(".py") or "python" in first_line:
                 for module in find_local_imports(base / name, [base]):
                     yield CommandWord(str(module if name.startswith("/") else module.relative_to(base)))
+
+
+def _is_code(file: Entry) -> bool:
+    """Return whether a file that a command names, or that a script imports, is a script or a module."""
+    is_program = file.path.endswith(_SCRIPT_SUFFIXES) or bool(file.mode & stat.S_IXUSR and _has_shebang(file.source))
+    return file.kind == "file" and file.size_bytes <= MAX_SCRIPT_BYTES and is_program
+
+
+def _has_shebang(path: str) -> bool:
+    with suppress(OSError), open_regular_fd(path) as file:
+        return os.read(file, 2) == b"#!"
+    return False
 
 
 def list_current(

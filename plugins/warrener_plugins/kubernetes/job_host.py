@@ -166,12 +166,12 @@ class PodHost:
             for entry in (entry for entry in report.kept if entry.key not in missing):
                 path = get_job_dir(self._worker_site, ref, ()) / entry.path
                 path.parent.mkdir(parents=True, exist_ok=True)
-                local.check_out(entry, path, may_link=False)
+                local.check_out(entry, path)
             return self._get_workspace(ref).keep_failed(tails)
 
         failed = await run_in_thread(keep)
         values = [entry._replace(is_in_project=False) for entry in report.values]
-        return failed._replace(written=report.written, linked=report.linked, host=self._worker_host, values=values)
+        return failed._replace(written=report.written, host=self._worker_host, values=values)
 
     async def remove(self, ref: AttemptRef) -> None:
         # The collector and the site cleanup remove anything that is left.
@@ -246,7 +246,7 @@ def parse_report(data: bytes, plan: str) -> PodFilesReport:
         if report.plan == plan and (not error or (error[0] in _REPORTED_CAUSES and error[1])):
             written = parse_names(report.written)
             values = validate([*map(parse_entry, report.values)])
-            return PodFilesReport(plan, outputs, error, kept, written, parse_names(report.linked), values)
+            return PodFilesReport(plan, outputs, error, kept, written, values)
     raise OSError("the job's Pod has reported a malformed list of files")
 
 

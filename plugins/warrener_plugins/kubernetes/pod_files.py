@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
-from warrener.files.directory_store import MIN_LINKED_BYTES, DirectoryStore
+from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry
 from warrener.files.workspace import CollectedOutputs, Workspace, WorkspacePlan, open_store
 from warrener.fs.safe_io import open_regular_file
@@ -74,7 +74,6 @@ class PodFilesReport(NamedTuple):
     error: Sequence[str] = ()
     kept: Sequence[Entry] = ()
     written: Sequence[str] = ()
-    linked: Sequence[str] = ()
     values: Sequence[Entry] = ()
 
 
@@ -96,16 +95,11 @@ def stage_in(values: dict[str, Any]) -> str:
     workspace, store = _open(config)
     plan = asyncio.run(_download(config, store))
     files = {entry.key: entry for entry in (*plan.inputs, *plan.support) if entry.kind == "file"}
-    for key, entry in files.items():
-        if entry.size_bytes >= MIN_LINKED_BYTES:  # With the same mode and time, the job can get a link to it.
-            with suppress(FileNotFoundError), store.open(key) as file, store.digests.keep_digest(file):
-                os.fchmod(file, entry.mode | 0o400)
-                os.utime(file, ns=(entry.mtime_ns, entry.mtime_ns))
-    if missing := workspace.fill(plan):
+    is_only_reader = plan.input_mode != "symlink"
+    if missing := workspace.fill(plan, takes_contents=is_only_reader):
         raise OSError(f"{files[min(missing)].path} was deleted or damaged in the bucket")
-    if plan.input_mode != "symlink":  # No other job needs them, and they count towards the Pod's disk limit.
-        is_copy = plan.input_mode == "copy"
-        store.delete(key for key, entry in files.items() if is_copy or entry.size_bytes < MIN_LINKED_BYTES)
+    if is_only_reader:  # They count towards the Pod's disk limit.
+        store.delete(files)
     return ""
 
 
@@ -151,7 +145,7 @@ def _keep_failed(
     """Add a failed job's files to a report, and their paths to `files`."""
     with suppress(OSError):
         failed = workspace.keep_failed()
-        report = report._replace(written=failed.written, linked=failed.linked, values=failed.values)
+        report = report._replace(written=failed.written, values=failed.values)
         files |= {entry.key: store.get_path(entry.key) for entry in failed.values if entry.kind == "file"}
         found = []
         for path in filter(Path.is_file, Path(failed.directory).rglob("*")) if failed.directory else ():

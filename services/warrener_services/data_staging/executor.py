@@ -226,8 +226,6 @@ class StageExecutor:
                 assignment.files = (assignment.files or TaskFiles())._replace(input_digest=digest)
         except OSError as error:
             raise TaskFailedError(FailureCause.STAGE, f"cannot access the run's files: {error}") from error
-        finally:
-            await run_in_thread(run.remove_outgoing)
         return output
 
     async def _hash_sources(self, assignment: AssignedAttempt, files: RunFiles, body: Mapping[str, Json]) -> str:
@@ -301,9 +299,7 @@ class StageExecutor:
             if upload is None or not (names := upload.manifest.match(normalize_path(path))):
                 raise TaskFailedError(FailureCause.STAGE, f"cannot stage {item.source}: it was not uploaded")
             entries = [entry for name in names for entry in upload.manifest.select(name)]
-            return _StageItemTransfer(
-                item.model_copy(update={"source": path}), await run.check_out(entries, "upload"), writer
-            )
+            return _StageItemTransfer(item.model_copy(update={"source": path}), await run.check_out(entries), writer)
         stores = await run_in_thread(find_host_stores, run, item.source if item.is_incoming else item.to)
         if has_scheme(item.source):
             host_store = stores[0] if stores and item.is_incoming else None

@@ -6,23 +6,20 @@ If the host's job worker cannot help, the content passes through this worker aft
 
 from __future__ import annotations
 
-import posixpath
-from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from urllib.parse import unquote, urlsplit
 
 import structlog
 
-from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
-from warrener.files.manifest import Entry, iter_parents
+from warrener.files.manifest import Entry
 from warrener.files.relay import RelayedStore, list_hosts
 from warrener.files.transfers.base import DirectoryCapableTransfer, Transfer, TransferredFile, TransferSourceFile
-from warrener.files.transfers.directory_listing import DirectoryEntry, get_base_dir, join_location
+from warrener.files.transfers.directory_listing import get_base_dir, join_location
 from warrener.ssh.client import DEFAULT_SSH_PORT
 from warrener.workflows.spec.task_kinds import StageItemSpec
-from warrener_services.data_staging.task_files import TaskDirectoryTransfer, build_entry
+from warrener_services.data_staging.task_files import StoredFilesTransfer, TaskDirectoryTransfer, build_entry
 from warrener_services.data_staging.transfers.file import DirectoryTransfer
 
 log = structlog.get_logger(__name__)
@@ -102,36 +99,23 @@ async def open_outputs_on_host(
             with suppress(OSError):
                 paths |= await store.locate(keys)
     local = await run.check_out([entry for entry in entries if entry.kind != "file" or entry.key not in paths])
-    return _HostOutputTransfer(local, run, entries, url, paths) if paths else local
+    return _HostOutputTransfer(run, entries, url, paths) if paths else local
 
 
-class _HostOutputTransfer(DirectoryTransfer):
-    """Reads `entries`. `paths` has the place of some of their contents on the host of `url`, and `local` the others."""
+class _HostOutputTransfer(StoredFilesTransfer):
+    """Reads `entries`. `paths` has the place of some of their contents on the host of `url`."""
 
-    def __init__(
-        self, local: DirectoryTransfer, run: TaskDirectoryTransfer, entries: Sequence[Entry], url: str,
-        paths: dict[str, str],
-    ) -> None:  # fmt: skip
-        super().__init__(local.directory.root, local.directory.path)
-        self._run = run
+    def __init__(self, run: TaskDirectoryTransfer, entries: Sequence[Entry], url: str, paths: dict[str, str]) -> None:
+        super().__init__(run, entries)
         self._paths = paths
         self._host = (urlsplit(url).hostname or "", urlsplit(url).port)
-        self._files = {entry.path: entry for entry in entries if entry.kind == "file"}
-        self._children = defaultdict[str, dict[str, DirectoryEntry]](dict)
-        for entry in entries:
-            for path in (entry.path, *iter_parents(entry.path)):
-                parent, name = posixpath.split(path)
-                self._children[parent][name] = DirectoryEntry(
-                    name, "file" if path in self._files else "directory", entry.size_bytes, entry.mtime_ns // 10**9
-                )
 
     @asynccontextmanager
     async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
-        if (entry := self._files.get(normalize_path(location))) is None:
-            raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: it is a directory; write {location}/")
+        entry = self._get_entry(location)
 
         async def read(start: int) -> AsyncIterator[bytes]:
-            async with (await self._run.check_out([entry])).open(location) as source:
+            async with (await self._task.check_out([entry])).open(location) as source:
                 async for chunk in source.read(start):
                     yield chunk
 
@@ -144,9 +128,3 @@ class _HostOutputTransfer(DirectoryTransfer):
             sha256=entry.digest,
             remote_location=(self._host, self._paths[entry.key]) if entry.key in self._paths else None,
         )
-
-    async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
-        return [self._files[normalize_path(directory + path)].digest for path in paths]
-
-    async def _list_directory(self, directory: str, path: str, maximum: int) -> Sequence[DirectoryEntry]:
-        return [*self._children[posixpath.normpath(f"/{directory}{path}").lstrip("/")].values()][:maximum]

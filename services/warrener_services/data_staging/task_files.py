@@ -1,35 +1,39 @@
 """The run's end of a stage task's transfers, which is a directory between them and the store.
 
-Outgoing files are placed there first, and incoming files move from there into the store. The attempts of a task share
+Incoming files move from there into the store, and outgoing ones are read from the store. The attempts of a task share
 the directory until one succeeds, so that a retry resumes an interrupted download, and skips the finished items.
 """
 
 from __future__ import annotations
 
 import os
-import shutil
+import posixpath
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 from pydantic import BaseModel, ValidationError
 
 from warrener.core import system
-from warrener.core.errors import TaskFailedError
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shell_and_paths import normalize_path
 from warrener.files.base import MissingContentError
-from warrener.files.manifest import Entry, overlay
+from warrener.files.manifest import Entry, iter_parents, overlay
 from warrener.files.run_directory import STAGING_DIR
 from warrener.files.run_files import RunFiles
 from warrener.files.transfers.base import TransferOwner, TransferSourceFile
 from warrener.files.transfers.confined_paths import ConfinedPath, open_parent_dir, open_source
+from warrener.files.transfers.directory_listing import DirectoryEntry
 from warrener.fs.safe_io import read_regular_file, write_atomically
-from warrener.fs.threads import raise_if_cancelled, run_in_thread
+from warrener.fs.threads import acquire_in_thread, raise_if_cancelled, run_in_thread
 from warrener.fs.tree_removal import remove_entry
 from warrener.messages.files import TaskFiles
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.transfers import get_owner_id
 from warrener.workflows.spec.task_kinds import StageItemSpec
-from warrener_services.data_staging.transfers.file import DirectoryTransfer
+from warrener_services.data_staging.transfers.file import DirectoryTransfer, iter_chunks
 
 _MAX_RECORD_BYTES = 4096
 
@@ -56,31 +60,13 @@ class TaskDirectoryTransfer(DirectoryTransfer):
             site.runs_dir, site.get_run_dir(dispatch.run, dispatch.project) / STAGING_DIR / str(dispatch.n)
         )
         self.owner = TransferOwner(get_owner_id(assignment), wait_for_lease, assignment.report_wait)
-        self._outgoing = site.get_attempt_work_dir(dispatch.ref)
         self.outputs: dict[str, Entry] = {}
         """The incoming files that are in a store already."""
 
-    async def check_out(self, entries: Sequence[Entry], origin: str = "run") -> DirectoryTransfer:
-        """Return a transfer that reads files and directories. Raises `MissingContentError` and `OSError`.
-
-        `origin` keeps files with the same paths apart.
-        """
+    async def check_out(self, entries: Sequence[Entry]) -> StoredFilesTransfer:
+        """Return a transfer that reads files and directories. Raises `MissingContentError` and `OSError`."""
         await self.files.fetch(entries)
-        directory = self._outgoing / origin
-
-        def place() -> None:
-            for entry in entries:
-                raise_if_cancelled()
-                path = directory / entry.path
-                (path if entry.kind == "directory" else path.parent).mkdir(0o700, parents=True, exist_ok=True)
-                try:
-                    if entry.kind == "file" and not path.exists():
-                        self.files.local.check_out(entry, path, may_link=True)
-                except FileNotFoundError:
-                    raise MissingContentError(entry.path, [entry.task]) from None
-
-        await run_in_thread(place)
-        return DirectoryTransfer(self._outgoing.parent, directory)
+        return StoredFilesTransfer(self, entries)
 
     def add_outputs(self, digests: Iterable[tuple[str, str]]) -> None:
         """Move files that have arrived into the store, given their paths and digests. This blocks on disk I/O."""
@@ -97,6 +83,8 @@ class TaskDirectoryTransfer(DirectoryTransfer):
 
     def add_stored_output(self, name: str, digest: str, source: TransferSourceFile) -> bool:
         """Add an output with a source's metadata if the store has its content, and return whether so. This blocks."""
+        if not self.files.local.has_copy(digest):  # A file of the user may be gone later.
+            return False
         with suppress(FileNotFoundError), self.files.local.open(digest) as descriptor:
             self.outputs[name] = build_entry(name, digest, source, os.fstat(descriptor).st_size)
         return name in self.outputs
@@ -143,11 +131,55 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         with suppress(OSError, TaskFailedError), open_parent_dir(self.directory) as parent:
             remove_entry(parent, self.directory.name)
 
-    def remove_outgoing(self) -> None:
-        """Remove the files of `check_out`. This blocks on disk I/O."""
-        for path in self._outgoing.rglob("*"):
-            self.files.local.unlink(path)
-        shutil.rmtree(self._outgoing, ignore_errors=True)
+
+class StoredFilesTransfer(DirectoryTransfer):
+    """Reads some entries from the local store of a task. Locations are their paths."""
+
+    def __init__(self, task: TaskDirectoryTransfer, entries: Sequence[Entry]) -> None:
+        super().__init__(task.directory.root, task.directory.path)
+        self._task = task
+        self._files = {entry.path: entry for entry in entries if entry.kind == "file"}
+        self._children = defaultdict[str, dict[str, DirectoryEntry]](dict)
+        for entry in entries:
+            for path in (entry.path, *iter_parents(entry.path)):
+                parent, name = posixpath.split(path)
+                self._children[parent][name] = DirectoryEntry(
+                    name, "file" if path in self._files else "directory", entry.size_bytes, entry.mtime_ns // 10**9
+                )
+
+    def _get_entry(self, location: str) -> Entry:
+        if (entry := self._files.get(normalize_path(location))) is None:
+            raise TaskFailedError(FailureCause.STAGE, f"cannot stage {location}: it is a directory; write {location}/")
+        return entry
+
+    @asynccontextmanager
+    async def open(self, location: str) -> AsyncIterator[TransferSourceFile]:
+        entry = self._get_entry(location)
+
+        def open_content() -> int:
+            try:
+                with self._task.files.local.open(entry.key) as descriptor:
+                    return os.dup(descriptor)
+            except FileNotFoundError:
+                raise MissingContentError(entry.path, [entry.task]) from None
+
+        async with acquire_in_thread(open_content, os.close) as descriptor:
+            yield TransferSourceFile(
+                location,
+                partial(iter_chunks, descriptor),
+                entry.size_bytes,
+                stored_bytes=os.fstat(descriptor).st_blocks * 512,
+                mode=entry.mode | 0o600,  # Scripts stay executable, and the owner can replace them.
+                mtime_s=entry.mtime_ns // 10**9,
+                sha256=entry.digest,
+                descriptor=descriptor,
+            )
+
+    async def compute_checksums(self, directory: str, paths: Sequence[str]) -> Sequence[str | None]:
+        return [self._files[normalize_path(directory + path)].digest for path in paths]
+
+    async def _list_directory(self, directory: str, path: str, maximum: int) -> Sequence[DirectoryEntry]:
+        return [*self._children[posixpath.normpath(f"/{directory}{path}").lstrip("/")].values()][:maximum]
 
 
 def build_entry(name: str, digest: str, source: TransferSourceFile, size_bytes: int) -> Entry:

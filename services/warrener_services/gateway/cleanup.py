@@ -33,7 +33,7 @@ from warrener.files.manifest import NO_TASK
 from warrener.maintenance.collector import register_bucket_owner
 from warrener.maintenance.site_cleanup import RunVerdict
 from warrener.messages.files import UNKNOWN_MANIFEST, Layer, parse_task_files
-from warrener.messages.run_files import CleanupOrder, RunFileResponse
+from warrener.messages.run_files import PUBLISHED_COPIES, CleanupOrder, RunFileResponse
 from warrener.scheduling.wait_state import parse_wait_state
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
@@ -44,6 +44,7 @@ _CLOCK_MARGIN = timedelta(seconds=10)
 _AUTOMATIC_MARGIN = timedelta(days=1)
 _MIN_INTERVAL_S = 60.0
 _MAX_INTERVAL_S = 6 * 3600.0
+_FREED_WARNING = "without its stored copy, a published result that you edit or delete has to be computed again"
 
 log = structlog.get_logger(__name__)
 
@@ -80,6 +81,8 @@ class _Roots:
         runs: All runs of the project.
         kept: The runs that keep their files.
         manifests: The manifests of those runs, and of the cache entries that are kept.
+        outputs: The outputs of the tasks of the kept runs.
+        cached: The outputs of the cache entries that are kept.
         required: The outputs of the runs of `select_kept_runs`, each with one such run.
         uploads: The uploads of the kept runs and of deployments.
         cache_keys: The cache entries whose files are not kept.
@@ -90,10 +93,18 @@ class _Roots:
     runs: dict[RunId, RunSummary]
     kept: set[RunId]
     manifests: set[str] = field(default_factory=set)
+    outputs: set[str] = field(default_factory=set)
+    cached: set[str] = field(default_factory=set)
     required: dict[str, RunId] = field(default_factory=dict)
     uploads: set[str] = field(default_factory=set)
     cache_keys: list[str] = field(default_factory=list)
     deleted: Collection[RunId] = ()
+
+    def list_outputs(self) -> list[Layer]:
+        """Return the manifests of the kept outputs, as layers that say whether their tasks are cached."""
+        cached = [Layer(CleanupOrder.CACHED, digest) for digest in self.outputs & self.cached & self.manifests]
+        others = [Layer(CleanupOrder.UNCACHED, digest) for digest in (self.outputs - self.cached) & self.manifests]
+        return cached + others
 
     def judge(self, found: Iterable[RunId], known: set[str]) -> dict[RunId, RunVerdict]:
         """Return the verdicts on some runs, of which the database has `known`."""
@@ -121,6 +132,7 @@ def _load_roots(
     for run, text, wait_state in tx.file_references.iter_task_files(kept):
         files = parse_task_files(text)
         roots.manifests.update((files.outputs, files.inputs))
+        roots.outputs.add(files.outputs)
         if wait_state and '"manifest"' in wait_state:
             state = parse_wait_state(wait_state)
             owners = (state.merged_inputs, state.merged_outputs, state.call)
@@ -133,15 +145,18 @@ def _load_roots(
             roots.cache_keys.append(entry.key)
         elif entry.used_at > keep_since or entry.holder_run in kept:
             roots.manifests.update((files.outputs, files.inputs))
+            roots.cached.add(files.outputs)
         elif entry.output is not None and not {files.outputs, files.inputs} - {""} <= roots.manifests:
             roots.cache_keys.append(entry.key)
+        else:
+            roots.cached.add(files.outputs)
     roots.manifests.discard("")
     return roots
 
 
 async def clean_project(
     gateway: GatewayContext, project: str, keep_since: datetime, *, is_dry_run: bool = False, force: bool = False,
-    margin: timedelta = timedelta(), deleted: Collection[RunId] = (),
+    margin: timedelta = timedelta(), deleted: Collection[RunId] = (), frees_published: bool = False,
 ) -> CleanupView:  # fmt: skip
     """Delete a project's unused files everywhere, and return what they took.
 
@@ -153,6 +168,7 @@ async def clean_project(
         force: Whether to delete contents although the manifest of a kept run is missing.
         margin: Contents that are this much older than the attempts in flight are spared too.
         deleted: Finished runs that keep nothing.
+        frees_published: Whether to delete the stored copies of cached results that are published and intact.
     """
 
     def release(journal: EventJournal) -> _Roots:  # No task gets a cache hit between the decision and the deletion.
@@ -193,6 +209,7 @@ async def clean_project(
             run = None if force else roots.required.get(digest)
             is_here = run is not None and (worker is None or roots.runs[run].site == worker.site)
             layers.append(Layer(NO_TASK if run is None else numbers[run], digest, is_here))
+        layers += roots.list_outputs() if frees_published else ()
         packed = await asyncio.to_thread(client.pack, layers)
         return await client.request(None, task_queue, only=worker, action="clean", layers=packed, cleanup=order)
 
@@ -216,6 +233,7 @@ async def clean_project(
             for n in response.tasks
             if 0 <= n < len(owners)
         )
+    warnings += (_FREED_WARNING for _, kind in freed if kind == PUBLISHED_COPIES)
     if not is_dry_run:
         await _update_stored_bytes(gateway, project)
     return CleanupView(

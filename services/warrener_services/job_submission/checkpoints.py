@@ -105,7 +105,7 @@ def _replace_directory(directory: Path, manifest: Manifest, store: DirectoryStor
         path = new / entry.path
         path.parent.mkdir(parents=True, exist_ok=True)
         if entry.kind == "file":
-            store.check_out(entry, path, may_link=False)
+            store.check_out(entry, path)
         elif entry.kind == "link":
             path.symlink_to(entry.target)
         else:

@@ -426,7 +426,7 @@ class JobExecutor:
         with contextlib.suppress(TaskFailedError):
             note, _ = await self._check_inputs(assignment.dispatch, spec, job)
         note = note or explain_earlier_directory("\n".join([errors, *tails.values()]), assignment.ref)
-        note = note or await self._files.explain_failure(assignment.dispatch, spec, errors, failed)
+        note = note or await self._files.explain_failure(assignment.dispatch, spec, errors)
         assignment.failure_note = note or spec.index_hint
 
     async def extend_lease(self, assignment: AssignedAttempt) -> None:

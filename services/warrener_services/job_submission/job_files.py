@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+from cachetools import LRUCache
 from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.backoff import Backoff
@@ -32,7 +33,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, open_delivery
-from warrener.files.directory_store import MIN_LINKED_BYTES, DigestMismatchError
+from warrener.files.directory_store import DigestMismatchError
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import (
     EMPTY_DIGEST,
@@ -82,6 +83,7 @@ from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.changed_inputs import ChangeFinder
 from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.project_writes import ProjectWrites
+from warrener_services.job_submission.source_versions import SourceVersions
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 if TYPE_CHECKING:
@@ -95,6 +97,7 @@ _MAX_BATCH_S = 2.0
 """After this time, the answers to a batch of queries are reported, so that their jobs need not wait for the others."""
 _MAX_SELECTION_S = 0.05
 """How long a thread works ahead on a batch. What no longer fits into the report is wasted."""
+_MAX_CACHED_RUNS = 64
 _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
 _CONTEXT = TypeAdapter(tuple[str, str, list[str]])
@@ -105,8 +108,6 @@ _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 _ABSENT_PATH_PATTERN = re.compile(
     r"""(?<![^\s'])(/[^\s:']+)'?: No such file|No such file or directory: ['"](/.*)['"]"""
 )
-_HARD_LINK_PATTERN = re.compile(r"other links?|hard ?link|changed as we read it", re.IGNORECASE)
-"""What `gzip` and `xz` say about a hard link, and what `tar` says if another job links the file while it reads."""
 
 
 class _Selected(NamedTuple):
@@ -118,6 +119,7 @@ class _Selected(NamedTuple):
     project_dir: Path | None
     project_outputs: str | None
     program_names: set[str]
+    fix_versions: Callable[..., list[Entry]] | None
 
 
 class _Resolved(NamedTuple):
@@ -146,6 +148,8 @@ class _Batch:
         self.writes: dict[str, Writes] = {}
         """The journals that have been read, by the first run of their chains."""
         self.uploads: dict[str | None, UploadedFiles | Exception | None] = {}
+        self.versions: SourceVersions | None = None
+        """The versions of the run's sources, unless there is no run yet."""
         self.program_names: set[str] = set()
         """The possible programs of the jobs that have been selected. The host is asked about them together."""
         self._programs: dict[tuple[str, ...], dict[str, str]] = {}
@@ -198,12 +202,18 @@ class JobFiles:
         self.writes = ProjectWrites(stores.site)
         self._url_inputs = url_inputs
         self._default_image = default_image
+        self._versions = LRUCache[str, SourceVersions](_MAX_CACHED_RUNS)
 
     def open(self, dispatch: Dispatch, report_wait: WaitReporter = lambda _: None) -> RunFiles:
         """Return the files of an attempt's run."""
         return self.stores.open(
             dispatch.project, report_wait, run_site=dispatch.run_site, upload_link=dispatch.code_address
         )
+
+    def _open_versions(self, dispatch: Dispatch) -> SourceVersions:
+        if dispatch.run not in self._versions:
+            self._versions[dispatch.run] = SourceVersions(self.stores.site.sources_dir / dispatch.run)
+        return self._versions[dispatch.run]
 
     def get_project_dir(self, spec: JobSpec) -> Path | None:
         """Return the workflow's directory if a job works there, or None if it has a private directory. This blocks."""
@@ -292,7 +302,9 @@ class JobFiles:
 
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
         files = self.open(dispatch, report_wait)
-        return _Batch(dispatch, files, SourceReader(self.access, files.local.digests), env)
+        batch = _Batch(dispatch, files, SourceReader(self.access, files.local.digests), env)
+        batch.versions = self._open_versions(dispatch) if "run" in dispatch.model_fields_set else None
+        return batch
 
     def _select_some(self, batch: _Batch, queries: Sequence[InputQuery]) -> deque[_Selected | Exception | None]:
         """Return the result or the error of `_select` for the first few queries. This blocks."""
@@ -377,9 +389,8 @@ class JobFiles:
         upstream = Manifest(entry._replace(path=name) for name, entry in before.items() if entry.task != NO_TASK)
         if now is None:
             await batch.load((), [spec.code])
-            now = await self._resolve(
-                batch, await run_in_thread(self._select, batch, spec, query, upstream), lambda _: None
-            )
+            selected = await run_in_thread(self._select, batch, spec, query, upstream)
+            now = await self._resolve(batch, selected, lambda _: None)
         old, new = await run_in_thread(changes.compare, before, changes.by_name(now.entries), now.parts)
         if _hash(sorted(new.items())) == recorded.input_digest:
             return ""
@@ -406,12 +417,16 @@ class JobFiles:
             place_files(param_files, project_dir, batch.files.local)
         resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
         inputs = resolver.resolve(is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast)
+        fix_versions = None
+        if batch.versions is not None and given is None:
+            fix_versions = partial(batch.versions.fix, job.n, spec, batch.files.local, is_private=project_dir is None)
+            inputs = inputs._replace(entries=fix_versions(inputs.entries, inputs.code))
         outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
         if project_dir and spec.function:
             outputs = self.writes.digest_left(spec, outputs or "") or outputs
         names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
         batch.program_names |= names
-        return _Selected(spec, inputs, upstream, project_dir, outputs, names)
+        return _Selected(spec, inputs, upstream, project_dir, outputs, names, fix_versions)
 
     async def _resolve(self, batch: _Batch, selected: _Selected, report_wait: WaitReporter) -> _Resolved:
         """Add what only the job's host and the object stores know about its inputs."""
@@ -432,6 +447,8 @@ class JobFiles:
                 if hint := await run_in_thread(self._explain_absence, absent):
                     raise TaskFailedError(error.cause, f"the job's input {hint}") from None
                 raise
+            if selected.fix_versions is not None and inputs.absolute.declared:
+                await run_in_thread(selected.fix_versions, found, ())
             inputs = inputs._replace(entries=[*inputs.entries, *found])
         relevant = drop_volatile(inputs.entries)
         parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in relevant}
@@ -515,7 +532,7 @@ class JobFiles:
             outputs=spec.outputs,
             temporary=spec.temporary,
             optional=spec.optional,
-            # The owner of a hard link can make it writable, and a confined job must not change a staging root.
+            # A confined job must not change a staging root.
             input_mode="copy" if dispatch.is_confined else spec.input_mode,
             project_dir=str(selected.project_dir or ""),
             inline_files=[*spec.files],
@@ -525,14 +542,13 @@ class JobFiles:
             else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
             context=json.dumps([manifest, resolved.digest, warnings]),
         )
-        if self.sandbox is not None and plan.input_mode == "link":
-            large = (entry.path for entry in entries if entry.source and entry.size_bytes >= MIN_LINKED_BYTES)
-            plan = plan._replace(writable=[*plan.writable, *large])
         for _ in range(_MAX_FILL_ROUNDS):
             if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
                 mounts = self._list_mounts(dispatch, spec, entries, selected.project_dir)
                 if selected.project_dir is not None and (entries or spec.outputs) and not spec.is_driver:
                     await run_in_thread(self.writes.begin, dispatch, spec, selected.project_dir, entries)
+                if selected.project_dir is not None:
+                    await run_in_thread(self._open_versions(dispatch).begin_job, dispatch.n, spec)
                 if selected.project_dir is not None and spec.is_in_container:
                     mounts += await run_in_thread(self._hide_own_directories, selected.project_dir)
                 return mounts
@@ -630,7 +646,9 @@ class JobFiles:
         if not self.host.is_local or directory == get_job_dir(self.host.site, dispatch.ref, spec.inputs):
             return {}
         with translate_os_errors("cannot record which files the job has written"):
-            return await run_in_thread(self.writes.end, dispatch, spec, Path(directory))
+            uses = await run_in_thread(self.writes.end, dispatch, spec, Path(directory))
+            await run_in_thread(self._open_versions(dispatch).end_job, dispatch.n, uses)
+        return uses
 
     async def record_left(self, assignment: AssignedAttempt, spec: JobSpec, uses: Mapping[str, str]) -> None:
         """Add the files that a cached function has left in the project to `assignment.files`."""
@@ -667,12 +685,10 @@ class JobFiles:
                 return
         del error.exception[VALUE]
 
-    async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str, failed: FailedOutputs) -> str:
+    async def explain_failure(self, dispatch: Dispatch, spec: JobSpec, error_text: str) -> str:
         """Return a hint if a job's error output points to a problem with its files, or else nothing."""
         if not self.host.is_local and (full := DISK_FULL_PATTERN.search(error_text)):
             return f"the job reported '{full[0]}'; its files are in {self.host.site.root}: {DISK_FULL_ADVICE}"
-        if failed.linked and _HARD_LINK_PATTERN.search(error_text):
-            return f"the large input {failed.linked[0]} is a hard link; to give the job a copy, set `input_mode: copy`"
         upstream = FileView()
         upload = None
         with suppress(OSError, TaskFailedError):
@@ -721,7 +737,7 @@ def _is_task_error(error: Exception) -> bool:
 
 
 async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..., Awaitable[T]], *args: object) -> T:
-    """Repeat an operation while the disk of a remote store is full."""
+    """Repeat an operation while a disk is full."""
     backoff = None
     while True:
         try:

@@ -18,12 +18,13 @@ import pytest
 
 from warrener.files.base import ContentStore
 from warrener.files.digests import DigestCache
-from warrener.files.directory_store import MIN_LINKED_BYTES, DigestMismatchError, DirectoryStore
+from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 
+LARGE_BYTES = 16 * 1024 * 1024
 Damage = Callable[[str, bytes], Awaitable[None]]
 """Replaces the stored content of a key with other bytes, without the store's knowledge."""
 
-_SIZES = pytest.mark.parametrize("size_bytes", [100, MIN_LINKED_BYTES + 1], ids=["small", "large"])
+_SIZES = pytest.mark.parametrize("size_bytes", [100, LARGE_BYTES + 1], ids=["small", "large"])
 _MAX_CLOCK_SKEW_S = 60
 
 
@@ -76,9 +77,7 @@ class ContentStoreTestSuite:
         """Provide an empty local store to copy contents into."""
         return DirectoryStore(tmp_path / "received", DigestCache(tmp_path / "received-digests"))
 
-    @pytest.mark.parametrize(
-        "sizes", [[0], [MIN_LINKED_BYTES + 1, 1], range(1, 121)], ids=["empty", "large", "many small"]
-    )
+    @pytest.mark.parametrize("sizes", [[0], [LARGE_BYTES + 1, 1], range(1, 121)], ids=["empty", "large", "many small"])
     async def test_contents_come_back_unchanged(
         self, store: ContentStore, received: DirectoryStore, tmp_path: Path, sizes: list[int]
     ) -> None:

@@ -10,8 +10,8 @@ import pytest
 
 from tests.support.ssh import get_shared_sshd
 from tests.support.terminal import WARRENER, Terminal, type_into
-from warrener.files.directory_store import MIN_LINKED_BYTES
 
+LARGE_BYTES = 1024 * 1024
 WORKFLOW = """\
 workflow: samples
 params: {api_token: hunter22, lines: 5}
@@ -79,7 +79,7 @@ def test_failure_shows_its_command_and_files_and_can_be_repeated_in_a_shell(term
 @pytest.mark.slow
 @pytest.mark.parametrize("terminal", TARGETS, indirect=True)
 def test_edits_in_the_shell_of_a_cached_job_change_nothing_else(terminal: Terminal, tmp_path: Path) -> None:
-    large = "a" * MIN_LINKED_BYTES + "\n"
+    large = "a" * LARGE_BYTES + "\n"
     write(terminal, {"data/A.txt": large, "w.yaml": WORKFLOW.replace("  align:", "  align:\n    input_mode: symlink")})
     terminal.run("run", "w.yaml")
     assert "3 cached" in terminal.run("run", "w.yaml").stdout

@@ -19,8 +19,8 @@ from tests.support.servers.containers import build_layer
 from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
 from tests.support.servers.s3 import SECRET_KEY, Bucket
 from tests.support.terminal import Terminal
-from warrener.files.directory_store import MIN_LINKED_BYTES
 
+LARGE_BYTES = 1024 * 1024
 pytestmark = pytest.mark.timeout(900)
 
 
@@ -94,7 +94,7 @@ def test_large_files_stay_in_the_bucket_until_this_host_needs_them(
     keys = (f"--from-literal={name}={value}" for name, value in bucket.server.env.items())
     kubernetes_namespace.kubectl("create", "secret", "generic", "keys", *keys)
     project.config |= {"storage_secret": "keys", "share_credentials": False}
-    (project / "source").write_bytes(data := os.urandom(MIN_LINKED_BYTES))
+    (project / "source").write_bytes(data := os.urandom(LARGE_BYTES))
     (project / "../outside").write_bytes(b"outside")
     tasks = {
         "a": {"shell": "cat source source >large; env >env", "inputs": ["source"], "outputs": ["large", "env"]},
@@ -105,7 +105,7 @@ def test_large_files_stay_in_the_bucket_until_this_host_needs_them(
         },
     }
     project.run(tasks=tasks, publish=["final", "env"])
-    assert (project / "results/final").read_text() == f"{2 * MIN_LINKED_BYTES}\noutside"
+    assert (project / "results/final").read_text() == f"{2 * LARGE_BYTES}\noutside"
     assert SECRET_KEY not in (project / "results/env").read_text()
     digest = hashlib.sha256(data * 2).hexdigest()
     [key] = (key for key in bucket.list_keys("w/sites/") if key.endswith(digest))
@@ -119,7 +119,7 @@ def test_large_files_stay_in_the_bucket_until_this_host_needs_them(
     bucket.write(key, b"damaged")
     (project / "../outside").write_bytes(b"changed")
     project.run(tasks=tasks, publish=["final"])
-    assert (project / "results/final").read_text() == f"{2 * MIN_LINKED_BYTES}\nchanged"
+    assert (project / "results/final").read_text() == f"{2 * LARGE_BYTES}\nchanged"
 
 
 def test_cached_outputs_depend_on_the_default_image(project: Project) -> None:

@@ -14,7 +14,8 @@ from tests.support.account import get_ordinary_account
 from tests.support.kubernetes import build_config
 from tests.support.servers.containers import Registry, build_layer
 from tests.support.servers.kubernetes import BUSYBOX_IMAGE, Namespace
-from warrener.files.directory_store import MIN_LINKED_BYTES
+
+LARGE_BYTES = 1024 * 1024
 
 
 @dataclass
@@ -65,7 +66,7 @@ def project(kubernetes_namespace: Namespace, runner_image: str) -> Project:
 
 
 def test_shell_tasks_share_files_and_see_nothing_else_of_the_volume(project: Project) -> None:
-    project.write("large", "x" * MIN_LINKED_BYTES)
+    project.write("large", "x" * LARGE_BYTES)
     project.write("secrets/key", "canary-canary")
     script = """{ wc -c <large; id -u; echo ${HOST_ONLY-unset} ${#KEY}; cat first; touch ~/x
         cat "${PWD%/.warrener/*}/kubeconfig" || echo hidden; } >out/seen
@@ -93,7 +94,7 @@ def test_shell_tasks_share_files_and_see_nothing_else_of_the_volume(project: Pro
         },
         publish=["all"],
     )
-    expected = f"{MIN_LINKED_BYTES} {get_ordinary_account().uid} unset 13 before hidden succeeded 42"
+    expected = f"{LARGE_BYTES} {get_ordinary_account().uid} unset 13 before hidden succeeded 42"
     assert (project.directory / "results/all").read_text().split() == expected.split()
 
 

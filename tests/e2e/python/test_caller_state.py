@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.terminal import Terminal
-from warrener.files.directory_store import MIN_LINKED_BYTES
 
+LARGE_BYTES = 16 * 1024 * 1024
 PLAIN_WARRENER = """
 def task(function):
     function.map = lambda items: [*map(function, items)]
@@ -395,9 +395,9 @@ def test_notebook_gives_the_results_of_plain_python_and_stores_a_variable_once(
 
 def test_large_variables_are_stored_once_and_survive_a_cleanup(server: Terminal, tmp_path: Path) -> None:
     def count_copies() -> int:
-        return sum(len(content) >= MIN_LINKED_BYTES for content in read_stored_files(server))
+        return sum(len(content) >= LARGE_BYTES for content in read_stored_files(server))
 
-    assert run_python(server, tmp_path, {"flow.py": LARGE}, "flow.py", str(MIN_LINKED_BYTES)) == "[1, 2]\n"
+    assert run_python(server, tmp_path, {"flow.py": LARGE}, "flow.py", str(LARGE_BYTES)) == "[1, 2]\n"
     assert count_copies() == 2
     assert server.run("clean", "--yes").returncode == 0
     assert count_copies() == 2

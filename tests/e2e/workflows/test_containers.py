@@ -40,9 +40,9 @@ from warrener.broker.permissions import get_pool_permissions
 from warrener.client.async_client import AsyncClient
 from warrener.core.errors import FailureCause
 from warrener.db.store import open_store
-from warrener.files.directory_store import MIN_LINKED_BYTES
 from warrener.targets.base import JobHandle
 
+LARGE_BYTES = 1024 * 1024
 pytestmark = pytest.mark.containers
 
 
@@ -114,7 +114,7 @@ def test_job_sees_only_its_files_and_reruns_when_its_tag_moves(engine, make_user
     user, elsewhere = make_user(engine), get_ordinary_account().make_directory()
     for name in ("declared", "relative", "private"):
         (elsewhere / name).write_text(f"{name}\n")
-    (elsewhere / "large").write_bytes(bytes(MIN_LINKED_BYTES))
+    (elsewhere / "large").write_bytes(bytes(LARGE_BYTES))
     (user.home / "large").symlink_to(elsewhere / "large")
     inputs = [f"{elsewhere}/declared", f"../{elsewhere.name}/relative", "large"]
     script = f"""{{
@@ -131,7 +131,7 @@ def test_job_sees_only_its_files_and_reruns_when_its_tag_moves(engine, make_user
         return (user.home / "results/seen").read_text().split()
 
     first, uid = run("one"), get_ordinary_account().uid
-    expected = f"one declared relative {MIN_LINKED_BYTES} {uid} yes unset {'0' * 16} 1 hidden read-only"
+    expected = f"one declared relative {LARGE_BYTES} {uid} yes unset {'0' * 16} 1 hidden read-only"
     assert first[:-1] == expected.split()
     downloads = registry.count_layer_downloads()
     assert run("one") == first
@@ -329,7 +329,7 @@ def submit(user: User, *args: str, code: int = 0, **fields: object) -> str:
 @pytest.mark.parametrize("engine", ENGINES)
 def test_confined_job_reaches_only_the_files_of_its_project(tenant, busybox, registry):
     own, secret = tenant.home, tenant.home.parent / "other/secret"
-    (own / "large").write_bytes(bytes(MIN_LINKED_BYTES))
+    (own / "large").write_bytes(bytes(LARGE_BYTES))
     (own / "large").chmod(0o444)  # Any other job would get a hard link to it.
     os.chown(own / "large", get_ordinary_account().uid, -1)
     (own / "small").write_text("small\n")
@@ -344,7 +344,7 @@ def test_confined_job_reaches_only_the_files_of_its_project(tenant, busybox, reg
         env | grep 'CANAR[Y]' || true
     }} >seen"""
     tasks = {
-        "make": {"shell": f"head -c {MIN_LINKED_BYTES} /dev/zero >made", "outputs": ["made"], "temporary": True},
+        "make": {"shell": f"head -c {LARGE_BYTES} /dev/zero >made", "outputs": ["made"], "temporary": True},
         "probe": {"shell": probe, "inputs": [f"{own}/small", "large", "made"], "outputs": ["seen"], "cache": True},
         "each": {
             "inputs": ["ma*"],
@@ -355,7 +355,7 @@ def test_confined_job_reaches_only_the_files_of_its_project(tenant, busybox, reg
         },
     }
     submit(tenant, defaults={"container": busybox}, publish=["seen"], tasks=tasks)
-    expected = f"small {MIN_LINKED_BYTES} {MIN_LINKED_BYTES} hidden read-only offline 0"
+    expected = f"small {LARGE_BYTES} {LARGE_BYTES} hidden read-only offline 0"
     assert (own / "results/seen").read_text().split() == expected.split()
 
 

@@ -51,7 +51,6 @@ class Project:
 
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Project:
-    monkeypatch.setattr(directory_store, "MIN_LINKED_BYTES", len(LARGE))
     monkeypatch.setattr(directory_store, "try_reflink", lambda *_: False)  # Behave the same on XFS and Btrfs.
     return Project(tmp_path)
 

@@ -16,7 +16,6 @@ from tests.contract.suites.stores import write_contents
 from tests.support.servers.s3 import ACCESS_KEY, SECRET_KEY, Bucket
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
-from warrener.files.directory_store import MIN_LINKED_BYTES
 from warrener.files.manifest import Entry
 from warrener.files.workspace import CollectedOutputs, WorkspacePlan, get_job_dir
 from warrener.fs.site_layout import SiteLayout
@@ -26,6 +25,7 @@ from warrener_plugins.kubernetes.job_host import PodHost, check_storage, parse_r
 from warrener_plugins.kubernetes.pod_files import PodFilesReport, stage_in, stage_out
 from warrener_plugins.s3.storage import S3Storage
 
+LARGE_BYTES = 1024 * 1024
 REF = AttemptRef(RunId("run"), 1, 1)
 INPUT = Entry("data/input", "file", 0o750, 10**18, 4, hashlib.sha256(b"data").hexdigest())
 PLAN = WorkspacePlan([INPUT._replace(source="/home/user/input")], ["out"], context="cache key")
@@ -93,11 +93,11 @@ async def test_outputs_reach_a_restarted_worker_and_only_contents_stay(rig: Rig,
 
 
 async def test_large_input_takes_its_disk_space_once(rig: Rig) -> None:
-    large = INPUT._replace(size_bytes=MIN_LINKED_BYTES, digest=await rig.upload(b"x" * MIN_LINKED_BYTES))
+    large = INPUT._replace(size_bytes=LARGE_BYTES, digest=await rig.upload(b"x" * LARGE_BYTES))
     assert await rig.host.fill(REF, "lab", WorkspacePlan([large])) == set()
     await rig.start_pod()
     files = [path.stat() for path in (rig.directory / "pod").rglob("*")]
-    assert len({stats.st_ino for stats in files if stats.st_size == MIN_LINKED_BYTES}) == 1
+    assert len({stats.st_ino for stats in files if stats.st_size == LARGE_BYTES}) == 1
 
 
 async def test_forged_input_stops_the_pod_and_is_sent_again(rig: Rig, bucket: Bucket) -> None:

@@ -8,11 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from warrener.files.directory_store import MIN_LINKED_BYTES, DirectoryStore
+from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.run_directory import BACKUPS_DIR, STAGING_DIR, update_run_directory
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
+
+LARGE_BYTES = 1024 * 1024
 
 
 def test_update_leaves_an_unfinished_download_alone(tmp_path: Path) -> None:
@@ -54,7 +56,7 @@ def test_update_keeps_what_a_person_has_written(
     assert {path.name: path.read_bytes() for path in directory.iterdir() if path.name != BACKUPS_DIR} == later
 
 
-@pytest.mark.parametrize("size_bytes", [1, MIN_LINKED_BYTES])
+@pytest.mark.parametrize("size_bytes", [1, LARGE_BYTES])
 @pytest.mark.parametrize("parent", ["runs", "copy"])
 def test_own_files_are_removed_even_if_the_store_has_lost_them(
     tmp_path: Path, store: DirectoryStore, size_bytes: int, parent: str

@@ -14,12 +14,15 @@ import pytest
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
+from warrener.core.system import try_copy_range
 from warrener.files import digests, directory_store
+from warrener.files.delivery import open_delivery
 from warrener.files.directory_store import DigestMismatchError
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, overlay
 from warrener.files.workspace import Workspace, WorkspacePlan, get_job_dir, open_store
 from warrener.fs.site_layout import SiteLayout
+from warrener.targets.base import DiskFullError
 from warrener.workflows.job_inputs import SourceReader
 
 LARGE_BYTES = 100_000
@@ -58,7 +61,6 @@ class Jobs:
 
 @pytest.fixture
 def jobs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Jobs:
-    monkeypatch.setattr(directory_store, "MIN_LINKED_BYTES", LARGE_BYTES)
     monkeypatch.setattr(directory_store, "try_reflink", lambda *_: False)
     return Jobs(tmp_path)
 
@@ -85,7 +87,7 @@ def test_jobs_without_outputs_leave_what_bash_leaves_in_one_directory(jobs: Jobs
     view = Manifest()
     for step in (step.replace("$SIZE", str(size)) for step in STEPS):
         bash(step, plain)
-        outputs = jobs.run(step, [*view.entries.values()], writable=["b"])
+        outputs = jobs.run(step, [*view.entries.values()])
         view = overlay([view, outputs])
         assert describe(jobs.start([*view.entries.values()])[1]) == describe(plain), step
 
@@ -104,30 +106,19 @@ def test_write_to_an_input_fails_and_is_never_served(
         jobs.run(f"sleep 0.02; {write}; touch out", inputs, outputs=["out"])
 
     assert source.read_bytes() == b"y" * size
-    if not is_source and size == LARGE_BYTES:
-        assert jobs.list_missing(inputs) == {inputs[0].key}
-    else:
-        assert (jobs.start(inputs)[1] / "in").read_bytes() == b"y" * size
+    assert (jobs.start(inputs)[1] / "in").read_bytes() == b"y" * size
 
 
-@pytest.mark.parametrize("outputs", [(), ["out"]])
-@pytest.mark.parametrize("read", ["cp in out", "cp in out; rm in", "mv in out"])
-def test_write_to_a_linked_input_fails_every_job_that_has_it(jobs: Jobs, outputs: list[str], read: str) -> None:
-    inputs = [*jobs.run(f"head -c {LARGE_BYTES} /dev/urandom > in"), Entry("../ref", "directory")]
-    (reader, directory), (_, other) = jobs.start(inputs, outputs=outputs), jobs.start(inputs)
-    bash("echo x >> in", other)
-    bash(read, directory)
-    with pytest.raises(TaskFailedError, match="the input in was modified"):
-        reader.collect()
-
-
-def test_rewriting_a_linked_input_with_its_own_content_fails_every_job_that_has_it(jobs: Jobs) -> None:
-    inputs = jobs.run(f"head -c {LARGE_BYTES} /dev/urandom > in; touch -d 2020-01-01 in")
-    (reader, directory), (_, other) = jobs.start(inputs), jobs.start(inputs)
-    bash(f"cp in backup; : > in; cp {directory}/in {directory}/out; cat backup > in", other)
-    with pytest.raises(TaskFailedError, match="the time or mode of the input in changed"):
-        reader.collect()
-    assert jobs.run("cp in out", inputs, outputs=["out"])[0].digest == inputs[0].digest
+@SIZES
+@pytest.mark.parametrize("is_source", [False, True])
+def test_job_may_consume_its_own_copies(jobs: Jobs, tmp_path: Path, size: int, is_source: bool) -> None:
+    (source := tmp_path / "in").write_bytes(content := os.urandom(size))
+    (entry,) = jobs.read_source("in", source) if is_source else jobs.run(f"cp {source} in", outputs=["in"])
+    inputs = [entry._replace(path=name) for name in "abc"]
+    script = "gzip a; mv b out; echo more >> out; touch c; chmod 700 c"
+    (output,) = jobs.run(script, inputs, outputs=["out"])
+    assert jobs.store.read(output.key) == content + b"more\n"
+    assert (jobs.start(inputs)[1] / "b").read_bytes() == source.read_bytes() == content
 
 
 @SIZES
@@ -186,11 +177,14 @@ def test_equal_contents_keep_their_own_modes_and_times_and_are_not_linked_togeth
     ]
 
 
-def test_large_source_is_hashed_once_and_copied_once(
-    jobs: Jobs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_in_project", [False, True])
+def test_each_byte_is_hashed_once_and_no_needless_copy_is_kept(
+    jobs: Jobs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_in_project: bool
 ) -> None:
-    (source := tmp_path / "in").write_bytes(os.urandom(LARGE_BYTES))
-    reads, read_chunks = list[int](), digests.read_chunks
+    (project := tmp_path / "project").mkdir()
+    (project / "in").write_bytes(os.urandom(LARGE_BYTES))
+    reads = list[int]()
+    read_chunks = digests.read_chunks
 
     def count(descriptor: int) -> Any:
         reads.append(os.fstat(descriptor).st_size)
@@ -198,23 +192,67 @@ def test_large_source_is_hashed_once_and_copied_once(
 
     monkeypatch.setattr(digests, "read_chunks", count)
     monkeypatch.setattr(directory_store, "read_chunks", count)
-    for _ in range(10):
-        jobs.run("wc -c < in > out", jobs.read_source("in", source), outputs=["out"])
-    assert reads.count(LARGE_BYTES) == 2
-    assert source.stat().st_nlink == 1
+    inputs = jobs.read_source("in", project / "in")
+    for script, name in (("cat in > a; printf yy 1<> a", "a"), ("cat a > b; printf x 1<> b", "b")):
+        workspace, directory = jobs.start(inputs, outputs=[name], project_dir=str(project) if is_in_project else "")
+        bash(script, project if is_in_project else directory)
+        inputs = [*workspace.collect().entries]
+        workspace.remove()
+    for _ in range(2):
+        with open_delivery(project / "results", jobs.store, project) as delivery:
+            delivery.place(inputs)
+    assert reads.count(LARGE_BYTES) == 3
+    assert sum(content.size_bytes for content in jobs.store.list_contents()) == (
+        0 if is_in_project else 2 * LARGE_BYTES
+    )
 
 
-def test_source_that_the_job_cannot_write_is_never_copied(
+@SIZES
+@pytest.mark.parametrize(
+    "change", ["echo x >> out", "mv out other", "rm out", "rm out; mkdir out", "rm out; mkfifo out"]
+)
+def test_output_in_the_project_is_missing_while_it_differs(jobs: Jobs, tmp_path: Path, size: int, change: str) -> None:
+    (project := tmp_path / "project").mkdir()
+    workspace, _ = jobs.start(outputs=["out"], project_dir=str(project))
+    bash(f"head -c {size} /dev/urandom > out; cp out backup", project)
+    (entry,) = workspace.collect().entries
+    bash(change, project)
+    assert jobs.list_missing([entry]) == {entry.key}
+    bash("rm -rf out; cp backup out", project)
+    assert (jobs.start([entry])[1] / "out").read_bytes() == jobs.store.read(entry.key) == (project / "out").read_bytes()
+    jobs.store.delete([entry.key])
+    assert (jobs.store.find_missing([entry.key]), (project / "out").exists()) == ({entry.key}, True)
+
+
+@pytest.mark.parametrize("has_kernel_copy", [False, True])
+def test_copy_keeps_the_holes_of_a_file(
+    jobs: Jobs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_kernel_copy: bool
+) -> None:
+    monkeypatch.setattr(directory_store, "_COPY_STEP_BYTES", 1_000)
+    monkeypatch.setattr(directory_store, "try_copy_range", try_copy_range if has_kernel_copy else lambda *_: 0)
+    bash("seq 999 > in; truncate -s 1M in; seq 9999 >> in; truncate -s 3M in", tmp_path)
+    copy = jobs.start(jobs.read_source("in", tmp_path / "in"))[1] / "in"
+    assert copy.read_bytes() == (tmp_path / "in").read_bytes()
+    assert copy.stat().st_blocks <= (tmp_path / "in").stat().st_blocks
+
+
+def test_job_that_does_not_fit_waits_for_others_or_fails_before_it_copies(
     jobs: Jobs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (source := tmp_path / "in").write_bytes(os.urandom(LARGE_BYTES))
-    source.chmod(0o444)
-    access = os.access  # For root, every file is writable.
-    monkeypatch.setattr(os, "access", lambda path, mode: mode != os.W_OK and access(path, mode))
-    assert (jobs.start(jobs.read_source("in", source))[1] / "in").samefile(source)
-    assert [*jobs.store.list_contents()] == []
-    with pytest.raises(TaskFailedError, match="the time or mode of the input in changed"):
-        jobs.run("chmod +x in; touch out", jobs.read_source("in", source), outputs=["out"])
+    inputs = jobs.read_source("in", source)
+    first, _ = jobs.start(inputs)
+    usage = shutil.disk_usage(tmp_path)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=LARGE_BYTES - 1))
+    with pytest.raises(DiskFullError, match=r"inputs take 100\.0 kB, .* until other jobs have ended"):
+        jobs.start(inputs)
+    first.remove()
+    with pytest.raises(TaskFailedError, match="to copy nothing, set `input_mode: symlink` or `workdir: project`"):
+        jobs.start(inputs)
+    assert [*jobs.site.work_dir.rglob("in")] == []
+    assert (jobs.start(inputs, input_mode="symlink")[1] / "in").is_symlink()
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=LARGE_BYTES))
+    assert (jobs.start(inputs)[1] / "in").is_file()
 
 
 @SIZES

@@ -30,7 +30,7 @@ _MISPLACED_FIELD_MESSAGES = {
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
         "file_layout": "is set by Warrener; write the names in inputs and outputs",
         **dict.fromkeys(
-            ("directory", "directory_inode", "needs_directory", "results_dir", "published"),
+            ("directory", "directory_inode", "needs_directory", "results_dir", "published", "awaited_files"),
             "cannot be set per job; a workflow has one directory, which is set at its top level",
         ),
         "code": "cannot be set per job; submit the code for all jobs with --dir",

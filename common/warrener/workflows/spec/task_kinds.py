@@ -214,7 +214,9 @@ class ResourcesSpec(TaskKindSpec):
 UNRENDERED_CONTEXT = {"unrendered": True}
 """The validation context for a spec whose templates have not been rendered yet."""
 
-DIRECTORY_FIELDS = frozenset({"directory", "directory_inode", "needs_directory", "results_dir", "published"})
+DIRECTORY_FIELDS = frozenset(
+    {"directory", "directory_inode", "needs_directory", "results_dir", "published", "awaited_files"}
+)
 """The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
 
 LITERAL_FIELDS = {
@@ -470,6 +472,8 @@ class WorkflowDirectorySpec(TaskKindSpec):
     """The directory that the workflow publishes to, relative to its own, or empty if it is somewhere else."""
     published: SkipJsonSchema[tuple[str, ...]] = ()
     """For a command without outputs, the paths and patterns that the workflow publishes."""
+    awaited_files: SkipJsonSchema[tuple[str, ...]] = ()
+    """The paths and patterns for which the workflow's sensors wait. They may change during a run."""
 
 
 def _validate_published_path(value: str, info: ValidationInfo) -> str:
@@ -668,7 +672,7 @@ class EnvironmentTaskSpec(SoftwareSpec, TaskKindSpec):
 
 
 Workdir = Literal["private", "project"]
-InputMode = Literal["link", "copy", "symlink"]
+InputMode = Literal["copy", "symlink"]
 
 
 def prefers_project_dir(workdir: str | None, function: str | None) -> bool:
@@ -737,10 +741,10 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
 
     The default is `private` for commands, and `project` for functions on a host that can see that directory.
     """
-    input_mode: InputMode = "link"
-    """How a private directory gets large inputs if the file system cannot clone them: `link` (hard links) or `copy`.
+    input_mode: InputMode = "copy"
+    """How a private directory gets its inputs. With `copy`, each is a clone if the file system can, or else a copy.
 
-    With `symlink`, every input is a symbolic link, through which the job must not write.
+    With `symlink`, each is a symbolic link, through which the job must not write.
     """
     temporary: _OutputList = ()
     """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `true` for all."""

@@ -342,6 +342,10 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
         to = normalize_path(to_wildcards(publish.get("to", "results"))).removeprefix(f"{header.directory}/")
         # A name that starts with a template could be any directory, including those with the sources.
         job_fields["results_dir"] = "" if is_external_path(to) or to.startswith("*") else to
+    conditions = (condition for task in tasks for condition in task.data.get("awaits", ()))
+    if awaited := {to_wildcards(condition["file"]) for condition in conditions if "file" in condition}:
+        paths = (normalize_path(text.removeprefix("file:")) for text in awaited)
+        job_fields["awaited_files"] = sorted(path.removeprefix(f"{header.directory}/") for path in paths)
     for task in {id(task.spec): task for task in tasks}.values():
         if task.kind is TaskKind.STAGE:
             task.spec.update({"code": header.code.digest} if header.code and header.directory is None else fields)

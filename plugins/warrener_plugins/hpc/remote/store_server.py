@@ -43,7 +43,7 @@ class PartialContent:
     def __init__(self, store: DirectoryStore, key: str) -> None:
         self._store = store
         self._key = key
-        self._path = store.get_incoming_path(f"{store.get_path(key).name}.part")
+        self._path = store.get_incoming_path(f"{Path(store.locate(key)).name}.part")
 
     def get_size(self, total_bytes: int) -> int:
         """Return the number of bytes that have arrived. Raise `DiskFullError` if the others would not fit."""

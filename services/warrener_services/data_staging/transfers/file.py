@@ -89,7 +89,7 @@ class LocalTransfer(DirectoryCapableTransfer):
                 file_stat = os.fstat(descriptor)
                 yield TransferSourceFile(
                     location,
-                    partial(_iter_chunks, descriptor),
+                    partial(iter_chunks, descriptor),
                     size_bytes=file_stat.st_size,
                     stored_bytes=file_stat.st_blocks * 512,
                     mode=file_stat.st_mode & 0o777 | 0o600,  # Scripts stay executable, and the owner can replace them.
@@ -284,7 +284,8 @@ def _set_error_path(error: OSError, path: Path) -> OSError:
     return error
 
 
-async def _iter_chunks(file: int, start: int) -> AsyncIterator[bytes]:
+async def iter_chunks(file: int, start: int) -> AsyncIterator[bytes]:
+    """Yield the content of an open file from an offset."""
     os.lseek(file, start, os.SEEK_SET)
     while chunk := await run_in_thread(os.read, file, CHUNK_BYTES):
         yield chunk

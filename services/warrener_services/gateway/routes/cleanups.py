@@ -22,7 +22,10 @@ async def clean(request: CleanupRequest, project: ProjectDep, gateway: GatewayDe
     What unfinished runs, deployments, and each workflow's latest and latest successful runs use is kept.
     """
     keep_since = gateway.clock.now() - timedelta(seconds=request.older_than_s)
-    return await cleanup.clean_project(gateway, project, keep_since, is_dry_run=request.dry_run, force=request.force)
+    is_personal = gateway.local_server is not None
+    return await cleanup.clean_project(
+        gateway, project, keep_since, is_dry_run=request.dry_run, force=request.force, frees_published=is_personal
+    )
 
 
 @router.post("/runs/{run}/delete", summary="Delete a run with its logs and files")

@@ -39,6 +39,7 @@ _HIDDEN_FIELDS = frozenset({
     "resources", "code", "fingerprint", "directory_inode", "needs_directory", "gets_upstream", "is_driver", "produced",
     "file_layout", "results_dir", "published", "upstream_outputs", "companion_outputs", "reference", "is_async",
     "index_hint",
+    "awaited_files",
 })  # fmt: skip
 """The fields of a spec that are internal, or have a card of their own."""
 _ENDED_ATTEMPT_STATES: dict[str, tuple[str, str]] = {
