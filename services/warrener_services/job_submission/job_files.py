@@ -419,7 +419,10 @@ class JobFiles:
         inputs = resolver.resolve(is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast)
         fix_versions = None
         if batch.versions is not None and given is None:
-            fix_versions = partial(batch.versions.fix, job.n, spec, batch.files.local, is_private=project_dir is None)
+            is_private = project_dir is None
+            journal = self.writes.open_journal(batch.dispatch.chain_id)
+            batch.versions.check_outputs(spec, inputs.entries, upstream, journal, is_private=is_private)
+            fix_versions = partial(batch.versions.fix, job.n, spec, batch.files.local, is_private=is_private)
             inputs = inputs._replace(entries=fix_versions(inputs.entries, inputs.code))
         outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
         if project_dir and spec.function:

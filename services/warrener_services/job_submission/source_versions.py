@@ -3,6 +3,7 @@
 The first job that gets a source decides its version. Data are not copied for this, so a later job that finds another
 version fails, and names the file. Scripts and their modules are kept in the store, and a job in a private directory
 gets them from there. A version that only one task has used gives way to a new one when that task is retried.
+An output in the workflow's directory has the version that its task has written.
 
 A run's own jobs may change sources. One that works in the workflow's directory gives up the versions of the files that
 it was seen to change. If it declares no outputs, it may write anything, so no version counts while it runs, or
@@ -28,9 +29,9 @@ from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.directory_store import DirectoryStore
-from warrener.files.manifest import NO_TASK, Entry, PathPatterns, compute_fast_digest
+from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, compute_fast_digest
 from warrener.fs.safe_io import open_resolved_fd
-from warrener.sdk.journal import append_lines
+from warrener.sdk.journal import Journal, append_lines
 from warrener.workflows.spec.task_kinds import JobSpec
 
 
@@ -61,6 +62,7 @@ class SourceVersions:
         self._read_bytes = 0
         self._versions: dict[str, _Version] = {}
         self._writers: set[int] = set()
+        self._has_had_writers = False
 
     def fix(
         self, task: int, spec: JobSpec, store: DirectoryStore, entries: Sequence[Entry], code: Collection[str], *,
@@ -101,6 +103,26 @@ class SourceVersions:
                 )
             found = kept | found | {entry.path: kept[entry.path]}  # The kept version may import other modules.
         return [found[path] for path in sorted(found)]
+
+    def check_outputs(
+        self, spec: JobSpec, entries: Sequence[Entry], upstream: FileView, journal: Journal, *, is_private: bool
+    ) -> None:
+        """Raise `TaskFailedError` if somebody else has edited an output in the project that a job reads."""
+        declared = PathPatterns(spec.inputs)
+        outputs = (e for e in entries if e.kind == "file" and e.source and e.task != NO_TASK)
+        edited = [e for e in outputs if (is_private or e.path in declared) and _is_edited(e, upstream)]
+        if not edited:
+            return
+        with self._lock:
+            self._read_log()
+        writes = journal.load()
+        for entry in () if self._has_had_writers else edited:
+            if not writes.is_left_by_calls(entry.source):
+                raise TaskFailedError(
+                    FailureCause.REJECTED,
+                    f"the input {entry.path} has changed since a task wrote it; run the workflow again to create it "
+                    "anew, or, if another task changes it, add it to that task's outputs",
+                )
 
     def begin_job(self, task: int, spec: JobSpec) -> None:
         """Record that a job starts to work in the workflow's directory."""
@@ -152,9 +174,15 @@ class SourceVersions:
                 self._versions.pop(path, None)
         elif action == "begin":
             self._writers.add(subject)
+            self._has_had_writers = True
         elif subject in self._writers:
             self._writers.remove(subject)
             self._versions.clear()
+
+
+def _is_edited(output: Entry, upstream: FileView) -> bool:
+    written = (entry for entry in upstream.select(output.path) if entry.path == output.path)
+    return any(output.digest not in (entry.digest, compute_fast_digest(entry)) for entry in written)
 
 
 def _select_sources(spec: JobSpec, entries: Sequence[Entry], code: Collection[str], *, is_private: bool) -> list[Entry]:

@@ -25,9 +25,9 @@ VERSIONS = """\
 workflow: versions
 publish: [both]
 tasks:
-  first: {inputs: data, outputs: one, shell: python3 show.py data > one}
+  first: {inputs: data, outputs: one, workdir: project, shell: python3 show.py data > one}
   between: {inputs: one, outputs: two, cache: false, WORKDIR shell: 'cp one two; cd "$PROJECT"; CHANGE'}
-  last: {inputs: [two, data], outputs: both, WAIT shell: python3 show.py data | cat two - > both}
+  last: {inputs: [one, two, data], outputs: both, WAIT shell: python3 show.py data | cat two - > both}
 """
 SCRIPT = "import sys, greeting; print(greeting.TEXT, open(sys.argv[1]).read().strip())"
 
@@ -83,11 +83,12 @@ def test_each_file_is_kept_once_and_is_created_again_when_it_is_lost(tmp_path: P
     ("change", "workdir", "wait", "expected"),
     [
         ("echo new > data", "", "", "the input data has changed since an earlier task of this run used it"),
+        ("echo new > one", "", "", "the input one has changed since a task wrote it"),
         ("echo pass > show.py; rm greeting.py", "", "", "hello old\nhello old\n"),
         ("echo new > data", "workdir: project,", "", "hello old\nhello new\n"),
         ("echo new > data", "", "awaits: [{file: 'file:data', stable: 0s}],", "hello old\nhello new\n"),
     ],
-    ids=["data", "code", "own change", "awaited"],
+    ids=["data", "output", "code", "own change", "awaited"],
 )
 def test_run_uses_one_version_of_each_source(  # noqa: PLR0917
     server: Terminal, tmp_path: Path, change: str, workdir: str, wait: str, expected: str
