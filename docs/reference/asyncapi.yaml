@@ -3613,6 +3613,20 @@ components:
           - $ref: '#/components/schemas/CleanupOrder'
           - type: 'null'
           default: null
+        umask:
+          anyOf:
+          - maximum: 511
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Umask
+        group:
+          default: -1
+          maximum: 4294967296
+          minimum: -1
+          title: Group
+          type: integer
       required:
       - action
       - kind

@@ -11,7 +11,7 @@ not been used for a while. The messages on that connection are:
     client  {"keep": [RUN, ...]}                  keep running until these runs, or all if none is given, have finished
     client  {"target": SETTINGS, "slots": N}      check a target and start its workers; with 0 slots, only name it
     server  {"target": NAME} or {"error": TEXT}   the reply
-    client  {"env_id": ID, "env": VARIABLES}      the client's environment variables, for the runs that name this ID
+    client  {"env_id": ID, "env": CONTEXT}        the client's `CommandContext`, for the runs that name this ID
     client  {"env_id": ID, "supply": [RUN, ...], "resume": BOOL}    give them to these runs, if they need new ones
     server  {"supplied": true} or {"error": TEXT} the reply
     client  {"leave": true}                       the client is done, and waits for a reply or the server's exit
@@ -49,6 +49,7 @@ from warrener.client.fingerprint import compute_fingerprint
 from warrener.client.state_directory import ControlConnection, ServerRecord, StopCondition
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
+from warrener.runtime.command_context import CommandContext
 
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
 """With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports."""
@@ -124,7 +125,7 @@ class LocalServerSession:
         self._has_scheduler = False
         """Whether the current connection has asked for the scheduler."""
         self._detached_runs: set[tuple[str, ...]] = set()
-        self._envs: dict[str, dict[str, str]] = {}
+        self._envs: dict[str, CommandContext] = {}
         """The versions of this process's environment that the server has received, by their IDs."""
         self._start_times_s: list[float] = []
         self._lock = threading.RLock()
@@ -181,16 +182,16 @@ class LocalServerSession:
                 self._connection.send(keep=runs)
 
     def share_env(self) -> str | None:
-        """Pass this process's environment variables to the server, if there is one. Return their ID for submissions."""
-        variables = dict(os.environ)
+        """Pass this process's variables, umask and limits to the server, if any. Return their ID for submissions."""
+        context = CommandContext.read()
         with self._lock:
             if not self.get_gateway() or self._connection is None:
                 return None
-            env_id = next((key for key, known in reversed(self._envs.items()) if known == variables), None)
+            env_id = next((key for key, known in reversed(self._envs.items()) if known == context), None)
             if env_id is None:
                 env_id = os.urandom(16).hex()
-                self._envs[env_id] = variables
-                self._connection.send(env_id=env_id, env=variables)
+                self._envs[env_id] = context
+                self._connection.send(env_id=env_id, env=context)
             return env_id
 
     def supply_env(self, runs: Sequence[str], *, resume: bool = True) -> None:
@@ -440,8 +441,8 @@ class LocalServerSession:
             self._check_default_target()
             for runs in self._detached_runs:
                 self._connection.send(keep=runs)
-            for env_id, variables in self._envs.items():
-                self._connection.send(env_id=env_id, env=variables)
+            for env_id, context in self._envs.items():
+                self._connection.send(env_id=env_id, env=context)
             if message["has_interrupted_runs"]:
                 self.on_interrupted_runs()
             return self._gateway

@@ -236,14 +236,15 @@ def create_state_dir(state: Path, *, is_named_by_project: bool = False) -> None:
 
 
 def _require_private(state: Path) -> None:
-    """Make an empty directory private, and reject one that has content but is not private.
+    """Make an empty directory private, and reject one that has content but that no server has set up.
 
-    A server runs the unfinished runs in its database, and follows the symlinks in its directory. Git does not keep the
-    permissions of directories, so they tell a state directory in a cloned repository from one that a server created.
+    A server runs the unfinished runs in its database, and follows the symlinks in its directory. Git does not keep
+    permissions, so they tell a state directory in a cloned repository from one that a server created. That is either
+    private, or has been opened for reading by `share_run_directories`, and then has a private lock file.
     """
     has_content = any(state.iterdir())  # This comes first, because another command may be setting the directory up.
     mode = stat.S_IMODE(state.stat().st_mode)
-    if not mode & 0o077:
+    if not mode & 0o077 or (not mode & 0o022 and _is_private_file(state / START_LOCK)):
         return
     state.chmod(0o700)
     if has_content and not state.stat().st_mode & 0o077:  # Some file systems have no permissions.
@@ -252,6 +253,10 @@ def _require_private(state: Path) -> None:
             f"{state} is not private, so it may have come with a cloned repository and may contain someone else's "
             f"commands. If it is yours, run: chmod 700 {shlex.quote(str(state))}. Otherwise, delete it"
         )
+
+
+def _is_private_file(path: Path) -> bool:
+    return _is_owned(path) and not path.lstat().st_mode & 0o077
 
 
 @contextmanager

@@ -572,6 +572,79 @@ def read_process_context() -> list[object]:
     ]
 
 
+_INHERITED_LIMITS = ("AS", "CPU", "DATA", "FSIZE", "MEMLOCK", "NOFILE", "NPROC", "RSS", "STACK")
+"""Core dumps stay off, because they may contain secrets. `set_process_marker` needs RLIMIT_LOCKS."""
+
+
+def read_process_settings() -> list[str]:
+    """Return this process's group, nice value, cores and resource limits, each as `NAME=NUMBER,NUMBER,...`."""
+    import resource
+
+    settings = {"group": [os.getegid()], "nice": [os.getpriority(os.PRIO_PROCESS, 0)]}
+    if not _IS_PORTABLE:
+        settings["cores"] = sorted(os.sched_getaffinity(0))
+    for name in _INHERITED_LIMITS:
+        settings[f"RLIMIT_{name}"] = [*resource.getrlimit(getattr(resource, f"RLIMIT_{name}"))]
+    return [f"{name}={','.join(map(str, numbers))}" for name, numbers in settings.items()]
+
+
+def apply_process_settings(settings: list[str]) -> None:
+    """Give this process the result of `read_process_settings` in another, and warn about what it cannot get.
+
+    The settings may also have `umask=NUMBER`. Without privileges, a process cannot change its group, raise a hard
+    limit, or lower its nice value.
+    """
+    refused = []
+    for setting in settings:
+        name, _, numbers = setting.partition("=")
+        try:
+            _apply_process_setting(name, [*map(int, numbers.split(","))])
+        except (OSError, ValueError):
+            if name != "nice":  # A lower priority changes no result.
+                refused.append(name)
+    if refused:
+        message = (
+            f"warning: this job has the server's {' and '.join(refused)} instead of your command's, because another "
+            "command has started the server; to change that, use `warrener down` when its runs have finished\n"
+        )
+        os.write(2, message.encode())
+
+
+def _apply_process_setting(name: str, numbers: list[int]) -> None:
+    import resource
+
+    if name == "group":
+        if numbers[0] != os.getegid():
+            os.setgid(numbers[0])
+    elif name == "umask":
+        os.umask(numbers[0])
+    elif name == "nice":
+        os.setpriority(os.PRIO_PROCESS, 0, numbers[0])
+    elif name == "cores":
+        os.sched_setaffinity(0, numbers)
+    else:
+        kind = getattr(resource, name)
+        soft, hard = numbers
+        highest = resource.getrlimit(kind)[1]
+
+        def exceeds_highest(limit: int) -> bool:
+            return highest != resource.RLIM_INFINITY and (limit == resource.RLIM_INFINITY or limit > highest)
+
+        if exceeds_highest(soft):
+            resource.setrlimit(kind, (highest, highest))
+            raise PermissionError
+        resource.setrlimit(kind, (soft, highest if exceeds_highest(hard) else hard))
+
+
+def wrap_with_process_settings(argv: list[str], umask: int, settings: list[str]) -> list[str]:
+    """Return a command that executes another with a umask and the result of `read_process_settings`."""
+    script = (
+        f"import os, sys; sys.path.append({os.path.dirname(__file__)!r}); import system; "  # noqa: PTH120
+        f"os.umask({umask}); system.apply_process_settings({settings!r}); os.execvp(sys.argv[1], sys.argv[1:])"
+    )
+    return [sys.executable, *PYTHON_OPTIONS, "-c", script, *argv]
+
+
 def set_process_title(title: bytes) -> None:
     """Replace the process name and the command line that `ps` shows."""
     if _IS_PORTABLE:
@@ -592,6 +665,12 @@ def get_umask() -> int:
     if _IS_PORTABLE:
         return _UMASK
     return int((_read("/proc/self/status").partition(b"Umask:")[2] or b"022").split()[0], 8)
+
+
+def get_new_file_group(directory: os.stat_result, process_group: int) -> int:
+    """Return the group of a file that a process creates in a directory. On macOS, it is always the directory's."""
+    is_inherited = sys.platform == "darwin" or directory.st_mode & 0o2000
+    return directory.st_gid if is_inherited else process_group
 
 
 def close_descriptors(first: int) -> None:

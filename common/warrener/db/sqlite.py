@@ -12,7 +12,7 @@ import sqlite3
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
@@ -221,6 +221,14 @@ def _enable_wal(connection: Any) -> None:
             return
 
 
+def _make_private(connection: Any) -> None:
+    """Keep other users out of a new database. Its write-ahead log gets the same mode."""
+    _, _, path = connection.execute("PRAGMA database_list").fetchone()
+    if path:
+        with suppress(OSError):  # Some file systems have no permissions.
+            Path(path).chmod(0o600)
+
+
 def configure_connections(engine: Engine) -> None:
     """Make an engine's connections use WAL mode, flush each commit, and leave `BEGIN` to the driver."""
 
@@ -230,6 +238,7 @@ def configure_connections(engine: Engine) -> None:
         connection.isolation_level = None
         # On a non-empty file, this pragma would wait for writers.
         if connection.execute("PRAGMA page_count").fetchone() == (0,):
+            _make_private(connection)
             connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
         _enable_wal(connection)
         connection.execute("PRAGMA synchronous = FULL")

@@ -37,6 +37,7 @@ from warrener.files.directory_store import (
 )
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.fs.permissions import create_directory, get_group, restrict_mode, set_group
 from warrener.fs.safe_io import (
     Descriptor,
     close_on_fork,
@@ -118,6 +119,7 @@ class Delivery:
         self._record = DeliveryRecord(self._saved)
         self._real_dirs = {"": self._directory}
         entries = Manifest(entries).validate().entries.values()
+        entries = [entry._replace(mode=restrict_mode(entry.mode)) for entry in entries]
         plan = self._record.plan(entries, run, lambda name: self._inspect(name, is_hashed=False) is not None)
         if is_stale is not None:
             plan = plan._replace(stale=[*filter(is_stale, self._record.list_unpublished())])
@@ -223,6 +225,7 @@ class Delivery:
                 temporary_fd = stack.enter_context(self._open_temporary_dir(dir_fd))
                 self._create(entry, temporary_name, temporary_fd)
                 system.sync_filesystem(temporary_fd)
+            set_group(temporary_name, get_group(os.fstat(dir_fd)), temporary_fd)
             found = self._inspect(entry.path)
             new = os.lstat(temporary_name, dir_fd=temporary_fd)
             if found is not None and (found.kind == "directory" or not self._record.has_written(found)):
@@ -272,6 +275,7 @@ class Delivery:
             while os.path.lexists(backup := state_dir / self._backup_name / path):
                 self._backup_name = _new_backup_name()
             try:
+                _create_private_subdirectory(state_dir, "backups")
                 with _open_path(backup.parent, create=True) as backup_fd:
                     os.rename(name, backup.name, src_dir_fd=dir_fd, dst_dir_fd=backup_fd)
             except OSError as error:
@@ -291,7 +295,7 @@ class Delivery:
                     is_own = self._record.has_written(found) and not self._record.is_published(name)
                     self._clear(found, is_replaceable=is_own or self._record.is_being_replaced(found))
                 with suppress(FileExistsError):
-                    os.mkdir(base, dir_fd=dir_fd)
+                    create_directory(base, dir_fd)
             self._real_dirs[name] = path
         return path
 
@@ -368,6 +372,7 @@ def open_delivery(
     state_dir = project_dir / STATE_DIR_NAME
     state_dir = state_dir.resolve() if access.trusts_workflows else state_dir
     name = _get_record_name(directory, project_dir)
+    _create_private_subdirectory(state_dir, "delivered")
     with _open_path(state_dir / "delivered", create=True) as dir_fd:
         flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         descriptor = os.open(f"{name}.lock", flags, 0o666, dir_fd=dir_fd)
@@ -393,6 +398,16 @@ def find_publisher(file: Path, project_dirs: Iterable[Path]) -> tuple[str, str] 
     return max(found, key=lambda pair: get_creation_key(pair[0]), default=None)
 
 
+def _create_private_subdirectory(state_dir: Path, name: str) -> None:
+    """Keep colleagues, who may enter the state directory of a personal server, out of one of its subdirectories.
+
+    Any other `.warrener` follows the umask, because a worker writes it for people who are other Unix users.
+    """
+    if os.path.lexists(state_dir / "server.lock"):
+        with _open_path(state_dir) as dir_fd, suppress(FileExistsError):
+            os.mkdir(name, 0o700, dir_fd=dir_fd)
+
+
 def _new_backup_name() -> str:
     return f"backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
 
@@ -413,7 +428,7 @@ def _open_path(directory: Path, *, create: bool = False) -> Descriptor:
             with current as parent:
                 if create and not os.access(name, os.F_OK, dir_fd=parent):
                     with suppress(FileExistsError):
-                        os.mkdir(name, dir_fd=parent)
+                        create_directory(name, parent)
                 current = Descriptor(os.open(name, mode, dir_fd=parent))
     except OSError as error:
         raise OSError(error.errno, error.strerror, str(directory)) from None

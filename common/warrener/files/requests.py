@@ -17,8 +17,9 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
 from warrener.files.base import MissingContentError
 from warrener.files.manifest import Entry, Manifest, compute_fast_digest, iter_parents
-from warrener.files.run_directory import update_run_directory
+from warrener.files.run_directory import set_run_directory_access, update_run_directory
 from warrener.files.run_files import RunFiles, SiteFiles
+from warrener.fs.permissions import FilePermissions, use_permissions
 from warrener.fs.safe_io import open_regular_fd
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import RunSite
@@ -158,6 +159,8 @@ class FileRequestHandler:
 
     def _update_view(self, request: RunFileRequest, manifest: Manifest, files: RunFiles) -> RunFileResponse:
         directory = self.stores.site.get_run_dir(RunId(request.run or "none"), request.project)
+        with use_permissions(None if request.umask is None else FilePermissions(request.umask, request.group)):
+            set_run_directory_access(directory)
         absent = [entry for entry in update_run_directory(directory, manifest, files.local) if not entry.tag]
         has_home = bool(self.stores.storage or request.run_site)
         return RunFileResponse(

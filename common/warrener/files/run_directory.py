@@ -4,6 +4,9 @@ Its files are clones of the site's stored contents, or else hard links to them, 
 such a link damages the stored content, which the store notices before it serves that content again. Where the store
 has only the location of a content, such as an output in the workflow's directory, the view has a symbolic link.
 
+The directory itself has the umask and the group of its run, and so decides who may enter. Everything in it has that
+group, and the mode that its job gave it, without write access.
+
 A manifest beside the directory records what was put there. Any other file is a person's work, and is never deleted.
 """
 
@@ -21,6 +24,7 @@ from warrener.core.system import try_reflink
 from warrener.files.digests import read_chunks
 from warrener.files.directory_store import DirectoryStore, reject_name_collisions
 from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.fs.permissions import create_private_directories, get_group, get_umask, set_group
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 from warrener.fs.threads import raise_if_cancelled
 
@@ -33,6 +37,15 @@ BACKUPS_DIR = ".backups"
 _RESERVED_NAMES = (CHECKPOINTS_DIR, STAGING_DIR, BACKUPS_DIR)
 
 
+def set_run_directory_access(directory: Path) -> None:
+    """Create a run directory unless it exists, and let those read it whom the current umask allows."""
+    directory.parent.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(mode=0o700, exist_ok=True)
+    set_group(str(directory), get_group(directory.parent.stat()))
+    with suppress(PermissionError):  # Another user's process has created it, or its file system has no permissions.
+        directory.chmod(directory.stat().st_mode & stat.S_ISGID | 0o755 & ~get_umask())
+
+
 def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore) -> list[Entry]:
     """Make a directory show exactly these files, and return those whose content the store does not have.
 
@@ -41,9 +54,9 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
     """
     entries = {entry.path: entry for entry in files.validate() if entry.kind != "removed"}
     entries = {path: entry for path, entry in entries.items() if path.partition("/")[0] not in _RESERVED_NAMES}
-    entries |= {
-        name: Entry(name, "directory") for name in {parent for path in entries for parent in iter_parents(path)}
-    }
+    for name in {parent for path in entries for parent in iter_parents(path)}:
+        if name not in entries or entries[name].kind != "directory":
+            entries[name] = Entry(name, "directory", 0o755)
     directory.mkdir(parents=True, exist_ok=True)
     reject_name_collisions(entries, directory)
     absent = []
@@ -55,16 +68,17 @@ def update_run_directory(directory: Path, files: Manifest, store: DirectoryStore
             os.rmdir(STAGING_DIR, dir_fd=dir_fd)
         current = {*_remove_outdated(directory, entries, store)}
         _write_record(directory, files)
+        group = os.fstat(dir_fd).st_gid
         for name in sorted(entries.keys() - current):
             raise_if_cancelled()
             entry = entries[name]
             if entry.kind == "directory":
-                (directory / name).mkdir()
+                _add_directory(entry, directory / name, group)
             elif entry.kind == "link":
                 (directory / name).symlink_to(entry.target)
             else:
                 try:
-                    can_clone = _add_file(entry, f"{directory}/{name}", store, can_clone=can_clone)
+                    can_clone = _add_file(entry, f"{directory}/{name}", store, group, can_clone=can_clone)
                 except FileNotFoundError:
                     absent.append(entry)
     return absent
@@ -114,7 +128,7 @@ def _remove_outdated(directory: Path, entries: dict[str, Entry], store: Director
             elif not stat.S_ISREG(stats.st_mode):
                 path.unlink()
             elif name not in shown or _is_edited(shown[name], path, stats, store):
-                (backup_dir / name).parent.mkdir(parents=True, exist_ok=True)
+                create_private_directories((backup_dir / name).parent)
                 path.rename(backup_dir / name)
             else:
                 store.unlink(path)
@@ -130,7 +144,7 @@ def _is_current(entry: Entry, path: Path, mode: int, store: DirectoryStore) -> b
     has_copy = store.has_copy(entry.key)
     if not has_copy and (location := store.find_location(entry.key)):
         return stat.S_ISLNK(mode) and os.path.realpath(path) == location
-    if not stat.S_ISREG(mode) or (mode ^ entry.mode) & stat.S_IXUSR or (entry.tag and not has_copy):
+    if not stat.S_ISREG(mode) or mode & 0o555 != _get_file_mode(entry) or (entry.tag and not has_copy):
         return False
     return _has_content(entry, path, store)
 
@@ -146,30 +160,59 @@ def _has_content(entry: Entry, path: Path, store: DirectoryStore) -> bool:
     return False
 
 
-def _add_file(entry: Entry, path: str, store: DirectoryStore, *, can_clone: bool) -> bool:
+def _get_file_mode(entry: Entry) -> int:
+    return entry.mode & 0o555 | 0o400
+
+
+def _add_directory(entry: Entry, path: Path, group: int) -> None:
+    path.mkdir(mode=0o700)
+    set_group(str(path), group)
+    with suppress(PermissionError):  # Some file systems have no permissions.
+        path.chmod(entry.mode & 0o755 | 0o700)
+
+
+def _add_file(entry: Entry, path: str, store: DirectoryStore, group: int, *, can_clone: bool) -> bool:
     """Clone or link stored content, and return whether it was cloned. It is copied only if neither is possible."""
     if not store.has_copy(entry.key) and (location := store.find_location(entry.key)):
         os.symlink(os.path.relpath(location, os.path.realpath(os.path.dirname(path))), path)
         return can_clone
     with store.open(entry.key) as content:
         if can_clone:
-            with open(path, "xb") as file:
+            with open(path, "xb", opener=_open_private) as file:
                 if try_reflink(content, file.fileno()):
-                    _finish_copy(entry, file.fileno(), store)
+                    _finish_copy(entry, file.fileno(), store, group)
                     return True
             os.unlink(path)
-        if not (os.fstat(content).st_mode ^ entry.mode) & stat.S_IXUSR:
+        if _may_link(entry, os.fstat(content), group):
             with suppress(OSError), store.digests.keep_digest(content):
+                _set_access(entry, content, group)
                 os.link(store.locate(entry.key), path)
                 return False
-        with open(path, "xb") as file:
+        with open(path, "xb", opener=_open_private) as file:
             file.writelines(read_chunks(content))
             file.flush()
-            _finish_copy(entry, file.fileno(), store)
+            _finish_copy(entry, file.fileno(), store, group)
     return False
 
 
-def _finish_copy(entry: Entry, descriptor: int, store: DirectoryStore) -> None:
-    os.fchmod(descriptor, entry.mode & ~0o222)
+def _may_link(entry: Entry, stored: os.stat_result, group: int) -> bool:
+    """Return whether stored content can get an entry's permissions, without changing them in another run directory."""
+    if (stored.st_mode ^ entry.mode) & stat.S_IXUSR:
+        return False
+    return stored.st_nlink == 1 or (stored.st_mode & 0o555, stored.st_gid) == (_get_file_mode(entry), group)
+
+
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
+def _set_access(entry: Entry, descriptor: int, group: int) -> None:
+    with suppress(OSError):  # This process may not be in the group.
+        os.fchown(descriptor, -1, group)
+    os.fchmod(descriptor, _get_file_mode(entry))
+
+
+def _finish_copy(entry: Entry, descriptor: int, store: DirectoryStore, group: int) -> None:
+    _set_access(entry, descriptor, group)
     os.utime(descriptor, ns=(entry.mtime_ns, entry.mtime_ns))
     store.digests.remember(os.fstat(descriptor), entry.digest)

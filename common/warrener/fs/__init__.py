@@ -2,6 +2,7 @@
 
 site_layout.py      the directory layout of a site
 safe_io.py          reading and writing files whose path may lead to a FIFO, a symlink or a device
+permissions.py      giving new files the umask and the group of the command that started their run
 confined_reader.py  reading workflow files that refer to each other, without leaving one directory
 tree_removal.py     measuring and removing directory trees whose content is controlled by jobs
 secrets.py          reading secrets from files

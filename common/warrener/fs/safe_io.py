@@ -24,6 +24,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO, BinaryIO
 
 from warrener.core import system
+from warrener.fs.permissions import create_directory
 
 _MAX_PATH_PARTS = 1_000
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -77,7 +78,7 @@ def open_parent(directory: Path, name: str, *, create: bool = False) -> Descript
         with current as dir_fd:
             if create:
                 with suppress(FileExistsError):
-                    os.mkdir(part, dir_fd=dir_fd)
+                    create_directory(part, dir_fd)
             current = open_directory(part, parent_fd=dir_fd)
     return current
 

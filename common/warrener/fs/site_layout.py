@@ -131,5 +131,14 @@ class SiteLayout:
     def remote_dir(self) -> Path:
         return self.root / "remote"
 
+    def list_private_dirs(self) -> list[Path]:
+        """Return all directories other than `runs_dir` that may be created in the root."""
+        return [
+            *(self.stores_dir, self.code_dir, self.environments_dir, self.env_links_dir, self.input_cache_dir),
+            *(self.attempts_dir, self.outputs_dir, self.work_dir, self.failed_dir, self.logs_dir, self.journals_dir),
+            *(self.digests_dir, self.sources_dir, self.owners_dir, self.failover_dir, self.remote_dir),
+            *(self.root / name for name in ("pilots", "batches", "spool")),
+        ]
+
     def get_spool_dir(self, worker: WorkerName) -> Path:
         return self.root / "spool" / worker

@@ -123,7 +123,7 @@ class FollowerLocks:
     def _open(self, name: str) -> Iterator[int]:
         try:
             self._directory.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            self._directory.mkdir(exist_ok=True)
+            self._directory.mkdir(mode=0o700, exist_ok=True)
             descriptor = os.open(self._directory / name, os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
             raise WarrenerError(

@@ -8,6 +8,7 @@ from pydantic import Field, StringConstraints
 
 from warrener.core.field_types import LongString, MessageText
 from warrener.core.json_utils import Json
+from warrener.fs.permissions import UNCHANGED_GROUP
 from warrener.messages.base import DigestText, MessageBody, MessageModel, ProjectText, RunIdText
 from warrener.messages.dispatches import UploadDownloadLink
 from warrener.messages.files import MAX_LAYERS, MAX_QUERIES, InputDigests, InputQuery, Layer, LayerTask, UnixTime
@@ -97,6 +98,10 @@ class RunFileRequest(MessageBody):
     """A `ListingSpec`."""
     code_address: UploadDownloadLink | None = None
     cleanup: CleanupOrder | None = None
+    umask: Annotated[int, Field(ge=0, le=0o777)] | None = None
+    """For `view` on a personal server, the umask of the run's command."""
+    group: int = Field(default=UNCHANGED_GROUP, ge=UNCHANGED_GROUP, le=2**32)
+    """The ID of that command's group."""
 
     @property
     def all_layers(self) -> list[Layer]:

@@ -29,9 +29,11 @@ from warrener.core import system
 from warrener.core.errors import FailureCause, FencedError, TaskFailedError
 from warrener.core.ids import AttemptRef, RunId
 from warrener.core.system import sync_filesystem
+from warrener.fs.permissions import FilePermissions, apply_permissions, create_private_directories, use_permissions
 from warrener.fs.safe_io import (
     Descriptor,
     get_filesystem_time_s,
+    open_atomic_writer,
     open_directory,
     open_parent,
     open_regular_file,
@@ -87,7 +89,7 @@ def prepare_checkpoint(job: Job) -> Job:
     if job.checkpoint is None or CHECKPOINT_ENV_VAR not in job.env:
         return job
     state = Path(job.env[CHECKPOINT_ENV_VAR])
-    state.mkdir(parents=True, exist_ok=True)
+    create_private_directories(state)
     for other in state.parent.iterdir() if state.name.isdecimal() else ():
         if other.name.isdecimal() and int(other.name) < int(state.name):
             move_to_trash(state.parent, other.name)
@@ -141,8 +143,12 @@ def create_directories(directory: Path, names: Iterable[str]) -> None:
 def _write_inline_file(directory: Path, name: str, text: str) -> None:
     mode = 0o777 if text.startswith("#!") else 0o666  # Make scripts executable, so that they can be run by name.
     try:
-        with open_parent(directory, name, create=True) as dir_fd:
-            write_atomically(dir_fd, PurePosixPath(name).name, text.encode("utf-8", "surrogateescape"), mode=mode)
+        with (
+            open_parent(directory, name, create=True) as dir_fd,
+            open_atomic_writer(dir_fd, PurePosixPath(name).name, mode=mode) as file,
+        ):
+            apply_permissions(file.fileno(), mode, dir_fd)
+            file.write(text.encode("utf-8", "surrogateescape"))
     except OSError as error:
         message = f"files: {name[:80]!r} cannot be written in the run directory: {error.strerror or error}"
         raise TaskFailedError(FailureCause.REJECTED, message) from error
@@ -192,8 +198,9 @@ def create_attempt_dir(
             _write_file(directory, "spec", spec_bytes, sync=True)
         return False  # Do not rewrite the inline files, because the job may have modified them.
     job_dir = Path(job.directory)
-    write_job_files(job_dir, job.files)
-    create_directories(job_dir, job.subdirectories)
+    with use_permissions(None if job.umask is None else FilePermissions(job.umask)):
+        write_job_files(job_dir, job.files)
+        create_directories(job_dir, job.subdirectories)
     new = f"{os.path.dirname(directory)}/.new-{secrets.token_hex(8)}"
     for new_dir in (output_dir, new):
         _create_private_dir(new_dir)
@@ -278,6 +285,9 @@ def encode_spec(job: Job, output: Path | str, groups: Sequence[Path]) -> bytes:
         f"grace_s={job.grace_s}",
         f"process_marker={_compute_process_marker(output)}",
     ]
+    if job.umask is not None:
+        records.append(f"process_setting=umask={job.umask}")
+    records += [f"process_setting={setting}" for setting in job.process_settings]
     if job.input_list:
         records.append(f"input_list={job.input_list}")
     if job.timeout_s is not None:

@@ -155,6 +155,10 @@ class Job:
     """A file with NUL-terminated paths below `directory`. If it or one of those is gone, the job ends as `purged`."""
     env: Mapping[str, str] = field(default_factory=dict)
     secrets: Mapping[str, str] = field(default_factory=dict)
+    umask: int | None = None
+    """The umask of the command that started the run. With `None`, the job has its host's."""
+    process_settings: Sequence[str] = ()
+    """That command's group, priority, cores and limits, for a job on its host. See `system.read_process_settings`."""
     timeout_s: float | None = None
     lease_until_s: float = float("inf")
     """When the lease expires, on this host's boot-time clock. Only a `LeaseEnforcingTarget` uses it."""

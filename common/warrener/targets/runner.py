@@ -479,6 +479,7 @@ class JobRunner:
         # The file that notifies the worker that the job has finished.
         self._event_file = spec["end_event_file"][0] if "end_event_file" in spec else None
         self._max_file_bytes = int(spec.get("max_file_bytes", [b"0"])[0])
+        self._process_settings = [setting.decode() for setting in spec.get("process_setting", [])]
         self._marker = int(spec["process_marker"][0])
         self._wakeup = wakeup
         self._poll = select.poll()
@@ -487,7 +488,7 @@ class JobRunner:
         self._pipes: list[int] = []  # The read ends of stdout and stderr.
         self._exec_error_pipe = -1  # Receives the error if the command cannot be started.
         self._kill_pipe: tuple[int, ...] = ()
-        self._command = 0
+        self._command = self._earlier_oom_kills = 0
         self._status: int | None = None
         self._no_children = True  # Whether all child processes have exited.
         self._started = self._ended = time.monotonic()
@@ -500,7 +501,6 @@ class JobRunner:
         self._reserved_fd = reserve_space()
         self._is_batch_job = self._is_suspended = self._ignores_sigterm = False
         self._pilot_usage: ResourceUsageMonitor | None = None
-        self._earlier_oom_kills = 0
         self._preemption_poll_s = float("inf")
         self._preemption: StepPreemptionDetector | None = None
         self._last_running = self._started  # The latest time at which the job is known not to have been suspended.
@@ -751,6 +751,7 @@ class JobRunner:
             os.dup2(err, 2)
             step = b"cgroup"
             self._usage.enter_cgroups()
+            system.apply_process_settings(self._process_settings)
             if self._max_file_bytes:
                 set_rlimit(resource.RLIMIT_FSIZE, self._max_file_bytes)
             step = b"chdir"

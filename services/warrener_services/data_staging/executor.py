@@ -57,6 +57,7 @@ from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import FILES_FIELD, FilesRequest, TaskFiles
 from warrener.messages.sensors import SensorCheck, SensorResult
+from warrener.runtime.command_context import COMMAND_LOOKUP, use_command_permissions
 from warrener.scheduling.attempt_progress import AttemptProgressSample, update_progress
 from warrener.ssh.connections import LoginRequiredError, uses_own_credentials
 from warrener.worker.executor import AssignedAttempt
@@ -183,6 +184,7 @@ class StageExecutor:
         max_suspension: timedelta = _DEFAULT_MAX_SUSPENSION,
     ) -> None:
         self._max_suspension = max_suspension
+        self._commands = COMMAND_LOOKUP.get()
         self._stores = stores
         self._transfers = transfers
         self._settings = transfers.context.settings
@@ -196,6 +198,10 @@ class StageExecutor:
         return await check_file_sensor(self._transfers, request)
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
+        async with use_command_permissions(self._commands, assignment.dispatch.run):
+            return await self._execute_attempt(assignment)
+
+    async def _execute_attempt(self, assignment: AssignedAttempt) -> Json:
         if assignment.dispatch.is_confined:
             from warrener.workflows.spec.confinement import check_access
 

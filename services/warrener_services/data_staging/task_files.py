@@ -16,7 +16,6 @@ from functools import partial
 
 from pydantic import BaseModel, ValidationError
 
-from warrener.core import system
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.base import MissingContentError
@@ -26,6 +25,7 @@ from warrener.files.run_files import RunFiles
 from warrener.files.transfers.base import TransferOwner, TransferSourceFile
 from warrener.files.transfers.confined_paths import ConfinedPath, open_parent_dir, open_source
 from warrener.files.transfers.directory_listing import DirectoryEntry
+from warrener.fs.permissions import get_umask
 from warrener.fs.safe_io import read_regular_file, write_atomically
 from warrener.fs.threads import acquire_in_thread, raise_if_cancelled, run_in_thread
 from warrener.fs.tree_removal import remove_entry
@@ -118,7 +118,8 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         entries = [*self.outputs.values()]
         await run_in_thread(self.files.local.sync, [entry.key for entry in entries])
         time_ns = max((entry.mtime_ns for entry in entries), default=0)
-        created = [Entry(name, "directory", 0o755, time_ns) for name in directories if name not in ("", ".")]
+        mode = 0o777 & ~get_umask()
+        created = [Entry(name, "directory", mode, time_ns) for name in directories if name not in ("", ".")]
         shared = await self.files.share([entry for entry in entries if not entry.store])
         outputs = overlay([created, shared, [entry for entry in entries if entry.store]]).validate()
         if outputs:
@@ -185,4 +186,4 @@ class StoredFilesTransfer(DirectoryTransfer):
 def build_entry(name: str, digest: str, source: TransferSourceFile, size_bytes: int) -> Entry:
     """Return the entry that a download of a file would get."""
     mtime_ns = time.time_ns() if source.mtime_s is None else source.mtime_s * 10**9
-    return Entry(name, "file", source.mode & ~system.get_umask(), mtime_ns, size_bytes, digest)
+    return Entry(name, "file", source.mode & ~get_umask(), mtime_ns, size_bytes, digest)

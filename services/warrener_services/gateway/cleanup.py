@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import os
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -20,6 +22,7 @@ from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
+from warrener.core.shell_and_paths import is_url
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_job_queue, get_queue_target
 from warrener.core.timezones import MIN_DATETIME
@@ -49,14 +52,15 @@ _FREED_WARNING = "without its stored copy, a published result that you edit or d
 log = structlog.get_logger(__name__)
 
 
-def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
+def select_kept_runs(runs: Sequence[RunSummary], publishers: Collection[RunId] = ()) -> set[RunId]:
     """Return the unfinished runs, each workflow's latest and latest successful runs, and the runs that those need.
 
     Both the start and the end count, and so does the start of a chain, by which its results rank. A run for some
-    requested files replaces no other run, and is kept until the whole workflow has succeeded after it.
+    requested files replaces no other run, and is kept until the whole workflow has succeeded after it. The
+    `publishers`, whose results are still in their places, are kept too.
     """
     by_id = {run.id: run for run in runs}
-    kept = {run.id for run in runs if run.is_active}
+    kept = {run.id for run in runs if run.is_active or run.id in publishers}
     finished = [run for run in runs if run.finished_at is not None and not run.is_selection]
     succeeded = [run for run in finished if run.state == RunState.SUCCEEDED]
     latest = {run.workflow: run.accepted_at for run in sorted(succeeded, key=attrgetter("accepted_at"))}
@@ -70,6 +74,29 @@ def select_kept_runs(runs: Sequence[RunSummary]) -> set[RunId]:
     # A linked run takes results from the earlier runs of its chain, until all of its own tasks have succeeded.
     incomplete = {run for run in kept if by_id[run].is_active or by_id[run].state != RunState.SUCCEEDED}
     return kept | {run.id for run in runs if run.latest_run in incomplete}
+
+
+def select_publishers(publications: Iterable[tuple[RunId, str]]) -> set[RunId]:
+    """Return the runs that were the last to publish a file that still exists. A file in a bucket is assumed to exist.
+
+    Args:
+        publications: The runs with the outputs of their publish tasks, newest first.
+    """
+    seen = set[str]()
+    publishers = set[RunId]()
+    for run, text in publications:
+        output = json.loads(text)
+        if isinstance(output, dict) and "directory" in output:
+            paths = {f"{output['directory']}/{file['path']}" for file in output["files"]} - seen
+            seen |= paths
+            if any(is_url(path) or os.path.lexists(path) for path in paths):
+                publishers.add(run)
+    return publishers
+
+
+async def _find_publishers(gateway: GatewayContext, project: str) -> set[RunId]:
+    publications = await gateway.read(lambda tx: tx.file_references.list_publications(project))
+    return await asyncio.to_thread(select_publishers, publications)
 
 
 @dataclass
@@ -118,13 +145,20 @@ class _Roots:
 
 
 def _load_roots(
-    project: str, now: datetime, keep_since: datetime, deleted: Collection[RunId], tx: Transaction
+    project: str,
+    now: datetime,
+    keep_since: datetime,
+    deleted: Collection[RunId],
+    tx: Transaction,
+    *,
+    publishers: Collection[RunId],
 ) -> _Roots:
     runs = tx.file_references.list_runs(project)
     essential = select_kept_runs(runs)
     dispatched_at = tx.file_references.get_oldest_dispatch_time(project)
     spared_at = min(now, dispatched_at or now) - _CLOCK_MARGIN if any(run.is_active for run in runs) else now
-    kept = essential | {run.id for run in runs if run.finished_at and run.finished_at > keep_since}
+    kept = select_kept_runs(runs, publishers)  # An earlier cleanup may have left these incomplete.
+    kept |= {run.id for run in runs if run.finished_at and run.finished_at > keep_since}
     kept -= {run.id for run in runs if run.id in deleted and not run.is_active}
     roots = _Roots(spared_at, {run.id: run for run in runs}, kept, deleted=deleted)
     roots.uploads = {run.package for run in runs if run.package and run.id in kept}
@@ -156,7 +190,7 @@ def _load_roots(
 
 async def clean_project(
     gateway: GatewayContext, project: str, keep_since: datetime, *, is_dry_run: bool = False, force: bool = False,
-    margin: timedelta = timedelta(), deleted: Collection[RunId] = (), frees_published: bool = False,
+    margin: timedelta = timedelta(), deleted: Collection[RunId] = (), checks_published: bool = False,
 ) -> CleanupView:  # fmt: skip
     """Delete a project's unused files everywhere, and return what they took.
 
@@ -168,7 +202,8 @@ async def clean_project(
         force: Whether to delete contents although the manifest of a kept run is missing.
         margin: Contents that are this much older than the attempts in flight are spared too.
         deleted: Finished runs that keep nothing.
-        frees_published: Whether to delete the stored copies of cached results that are published and intact.
+        checks_published: Whether the results that are published on this host count. Their runs keep their files, apart
+            from the stored copies of cached results that are intact in their places.
     """
 
     def release(journal: EventJournal) -> _Roots:  # No task gets a cache hit between the decision and the deletion.
@@ -178,7 +213,8 @@ async def clean_project(
 
     client = SiteFileClient(gateway, project)
     now = gateway.clock.now()
-    load = partial(_load_roots, project, now, keep_since, deleted)
+    publishers = await _find_publishers(gateway, project) if checks_published else ()
+    load = partial(_load_roots, project, now, keep_since, deleted, publishers=publishers)
     roots = await gateway.read(load)
     if roots.cache_keys and not is_dry_run:
         roots = await gateway.write_journal(release)
@@ -209,7 +245,7 @@ async def clean_project(
             run = None if force else roots.required.get(digest)
             is_here = run is not None and (worker is None or roots.runs[run].site == worker.site)
             layers.append(Layer(NO_TASK if run is None else numbers[run], digest, is_here))
-        layers += roots.list_outputs() if frees_published else ()
+        layers += roots.list_outputs() if checks_published else ()
         packed = await asyncio.to_thread(client.pack, layers)
         return await client.request(None, task_queue, only=worker, action="clean", layers=packed, cleanup=order)
 

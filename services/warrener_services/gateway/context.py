@@ -30,6 +30,7 @@ from warrener.db.rows.pools import PoolDirectory
 from warrener.events.journal import EventJournal, open_journal
 from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
+from warrener.fs.permissions import FilePermissions
 from warrener.messages.base import encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.files import Layer
@@ -99,6 +100,9 @@ class LocalServer(Protocol):
 
     def has_env(self, env_id: str) -> bool:
         """Return whether the server has the variables of a command. It loses them when it restarts."""
+
+    def find_permissions(self, env_id: str | None) -> FilePermissions:
+        """Return the umask and the group of a command, or the server's own if it does not have them."""
 
     def record_activity(self) -> None:
         """Restart the time after which an idle server exits."""

@@ -13,8 +13,6 @@ from warrener.workflows.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import SiteFileClient
 
-_LAYERS_PER_REQUEST = 1_000
-
 
 async def find_file_origin(gateway: GatewayContext, run: RunRow, path: str) -> FileOriginView:
     """Return the origin of one of a run's files. Raise `NotFoundError` if it has no such file."""
@@ -39,14 +37,9 @@ async def find_file_origin(gateway: GatewayContext, run: RunRow, path: str) -> F
 
 async def _list_files(client: SiteFileClient, run: RunRow, layers: Sequence[Layer]) -> list[ListedFile]:
     files = list[ListedFile]()
-    for first in range(0, len(layers), _LAYERS_PER_REQUEST):
-        page = layers[first : first + _LAYERS_PER_REQUEST]
-        start: int | None = 0
-        while start is not None:
-            response = await client.request(run, action="list", layers=page, start=start)
-            if response.error or response.tasks:
-                reason = response.error or "they are no longer stored, as after `warrener clean`"
-                raise NotFoundError(f"the lists of the files of run {run.id} cannot be read: {reason}")
-            files += response.files
-            start = response.next
+    async for page in client.list_files(run, layers):
+        if page.error or page.tasks:
+            reason = page.error or "they are no longer stored, as after `warrener clean`"
+            raise NotFoundError(f"the lists of the files of run {run.id} cannot be read: {reason}")
+        files += page.files
     return files

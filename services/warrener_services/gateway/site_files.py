@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -27,6 +27,7 @@ from warrener_services.gateway.context import GatewayContext
 REPLY_TIMEOUT_S = 10.0
 """A worker replies sooner than this, if only to say that the result is pending."""
 _MAX_INLINE_LAYERS = 100
+_LAYERS_PER_REQUEST = 1_000
 _MAX_BATCH_BYTES = 256 * 1024
 _MAX_SILENT_WORKERS = 2
 _MAX_PAGE_ROUNDS = 3
@@ -96,6 +97,16 @@ class SiteFileClient:
                         found = {query.n: InputDigests(n=query.n, problem=problem) for query in pending}
                     answers |= {query.n: found[query.n] for query in pending if query.n in found}
         return [answers[index].model_copy(update={"n": query.n}) for index, query in enumerate(queries)]
+
+    async def list_files(self, run: RunRow, layers: Sequence[Layer]) -> AsyncIterator[RunFileResponse]:
+        """Yield the pages of the files in some manifests, which may be those of inputs."""
+        for first in range(0, len(layers), _LAYERS_PER_REQUEST):
+            batch = layers[first : first + _LAYERS_PER_REQUEST]
+            start: int | None = 0
+            while start is not None:
+                page = await self.request(run, action="list", layers=batch, start=start)
+                yield page
+                start = page.next
 
     async def sign_upload(self, digest: Json) -> UploadDownloadLink | None:
         """Return the link with which a worker can download a workflow's uploaded files, if it has any."""

@@ -16,6 +16,7 @@ from warrener.files.base import MissingContentError
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import Entry, Manifest
 from warrener.files.workspace import iter_project_files
+from warrener.fs.permissions import create_private_directories
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
 from warrener.fs.tree_removal import empty_trash, move_to_trash
@@ -98,7 +99,7 @@ def _list_entries(directory: Path) -> Iterator[Entry]:
 def _replace_directory(directory: Path, manifest: Manifest, store: DirectoryStore) -> None:
     """Give a directory the entries of a manifest. It never has only some of them."""
     new = directory.with_name("incoming")
-    directory.parent.mkdir(parents=True, exist_ok=True)
+    create_private_directories(directory.parent)
     move_to_trash(new.parent, new.name)
     for entry in manifest.entries.values():
         raise_if_cancelled()

@@ -171,6 +171,12 @@ class JobExecutor:
         self.drivers.drop(turn)
 
     async def execute(self, assignment: AssignedAttempt) -> Json:
+        if assignment.ref in self._handles:  # The job exists, so nothing may delay following it.
+            return await self._execute_attempt(assignment)
+        async with self._inherited_env.use_permissions(assignment.dispatch):
+            return await self._execute_attempt(assignment)
+
+    async def _execute_attempt(self, assignment: AssignedAttempt) -> Json:
         dispatch = assignment.dispatch
         if dispatch.is_confined and assignment.ref not in self._handles:
             self._check_confinement()
@@ -312,6 +318,7 @@ class JobExecutor:
             job = await self._stage_inputs(
                 assignment, apply_default_image(assignment.parse_spec(JobSpec), self._default_image), job
             )
+            job = await self._add_command_settings(assignment, job)
         on_staged()
         if assignment.dispatch.history is not None:  # The worker applies the timeout to each turn instead.
             job = replace(job, timeout_s=None)
@@ -518,6 +525,12 @@ class JobExecutor:
     async def _clean_up_job(self, handle: JobHandle) -> None:
         await self._target.clean_up(handle)
         await self._files.host.remove(handle.ref)
+
+    async def _add_command_settings(self, assignment: AssignedAttempt, job: Job) -> Job:
+        """Return a job with the umask of its run's command, and on this host with that command's other settings."""
+        command = await self._inherited_env.get_command(assignment.dispatch, assignment.report_wait)
+        settings = command.process_settings if command is not None and self._is_on_own_host else ()
+        return replace(job, umask=await self._inherited_env.find_umask(assignment.dispatch), process_settings=settings)
 
     async def _prepare(self, assignment: AssignedAttempt) -> Job:
         """Build the job from its spec. If that fails, kill any job that an earlier worker process had started."""

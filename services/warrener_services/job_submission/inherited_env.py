@@ -1,20 +1,14 @@
-"""Determines the environment variables that a job inherits: those of its run's command, or else the worker's."""
+"""Determines the variables and settings that a job inherits: those of its run's command, or else the worker's."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Mapping
-from contextvars import ContextVar
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
 
-from warrener.core.ids import RunId
 from warrener.messages.dispatches import Dispatch
+from warrener.runtime.command_context import COMMAND_LOOKUP, CommandContext, use_command_permissions
 from warrener.targets.host_checks import get_base_env
-
-CommandEnvLookup = Callable[[RunId, Callable[[str], None]], Awaitable[Mapping[str, str] | None]]
-"""Waits for the variables of the command that started a run, and returns them, or `None` if no command did."""
-
-COMMAND_ENV_LOOKUP: ContextVar[CommandEnvLookup | None] = ContextVar("command_env_lookup", default=None)
-"""A local server sets this for the workers in its process. A fleet's workers never see a command's variables."""
 
 _BATCH_SYSTEM_PATTERN = re.compile(r"SLURM_.*|TMPDIR|HOSTNAME|XDG_RUNTIME_DIR|\w+_VISIBLE_DEVICES")
 
@@ -31,7 +25,7 @@ class InheritedEnv:
         self._inherit_all = inherit_all
         self._is_remote = is_remote
         self._own = {} if is_remote else get_base_env(inherit_all=inherit_all)
-        self._lookup = None if is_remote else COMMAND_ENV_LOOKUP.get()
+        self._lookup = COMMAND_LOOKUP.get()
 
     async def get(self, dispatch: Dispatch, report_wait: Callable[[str], None]) -> Mapping[str, str]:
         """Return the variables that an attempt's job inherits.
@@ -39,7 +33,23 @@ class InheritedEnv:
         After a restart of the server, this waits until a command supplies them again. Do not call it for a job that is
         already running.
         """
-        return self.select(None if self._lookup is None else await self._lookup(dispatch.run, report_wait))
+        command = await self.get_command(dispatch, report_wait)
+        return self.select(None if command is None else command.variables)
+
+    async def get_command(self, dispatch: Dispatch, report_wait: Callable[[str], None]) -> CommandContext | None:
+        """Return the context of the command that started an attempt's run, for a job on this host. See `get`."""
+        if self._lookup is None or self._is_remote:
+            return None
+        return await self._lookup.get(dispatch.run, report_wait)
+
+    async def find_umask(self, dispatch: Dispatch) -> int | None:
+        """Return the umask of that command, if it is known. Unlike the rest, it applies on every host."""
+        permissions = None if self._lookup is None else await self._lookup.find_permissions(dispatch.run)
+        return None if permissions is None else permissions.umask
+
+    def use_permissions(self, dispatch: Dispatch) -> AbstractAsyncContextManager[None]:
+        """Return a context in which the worker creates an attempt's files as the command of its run would."""
+        return use_command_permissions(self._lookup, dispatch.run)
 
     def select(self, command_env: Mapping[str, str] | None) -> Mapping[str, str]:
         """Return what jobs inherit if their run's command has these variables, or if no command has started it."""

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from warrener.config.settings import Settings
+from warrener.core import system
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
@@ -221,7 +222,8 @@ class OnDemandExecutor:
         processes = self._runs.setdefault(assignment.ref.run, _RunProcesses())
         processes.active_calls += 1
         try:
-            return await self._execute(assignment, spec, processes)
+            async with self._inherited_env.use_permissions(assignment.dispatch):
+                return await self._execute(assignment, spec, processes)
         finally:
             processes.active_calls -= 1
 
@@ -293,8 +295,11 @@ class OnDemandExecutor:
         directory = await run_in_thread(self._access.resolve_workflow_directory, spec.directory, spec.directory_inode)
         python = await run_in_thread(find_own_interpreter, spec.python)
         inherited = await self._inherited_env.get(dispatch, assignment.report_wait)
+        argv = [python, "-u", "-c", BOOTSTRAP, str(sdk_dir), "worker"]
+        if (context := await self._inherited_env.get_command(dispatch, assignment.report_wait)) is not None:
+            argv = system.wrap_with_process_settings(argv, context.umask, [*context.process_settings])
         return _Command(
-            (python, "-u", "-c", BOOTSTRAP, str(sdk_dir), "worker"),
+            argv,
             {**inherited, "PYTHONHASHSEED": "0", "WARRENER_RUN": dispatch.chain_id},
             directory,
             site.get_code_dir(dispatch.project, spec.code or "none").absolute(),

@@ -66,3 +66,12 @@ def test_own_files_are_removed_even_if_the_store_has_lost_them(
     shutil.rmtree(store.root)
     show(tmp_path / parent / "run", store)
     assert [path.name for path in (tmp_path / parent).rglob("*")] == ["run"]
+
+
+def test_equal_contents_keep_the_read_permissions_of_their_own_files(tmp_path: Path, store: DirectoryStore) -> None:
+    digest = store.add_bytes(b"same")
+    modes = {"group": 0o660, "key": 0o600, "public": 0o666, "secret/file": 0o644}
+    files = [Entry(name, "file", mode, 0, 4, digest) for name, mode in modes.items()]
+    update_run_directory(tmp_path / "run", Manifest([*files, Entry("secret", "directory", 0o700)]), store)
+    shown = {name: (tmp_path / "run" / name).stat().st_mode & 0o777 for name in ("group", "key", "public", "secret")}
+    assert shown == {"group": 0o440, "key": 0o400, "public": 0o444, "secret": 0o700}

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, datetime
+from pathlib import Path
 
 from warrener.db.queries.file_references import RunSummary
-from warrener_services.gateway.cleanup import select_kept_runs
+from warrener_services.gateway.cleanup import select_kept_runs, select_publishers
 
 
 def build(name: str, day: int, state: str = "succeeded", **fields: object) -> RunSummary:
@@ -31,3 +33,14 @@ def test_rerun_of_older_work_does_not_replace_the_run_whose_results_are_publishe
     monday = build("monday", 1, "failed", latest_run="rerun")
     rerun = build("rerun", 3, first_accepted_at=monday.accepted_at)
     assert select_kept_runs([monday, build("tuesday", 2), rerun]) == {"tuesday", "rerun"}
+
+
+def test_run_is_kept_while_one_of_its_results_is_neither_replaced_nor_deleted(tmp_path: Path) -> None:
+    (tmp_path / "mouse").touch()
+    (tmp_path / "human").touch()
+    newest_first = {"human": "human", "mouse": "mouse", "replaced": "mouse", "deleted": "rat"}
+    publishers = select_publishers(
+        (run, json.dumps({"directory": str(tmp_path), "files": [{"path": path}]})) for run, path in newest_first.items()
+    )
+    runs = [build("deleted", 1), build("replaced", 2), build("mouse", 3), build("human", 4)]
+    assert select_kept_runs(runs, publishers) == {"mouse", "human"}

@@ -9,8 +9,11 @@ from typing import NamedTuple
 from sqlalchemy import JSON, cast, func, select, type_coerce
 
 from warrener.core.ids import RunId
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.core.task_states import TaskState
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.run_commands import has_pending_command
+from warrener.db.rows.runs import RunRow
 from warrener.db.tables import IS_IN_FLIGHT, deployed, runs, tasks, usage, workflows
 
 
@@ -51,6 +54,41 @@ class FileReferenceQueries(BaseQueries):
         )
         query = query.outerjoin_from(runs, workflows, workflows.c.digest == runs.c.digest)
         return self._fetch_all(RunSummary, query.where(runs.c.project == project))
+
+    def list_extended_runs(self, run: RunRow) -> list[RunId]:
+        """Return the finished runs to whose files a run for some requested files adds, newest first.
+
+        These are the earlier runs of its workflow with its parameters, back to the last one of the whole workflow. For
+        any other run, there are none.
+        """
+        if not self._connection.scalar(select(workflows.c.is_selection).filter_by(digest=run.digest)):
+            return []
+        query = select(runs.c.id, workflows.c.is_selection)
+        query = query.join_from(runs, workflows, workflows.c.digest == runs.c.digest).where(
+            runs.c.project == run.project,
+            runs.c.workflow == run.workflow,
+            runs.c.owner == run.owner,
+            runs.c.params == run.params,
+            runs.c.accepted_at < run.accepted_at,
+            runs.c.finished_at.is_not(None),
+        )
+        found = []
+        for earlier, is_selection in self._connection.execute(query.order_by(runs.c.accepted_at.desc())).all():
+            found.append(earlier)
+            if not is_selection:
+                break
+        return found
+
+    def list_publications(self, project: str) -> list[tuple[RunId, str]]:
+        """Return the run and the output of each publish task that has succeeded, newest first."""
+        query = select(tasks.c.run, tasks.c.output).join_from(runs, tasks, tasks.c.run == runs.c.id)
+        query = query.where(
+            runs.c.project == project,
+            tasks.c.name == PUBLISH_TASK_NAME,
+            tasks.c.state == TaskState.SUCCEEDED,
+            tasks.c.output.is_not(None),
+        )
+        return [(row.run, row.output) for row in self._connection.execute(query.order_by(tasks.c.finished_at.desc()))]
 
     def find_known_runs(self, ids: Collection[str]) -> set[str]:
         """Return those of some runs that any project has."""

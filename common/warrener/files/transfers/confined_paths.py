@@ -21,6 +21,7 @@ from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.system import O_SEARCH
+from warrener.fs.permissions import create_directory
 from warrener.fs.safe_io import open_directory
 
 _LINK_ERRORS = frozenset({errno.ELOOP, errno.ENOTDIR})
@@ -32,6 +33,8 @@ class ConfinedPath:
 
     root: Path
     names: tuple[str, ...]
+    is_private: bool = False
+    """Whether the directories that are created for it are only for this user."""
 
     @property
     def name(self) -> str:
@@ -43,7 +46,7 @@ class ConfinedPath:
 
     def join(self, relative: str) -> ConfinedPath:
         """Return a file below this directory. Raises `TaskFailedError` in the same cases as `confine_path`."""
-        return ConfinedPath(self.root, (*self.names, *confine_path(self.path, relative).names))
+        return ConfinedPath(self.root, (*self.names, *confine_path(self.path, relative).names), self.is_private)
 
     def __str__(self) -> str:
         return str(self.path)
@@ -131,7 +134,10 @@ def open_source(file: ConfinedPath) -> int:
 def _open_child_dir(directory: int, name: str, file: ConfinedPath, depth: int, *, create: bool) -> int:
     if create:
         try:
-            os.mkdir(name, dir_fd=directory)
+            if file.is_private:
+                os.mkdir(name, 0o700, dir_fd=directory)
+            else:
+                create_directory(name, directory)
         except FileExistsError:
             pass
         else:

@@ -44,6 +44,7 @@ from warrener.files.transfers.base import (
     TransferSourceFile,
 )
 from warrener.files.transfers.confined_paths import ConfinedPath, open_parent_dir
+from warrener.fs.permissions import apply_permissions
 from warrener.fs.safe_io import open_for_append, open_regular_file
 from warrener.fs.threads import acquire_in_thread, raise_if_cancelled, run_in_thread
 from warrener.fs.tree_removal import remove_entry
@@ -121,7 +122,9 @@ class IncomingFile:
 
     def _create_file(self) -> int:
         self._unlink(self._record_name, self._name)
-        return os.open(self._name, _OPEN_FLAGS | os.O_CREAT | os.O_EXCL, self._source.mode, dir_fd=self._dir_fd)
+        file = os.open(self._name, _OPEN_FLAGS | os.O_CREAT | os.O_EXCL, self._source.mode, dir_fd=self._dir_fd)
+        apply_permissions(file, self._source.mode, self._dir_fd)
+        return file
 
     def prepare(self) -> None:
         """Take over what an earlier attempt has received, or clone a local source, and check that the rest fits."""

@@ -1,5 +1,7 @@
 """Keeps the environment variables of the commands that have started runs on a local server, in memory only.
 
+The command's umask, group, priority and limits are kept with its variables, as one `CommandContext`.
+
 A command sends its variables over the control socket, which only the same user can reach, under a random ID. It puts
 that ID into its submissions, and the database stores nothing else (`RunRow.env_id`). The job workers are in the
 server's process, and look the variables up here.
@@ -11,7 +13,7 @@ they wait. Such a run continues when its command reconnects, or when another com
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -22,6 +24,8 @@ from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.db.rows.runs import RunRow
+from warrener.fs.permissions import FilePermissions
+from warrener.runtime.command_context import COMMAND_LOOKUP, CommandContext
 
 _MAX_CACHED_RUNS = 10_000
 _MIN_PRUNED_ENVS = 100
@@ -33,7 +37,7 @@ class CommandEnvStore:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._envs: dict[str, Mapping[str, str]] = {}
+        self._envs: dict[str, CommandContext] = {}
         self._env_ids: dict[RunId, str | None] = {}
         self._changed = asyncio.Event()
         self._prune_at = _MIN_PRUNED_ENVS
@@ -50,15 +54,15 @@ class CommandEnvStore:
 
         await self._store.transact(write)
 
-    async def add(self, env_id: str, variables: Mapping[str, str], in_use: Collection[str]) -> None:
+    async def add(self, env_id: str, context: CommandContext, in_use: Collection[str]) -> None:
         """Keep a command's variables, and resume the runs that have waited for them.
 
         Args:
             env_id: The ID that the command has chosen.
-            variables: The command's environment variables.
+            context: The command's environment variables and other settings.
             in_use: The IDs of all connected commands. Other variables are kept only for unfinished runs.
         """
-        self._envs[env_id] = variables
+        self._envs[env_id] = context
         self._announce_change()
 
         def resume(tx: Transaction) -> None:
@@ -102,20 +106,16 @@ class CommandEnvStore:
             self._env_ids = {}
             self._announce_change()
 
-    def find(self, env_id: str) -> Mapping[str, str] | None:
+    def find(self, env_id: str) -> CommandContext | None:
         """Return the variables with an ID, if they are known. They outlast their command while its runs need them."""
         return self._envs.get(env_id)
 
-    async def get(self, run: RunId, report_wait: Callable[[str], None]) -> Mapping[str, str] | None:
+    async def get(self, run: RunId, report_wait: Callable[[str], None]) -> CommandContext | None:
         """Wait for the variables of a run's command, and return them, or `None` if no command has started the run."""
         has_waited = False
         while True:
             changed = self._changed
-            try:
-                env_id = await self._get_env_id(run)
-            except StoreUnavailableError:
-                await asyncio.sleep(_RETRY_DELAY_S)
-                continue
+            env_id = await self._get_env_id(run)
             if env_id is None or env_id in self._envs:
                 if has_waited:
                     report_wait("")
@@ -127,12 +127,20 @@ class CommandEnvStore:
             )
             await changed.wait()
 
+    async def find_permissions(self, run: RunId) -> FilePermissions | None:
+        """Return the umask and the group of a run's command, if they are known."""
+        context = self._envs.get(await self._get_env_id(run) or "")
+        return None if context is None else context.permissions
+
     async def _get_env_id(self, run: RunId) -> str | None:
         if len(self._env_ids) > _MAX_CACHED_RUNS:
             self._env_ids = {}
         known = self._env_ids  # If `supply` replaces the cache meanwhile, the old result does not get into the new one.
-        if run not in known:
-            known[run] = await self._store.read(partial(_read_env_id, run))
+        while run not in known:
+            try:
+                known[run] = await self._store.read(partial(_read_env_id, run))
+            except StoreUnavailableError:
+                await asyncio.sleep(_RETRY_DELAY_S)
         return known[run]
 
     def _announce_change(self) -> None:
@@ -142,10 +150,8 @@ class CommandEnvStore:
 
 async def start_command_envs(store: Store) -> CommandEnvStore:
     """Create the store for a server that is starting. The workers that the current task starts later will use it."""
-    from warrener_services.job_submission.inherited_env import COMMAND_ENV_LOOKUP
-
     envs = CommandEnvStore(store)
-    COMMAND_ENV_LOOKUP.set(envs.get)
+    COMMAND_LOOKUP.set(envs)
     await envs.pause_runs()
     return envs
 

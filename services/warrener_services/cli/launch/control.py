@@ -37,6 +37,8 @@ from warrener.core.errors import (
     describe_error,
     flatten_exceptions,
 )
+from warrener.fs.permissions import FilePermissions
+from warrener.runtime.command_context import CommandContext
 
 if TYPE_CHECKING:
     from warrener.messages.run_files import RunFileRequest, RunFileResponse
@@ -81,7 +83,7 @@ class ControlServer:
         self._last_used_s = time.monotonic()
         self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self._env_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
-        self._client_envs: dict[ControlConnection, dict[str | None, dict[str, str]]] = {}
+        self._client_envs: dict[ControlConnection, dict[str | None, CommandContext]] = {}
         self.envs: CommandEnvStore | None = None
         """The variables of commands, while the scheduler runs."""
         self.targets: frozenset[str] = frozenset()
@@ -255,6 +257,10 @@ class ControlServer:
     def has_env(self, env_id: str) -> bool:
         return self.envs is not None and self.envs.find(env_id) is not None
 
+    def find_permissions(self, env_id: str | None) -> FilePermissions:
+        context = self.envs.find(env_id) if self.envs is not None and env_id else None
+        return (context or CommandContext.read()).permissions
+
     async def examine_jobs(
         self, targets: TargetWorkers, task_queue: str, env_id: str | None, request: RunFileRequest
     ) -> RunFileResponse:
@@ -263,7 +269,7 @@ class ControlServer:
             sent = next((envs[env_id] for envs in self._client_envs.values() if env_id in envs), None)
             env = self.envs.find(env_id) if sent is None and env_id and self.envs is not None else sent
             if env is not None or env_id is None:
-                return await targets.examine_jobs(task_queue, env, request)
+                return await targets.examine_jobs(task_queue, None if env is None else env.variables, request)
             await asyncio.sleep(_ENV_POLL_S)
         raise ConflictError("the server has not received the environment variables of this command; try again")
 
@@ -295,7 +301,9 @@ class ControlServer:
             try:
                 if self.envs is not None and "env" in request:
                     in_use = {env_id for ids in self._client_envs.values() for env_id in ids if env_id}
-                    await self.envs.add(request["env_id"], request["env"], in_use | {request["env_id"]})
+                    await self.envs.add(
+                        request["env_id"], CommandContext(*request["env"]), in_use | {request["env_id"]}
+                    )
                 elif self.envs is not None:
                     await self.envs.supply(request["supply"], request["env_id"], resume=request["resume"])
             except WarrenerError as error:
@@ -334,7 +342,7 @@ class ControlServer:
                 self._target_requests.put_nowait((client, message))
             if "env_id" in message:
                 if "env" in message:
-                    self._client_envs.setdefault(client, {})[message["env_id"]] = message["env"]
+                    self._client_envs.setdefault(client, {})[message["env_id"]] = CommandContext(*message["env"])
                 self._env_requests.put_nowait((client, message))
             if "open" in message:
                 self._clients[client] = message["open"]

@@ -413,7 +413,7 @@ class TargetWorkers:
         return read_target(self._settings.state, name)
 
     def _write(self, name: str, values: Mapping[str, Any]) -> None:
-        self._directory.mkdir(exist_ok=True)
+        self._directory.mkdir(mode=0o700, exist_ok=True)
         with open_directory(self._directory) as directory_fd:
             write_atomically(directory_fd, f"{name}.json", json.dumps(values, indent=2).encode(), sync=True)
         self.names.add(name)

@@ -160,7 +160,7 @@ class DirectoryTransfer(LocalTransfer):
     """
 
     def __init__(self, root: Path, directory: Path) -> None:
-        self.directory = ConfinedPath(root, directory.relative_to(root).parts)
+        self.directory = ConfinedPath(root, directory.relative_to(root).parts, is_private=True)
 
     def resolve(self, location: str, *, writing: bool = False) -> ConfinedPath:  # noqa: ARG002 - all files are writable
         return self.directory.join(location)

@@ -24,7 +24,7 @@ async def clean(request: CleanupRequest, project: ProjectDep, gateway: GatewayDe
     keep_since = gateway.clock.now() - timedelta(seconds=request.older_than_s)
     is_personal = gateway.local_server is not None
     return await cleanup.clean_project(
-        gateway, project, keep_since, is_dry_run=request.dry_run, force=request.force, frees_published=is_personal
+        gateway, project, keep_since, is_dry_run=request.dry_run, force=request.force, checks_published=is_personal
     )
 
 

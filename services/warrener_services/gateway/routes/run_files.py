@@ -22,6 +22,7 @@ from warrener.messages.files import Layer, parse_task_files
 from warrener.messages.run_files import MAX_PATH_LENGTH, RunFileResponse
 from warrener.workflows.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.current_files import list_current_layers
 from warrener_services.gateway.file_origins import find_file_origin
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_task_inputs
@@ -93,10 +94,12 @@ async def get_file_page(
 @router.get("/directory", summary="Show a run's files in its directory")
 async def get_run_directory(run: RunIdParam, gateway: GatewayDep) -> RunDirectoryView:
     """Bring the run directory at the run's site up to date, and return its path. No content is copied."""
-    reader = await open_run(gateway, run)
+    reader = await _open_directory(gateway, run)
     if not reader.layers:
         return RunDirectoryView()
-    response = await reader.request("view", run=reader.run.id, wait=False)
+    server = gateway.local_server
+    permissions = {} if server is None else server.find_permissions(reader.run.env_id)._asdict()
+    response = await reader.request("view", run=reader.run.id, wait=False, **permissions)
     if response.error:
         raise ConflictError(f"the directory of run {reader.run.id} cannot be created: {response.error}")
     fields = response.model_dump(include={"is_pending", "remote", "lost"})
@@ -160,6 +163,12 @@ async def _open_exception(gateway: GatewayContext, run: str, name: str) -> RunRe
     row, task = await gateway.read(lambda tx: find_task(tx, run, name))
     manifest = parse_task_files(task.files).outputs if task.has_failed else ""
     return RunReader(gateway, row, [Layer(task.n, manifest)] if manifest else [])
+
+
+async def _open_directory(gateway: GatewayContext, run: str) -> RunReader:
+    reader = await open_run(gateway, run)
+    layers = await list_current_layers(gateway, reader.run)
+    return reader if layers is None else await asyncio.to_thread(RunReader, gateway, reader.run, layers)
 
 
 async def open_run(gateway: GatewayContext, run: str) -> RunReader:
