@@ -22,6 +22,9 @@ class StubHost:
     def get_caller(self) -> Caller:
         return Caller(Baseline("", is_complete=False), lambda _: None, None)
 
+    def choose_signature(self, own: str, digest: str) -> str:
+        return own
+
     def find_lost_file(self, call: object) -> str:
         return ""
 

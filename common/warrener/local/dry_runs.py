@@ -158,6 +158,9 @@ class _SimulatedRun(Driver):
     def get_caller(self) -> Caller:
         return self._caller
 
+    def choose_signature(self, own: str, digest: str) -> str:  # noqa: ARG002
+        return own
+
     def find_lost_file(self, call: Call) -> str:  # noqa: ARG002
         return ""
 

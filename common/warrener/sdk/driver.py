@@ -116,6 +116,9 @@ class Host(ValueHost, Protocol):
     def get_caller(self) -> Caller:
         """Return what captures the state of the function's process for its calls."""
 
+    def choose_signature(self, own: str, digest: str) -> str:
+        """Return the result of `warrener.sdk.omitted_calls.CallLog.choose_signature`."""
+
     def find_lost_file(self, call: Call) -> str:
         """Return a file that the same call has written in an earlier run, and that is no longer as it was, if any."""
 
@@ -848,7 +851,7 @@ class Driver:
         subject = options["name"] if call.kind == "wait" else subject
         call.summary = f"{subject}({self._values.describe(call.arguments)})"[:200]
         earlier = call.owner.awaited + sum(map(_fingerprint, call.after))
-        identity = [call.kind, subject, self._values.identify(call.arguments), earlier]
+        identity = [call.kind, subject, self._values.identify(call.arguments)]
         if call.needs:  # Its placeholders are filled in later.
             used = {name: one for name, one in values.items() if call.kind == "shell" or f"{{{name}" in repr(options)}
             options, values = deepcopy((options, used))
@@ -859,9 +862,10 @@ class Driver:
         if call.kind == "shell":
             files = {name: options.get(name) for name in ("inputs", "outputs")}
             identity.append(self._values.identify(self._values.encode_arguments(files, id, is_stored=False)))
-        digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:24]
+        alone = hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:24]
+        digest = hashlib.sha256(f"{alone} {earlier}".encode()).hexdigest()[:24]
         self._signature_counts[digest] += 1
-        call.signature = f"{digest}-{self._signature_counts[digest]}"
+        call.signature = self._host.choose_signature(f"{digest}-{self._signature_counts[digest]}", alone)
 
     def _add_caller_state(self, call: Call, options: Mapping[str, Any]) -> None:
         """Give a task its function and its caller's state. The items of a map are made together, and share both."""

@@ -57,6 +57,7 @@ from warrener.sdk.job import (
     find_decorated,
     get_python_tag,
 )
+from warrener.sdk.omitted_calls import CallLog
 from warrener.sdk.random_streams import seed_workflow
 from warrener.sdk.side_effects import FunctionEffects
 
@@ -96,6 +97,7 @@ class DriverProcess:
         self._watcher: FileWatcher | None = None
         self._effects: FunctionEffects | None = None
         self._imports: ImportValues | None = None
+        self._call_log: CallLog | None = None
 
     def run(self) -> NoReturn:
         """Execute the workflow function, report its end, and exit."""
@@ -125,6 +127,7 @@ class DriverProcess:
         self._baseline = Baseline(os.getcwd(), is_complete=True)
         self._effects = FunctionEffects(request, self.locate_caller, self.abort)
         self._effects.is_replaying = self._driver.is_replaying
+        self._call_log = CallLog(request, self._effects.find_undone_file) if request["journal"] else None
         workflow = self._import_workflow()
         seed_workflow(request["chain"], is_imported=True)
         self._caller = Caller(self._baseline, self._values.store, self._imports, request["secrets"])
@@ -271,6 +274,9 @@ class DriverProcess:
 
     def get_caller(self) -> Caller:
         return self._caller
+
+    def choose_signature(self, own: str, digest: str) -> str:
+        return own if self._call_log is None else self._call_log.choose_signature(own, digest)
 
     def find_lost_file(self, call: Call) -> str:
         assert self._effects is not None

@@ -47,6 +47,9 @@ RETURNED = "returned"
 IMPORTED = "imported"
 """Written by the top level of a module, which every job executes."""
 
+CALLS_FILE = "calls"
+"""See `warrener.sdk.omitted_calls`."""
+
 _SQLITE_HEADER = b"SQLite format 3\0"
 _TAIL_BYTES = 4096
 _WRITES_FILE = "writes"

@@ -23,6 +23,7 @@ from typing import Any, NoReturn
 
 from warrener.sdk.journal import (
     APPENDED,
+    CALLS_FILE,
     CREATED,
     FUNCTION,
     IMPORTED,
@@ -136,7 +137,9 @@ class _Watcher:
         return True
 
     def _has_writes(self) -> bool:
-        return self._journal is not None and os.path.isdir(self._journal.directory)
+        with suppress(OSError):
+            return self._journal is not None and os.listdir(self._journal.directory) != [CALLS_FILE]
+        return False
 
     def _handle_deleted_rows(self, path: str) -> None:
         raise NotImplementedError

@@ -216,6 +216,21 @@ def test_rows_that_a_task_has_inserted_are_not_lost_to_code_that_runs_again(proj
     assert project.rerun()[:2] == (0, "1 2")
 
 
+def test_rerun_does_not_repeat_the_calls_after_those_that_it_omits(project: Project) -> None:
+    body = """
+        for name in "ab":
+            if not Path("out", name).exists():
+                write(name)
+        append("c", "rows")
+        append("c", "rows")
+        write("d")
+    """
+    (project.directory / "rows").touch()
+    project.write(body)
+    assert project.run(broken="d")[:2] == (1, "a b c c d")
+    assert (project.rerun()[:2], project.read("rows")) == ((0, "d"), "c c")
+
+
 def test_rerun_repeats_only_the_calls_whose_files_the_function_deletes(project: Project) -> None:
     (project.directory / "rows").write_text("old\n")
     body = """

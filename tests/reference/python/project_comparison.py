@@ -32,9 +32,7 @@ class Verdict(StrEnum):
     REFUSED = "refused"
     """The run has failed with an explanation, and what finished calls had written is intact."""
     REPEATED = "repeated"
-    """A linked run had to repeat a call whose files were gone. It also repeated later calls, as documented.
-
-    Or it has repeated the calls after one that the function now omits, and no data differ."""
+    """A linked run had to repeat a call whose files were gone. It also repeated later calls, as documented."""
     WRONG = "wrong"
 
 
@@ -105,9 +103,7 @@ def compare(project: Project, plain: Observation, found: Observation, tolerance:
     excused = {tag for tag in extra & (tolerance.interrupted | failed) if found.started[tag] == 2}
     redone = {tag for tag in extra if tolerance.is_linked and get_step(tag) in project.redone_steps}
     following = {tag for tag in extra - excused - redone if any(get_step(tag) > get_step(one) for one in redone)}
-    skipping_steps = project.skipping_steps if tolerance.is_linked else set()
     unexpected = extra - excused - redone - following
-    after_omitted = {tag for tag in unexpected if any(get_step(tag) > step for step in skipping_steps)}
     ignored_steps = {get_step(tag) for tag in following}
     if tolerance.is_linked:
         ignored_steps |= project.volatile_steps
@@ -123,8 +119,8 @@ def compare(project: Project, plain: Observation, found: Observation, tolerance:
     )
     if files:
         problems["files"] = files
-    if unexpected - after_omitted:
-        problems["extra calls"] = str(sorted(unexpected - after_omitted))
+    if unexpected:
+        problems["extra calls"] = str(sorted(unexpected))
     cached_steps = project.cached_steps if tolerance.may_be_cached else set()
     missing = [tag for tag in plain.started - found.started if get_step(tag) not in cached_steps]
     if missing:
@@ -138,8 +134,6 @@ def compare(project: Project, plain: Observation, found: Observation, tolerance:
         reason = "calls after one whose files were gone"
         has_duplicates = any(_get_tag(line) in following for line in _list_duplicates(found.files))
         return Outcome(Verdict.REPEATED, reason + ", with duplicate lines" * has_duplicates, str(sorted(following)))
-    if after_omitted:
-        return Outcome(Verdict.REPEATED, "calls after one that was omitted", str(sorted(after_omitted)))
     return Outcome(Verdict.EQUAL)
 
 

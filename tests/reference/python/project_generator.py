@@ -148,7 +148,6 @@ class Project:
         arguments: The command line of the first and of the second run.
         inputs: The files that arrive before the first and before the second run.
         redone_steps: The steps whose files the function deletes, or whose directory is new in each execution.
-        skipping_steps: The steps whose calls the function omits if their files exist.
         volatile_steps: The steps in which the function itself reads a file that later tasks may change.
         cached_steps: The steps that have a call with `cache=True`.
         submitting_steps: The steps with futures, where one failure ends the function while other calls are running.
@@ -159,7 +158,6 @@ class Project:
     arguments: tuple[list[str], list[str]] = field(default_factory=lambda: ([], []))
     inputs: tuple[dict[str, str], dict[str, str]] = field(default_factory=lambda: ({}, {}))
     redone_steps: set[int] = field(default_factory=set)
-    skipping_steps: set[int] = field(default_factory=set)
     volatile_steps: set[int] = field(default_factory=set)
     cached_steps: set[int] = field(default_factory=set)
     submitting_steps: set[int] = field(default_factory=set)
@@ -428,7 +426,6 @@ class _Writer:
         return f"for path in {listing}:\n    archive('{prefix}' + path.name, path)"
 
     def _skip_existing(self) -> str:
-        self._project.skipping_steps.add(self._step)
         code, name = self._choose_directory()
         return (
             f"{code}for i in range(day + 1):\n    if not Path(f'{name}/{self._tag}-{{i}}.txt').exists():\n"
