@@ -2673,6 +2673,12 @@ components:
           - type: 'null'
           default: null
           title: Project Outputs
+        copied_bytes:
+          default: 0
+          maximum: 9007199254740991
+          minimum: 0
+          title: Copied Bytes
+          type: integer
         missing:
           default: []
           items:
@@ -2749,6 +2755,10 @@ components:
           - type: 'null'
           default: null
           title: Chain
+        is_size_only:
+          default: false
+          title: Is Size Only
+          type: boolean
       required:
       - n
       - job

@@ -432,6 +432,9 @@ class RunDetailView(RunView):
     note: LongString = ""
     counts: ResponseDict[Int64] = Field(default={}, description="The number of tasks in each state.")
     cached: Int64 = Field(default=0, description="The number of tasks and map items that got a cached result.")
+    copied_bytes: Int64 = Field(
+        default=0, description="How much is copied into the directories of the jobs that have missed the cache so far."
+    )
     tasks: ResponseTable[TaskView] = Field(default=[])
     tasks_with_logs: ResponseList[Int64] = Field(
         default=[],
@@ -517,6 +520,11 @@ class DryRunView(ResponseModel):
 
     workflow: LongString
     tasks: ResponseList[DryRunTaskView]
+    copied_bytes: Int64 = Field(
+        default=0,
+        description="How much would be copied into the directories of the jobs that would run. "
+        "Files that the run has yet to write are not included.",
+    )
     stopped_at: LongString | None = Field(
         default=None, description="Where and why a Python workflow's function could not go on without running a task."
     )

@@ -200,6 +200,7 @@ _RUN_RULE_COLUMNS = (
     "cancelled_by_operator",
     "has_files",
     "hidden_tasks",
+    "copied_bytes",
 )
 _SUBMISSION_COLUMNS = (
     "task_class",

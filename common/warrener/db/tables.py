@@ -412,6 +412,7 @@ runs = _build_table(
     _build_partial_index("runs_with_site", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
     priority=SmallInteger,
     queue_priority=SmallInteger,
+    copied_bytes=BigInteger,
 )
 
 TASK_SORT_COLUMNS = tuple(

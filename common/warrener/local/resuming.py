@@ -35,27 +35,23 @@ from typing import Any, Self
 from warrener.api.runs import RunDetailView, RunView
 from warrener.client.gateway_address import get_default_owner
 from warrener.client.state_directory import STATE_DIR_NAME
-from warrener.client.sync_client import Client, Run
+from warrener.client.sync_client import Run
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.core.errors import ConflictError, WarrenerError
 from warrener.core.ids import WORK_TAG_PREFIX, get_creation_key
+from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
 from warrener.core.shell_and_paths import is_url
 from warrener.core.task_queues import LOCAL_TARGET
+from warrener.files.copy_notes import MIN_ANNOUNCED_BYTES
 from warrener.fs.safe_io import close_on_fork
 from warrener.local.published_files import has_published, list_published_files
 from warrener.local.run_progress import RunFollower
 from warrener.messages.base import MAX_PARALLEL
-from warrener.workflows.sources import find_publish_url
+from warrener.workflows.sources import estimate_copied_sources, find_publish_url
 
 _UNFINISHED_STATES = [state for state in RunState if state not in FINAL_RUN_STATES]
 _MAX_COMPARED_RUNS = 1_000
-
-
-def submit_workflow(client: Client, workflow: LoadedWorkflow, notify: Callable[[str], None], **options: Any) -> Run:
-    """Upload what a workflow needs, and submit a run. The `options` are those of `Client.submit`."""
-    definition = client.upload_workflow(workflow, project=options.get("project"), on_progress=notify)
-    return client.submit(definition, workflow.params, **options)
 
 
 def is_interrupted(run: RunDetailView) -> bool:
@@ -413,7 +409,12 @@ class RunStarter:
         tags = [*self._options.get("tags", ()), f"dir:{self._place}", WORK_TAG_PREFIX + self._work]
         # Every run gets a limit, because a run without one cannot be given one when it is resumed.
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
-        run = self._run = submit_workflow(self._client, self._workflow, self._follower.notify, **options)
+        workflow = self._workflow
+        project = options.get("project")
+        definition = self._client.upload_workflow(workflow, project=project, on_progress=self._follower.notify)
+        if self._follower.is_observed and workflow.function is None:
+            self._announce_copies(definition, force=force)
+        run = self._run = self._client.submit(definition, workflow.params, **options)
         if run.new:
             name = self._workflow.definition.name
             self._follower.notify(
@@ -424,6 +425,21 @@ class RunStarter:
             if ids := [other.id for other in others if other.workflow == name]:
                 self._follower.notify(f"warning: {name} is also running in this directory as {', '.join(ids[:3])}")
         return run
+
+    def _announce_copies(self, definition: dict[str, Json], *, force: bool) -> None:
+        """Say before a run starts how much it copies, if the jobs that are certain to run have large sources.
+
+        The run itself counts only jobs that miss the cache, and only as fast as their inputs are hashed. Whether the
+        other jobs run is not asked here, because the answer would delay the run until everything has been hashed.
+        """
+        workflow = self._workflow
+        project = self._options.get("project")
+        is_first = not self._client.list_runs(workflow=workflow.definition.name, limit=1, project=project).runs
+        estimate_bytes = estimate_copied_sources(workflow.definition, workflow.params, with_cached=force or is_first)
+        if 2 * estimate_bytes >= MIN_ANNOUNCED_BYTES:
+            with suppress(ConflictError):  # The run is too large for a dry run.
+                view = self._client.dry_run(definition, workflow.params, force=force, **self._options)
+                self._follower.announce_copies(view.copied_bytes)
 
     def _cancel_abandoned(self) -> list[RunView]:
         """Request the cancellation of the directory's abandoned runs, and return them."""

@@ -29,6 +29,7 @@ from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, get_function_name, get_map_name, is_environment_task
 from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, DeferredWaitType, TaskState
+from warrener.files.copy_notes import format_copy_note
 
 T = TypeVar("T")
 
@@ -57,6 +58,7 @@ _EXPLAIN_AFTER_S = 3.0
 _EXPLAIN_EVERY_S = 5.0
 _SLOW_BUILD_S = 10.0
 _MAX_EXPLAINED = 5
+_REANNOUNCEMENT_FACTOR = 10
 _COUNTS_EVERY_S = 10.0
 """How often plain output repeats the counts of a map or a large run, if they have changed."""
 _ADVICE = re.compile(r"[;.] .*", re.DOTALL)
@@ -211,13 +213,20 @@ class RunFollower:
         """
         self.client = client
         self._on_progress = on_progress or (lambda _: None)
-        self._is_observed = on_progress is not None
+        self.is_observed = on_progress is not None
+        self._announced_bytes = 0
         self._show_output = show_output
         self._check_server = check_server
 
     def notify(self, message: str) -> None:
         """Pass a message for the user to the progress callback."""
         self._on_progress(RunProgress(notices=[message]))
+
+    def announce_copies(self, size_bytes: int) -> None:
+        """Tell the user once if a run copies many gigabytes, and again only if it turns out to copy far more."""
+        if size_bytes >= _REANNOUNCEMENT_FACTOR * self._announced_bytes and (note := format_copy_note(size_bytes)):
+            self._announced_bytes = size_bytes
+            self.notify(note)
 
     def retry(self, request: Callable[[], T]) -> T:
         """Call a function until the server is available for it, and return its result."""
@@ -251,7 +260,8 @@ class RunFollower:
             if detail.etag != etag:
                 changed_s = time.monotonic()
             problem = self._check_server()
-            if self._is_observed:
+            self.announce_copies(detail.copied_bytes)
+            if self.is_observed:
                 if self._show_output:
                     output.read(detail)
                 waits.update(detail, time.monotonic())

@@ -19,6 +19,7 @@ MAX_KEY_FILE_NAME_CHARS = 200
 MAX_LAYERS = 4_000
 """The maximum number of manifests in one dispatch. More are first combined by a `MergeRequest`."""
 MAX_MISSING_TASKS = 5_000
+MAX_COPIED_BYTES = 2**53 - 1
 MAX_QUERIES = 200
 """The maximum number of `InputQuery` objects in one message."""
 
@@ -114,6 +115,8 @@ class InputQuery(MessageModel):
     """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
     chain: RunIdText | None = None
     """With `time_s`, the first run of the task's chain. What the jobs of that chain have written is no change."""
+    is_size_only: bool = False
+    """Asks only for `copied_bytes`, so that no file is read. The job may then have templates and missing inputs."""
 
 
 class InputDigests(MessageModel):
@@ -128,6 +131,8 @@ class InputDigests(MessageModel):
     """A digest for each of those, by name. Too many files are combined by directory."""
     project_outputs: _ShortDigest | None = None
     """For a job that leaves files in the workflow's directory, the present `left`, or else `output_digest`."""
+    copied_bytes: int = Field(default=0, ge=0, le=MAX_COPIED_BYTES)
+    """How much would be copied into the job's private directory."""
     missing: list[LayerTask] = Field(default=[], max_length=MAX_MISSING_TASKS)
     """The upstream tasks whose manifests are missing."""
     change: MessageText | None = None

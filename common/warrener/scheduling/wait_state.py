@@ -148,6 +148,7 @@ class TaskWaitState:
         input_digest: The `digest` of the job's `InputDigests`, which is a part of the cache key.
         input_parts: Their `parts`.
         project_outputs: Their `project_outputs`.
+        copied_bytes: Their `copied_bytes`, until a cache miss has added them to those of the run.
         input_change: Their `change`, if a task of a linked run has asked what has changed since its predecessor ran.
         checkpoint_owner: The task of an earlier run from whose checkpoint the job continues.
         inherited_approval_at: For a map that has kept the approval of an earlier run, the time from which a change to
@@ -182,6 +183,7 @@ class TaskWaitState:
     input_digest: str | None = None
     input_parts: dict[str, str] | None = None
     project_outputs: str | None = None
+    copied_bytes: int = 0
     input_change: str | None = None
     checkpoint_owner: TaskRef | None = None
     inherited_approval_at: datetime | None = None

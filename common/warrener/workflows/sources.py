@@ -7,6 +7,7 @@ what is known at submission.
 from __future__ import annotations
 
 import json
+import math
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -48,7 +49,7 @@ from warrener.workflows.planning.unresolved_spec import build_context, render_sp
 from warrener.workflows.spec.directory import get_glob_path, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import is_glob, to_star_pattern
 from warrener.workflows.spec.job_files import flatten_files, list_file_locations, list_paths
-from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec, is_job
+from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec, is_job, prefers_project_dir
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
@@ -56,6 +57,7 @@ from warrener.workflows.templates.filters import TemplateError
 _RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
 _OWN_FILES = LocalAccess(trusts_workflows=True)
 _MAX_ALWAYS_PLANNED_TASKS = 1_000
+_MAX_SAMPLED_ITEMS = 20
 _PATH_FIELDS = ("inputs", "shell", "argv", "args")
 
 
@@ -99,6 +101,38 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
         for name in (*matches, *(name for file in files for name in reader.list_companions(file, directory))):
             found.update((entry.path, entry) for entry in reader.list_entries(name, directory / name, is_whole=True))
     return [*found.values()]
+
+
+def estimate_copied_sources(definition: WorkflowDefinition, params: Mapping[str, Json], *, with_cached: bool) -> int:
+    """Return roughly how many bytes of source files the private directories of a run's jobs get.
+
+    Only a sample of each map's items is examined. The result is 0 for a workflow that takes long to plan.
+
+    Args:
+        definition: The workflow.
+        params: The parameters of the run.
+        with_cached: Whether to include the jobs whose results may be in the cache.
+    """
+    jobs = [
+        task
+        for task in definition.task_templates
+        if task.kind is TaskKind.JOB and not prefers_project_dir(task.spec.get("workdir"), task.spec.get("function"))
+        if with_cached or task.uncached_reason or not task.spec.get("outputs")
+    ]
+    if not jobs or len(definition.task_templates) > _MAX_ALWAYS_PLANNED_TASKS:
+        return 0
+    reader = SourceReader(_OWN_FILES, None)
+    run = KnownRun(definition, params)
+    total_bytes = 0
+    for job in jobs:
+        items = run.list_items(job.n)
+        step = math.ceil(len(items) / _MAX_SAMPLED_ITEMS)
+        for item in items[::step]:
+            with suppress(ValidationError, TaskFailedError, OSError):
+                spec = JobSpec.model_validate(run.render(job, item), context=UNRENDERED_CONTEXT)
+                inputs = InputResolver(spec, FileView(), reader).resolve(missing_ok=True)
+                total_bytes += step * sum(entry.size_bytes for entry in inputs.entries)
+    return total_bytes
 
 
 def find_publish_url(definition: WorkflowDefinition, params: Mapping[str, Json]) -> str | None:

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from pydantic import ValidationError
 
-from warrener.api.runs import DryRunAction, DryRunTaskView
+from warrener.api.runs import DryRunAction, DryRunTaskView, DryRunView
 from warrener.cache.cache_keys import (
     CacheKey,
     PickleScope,
@@ -45,7 +45,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.events import ResultCacheEntryRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.files.manifest import matches_glob
-from warrener.messages.files import MAX_LAYERS, InputDigests, InputQuery, Layer, parse_task_files
+from warrener.messages.files import MAX_COPIED_BYTES, MAX_LAYERS, InputDigests, InputQuery, Layer, parse_task_files
 from warrener.scheduling.joins import (
     ON_EACH,
     DependencyVerdict,
@@ -79,11 +79,12 @@ from warrener.workflows.planning.unresolved_spec import (
     build_item_spec,
     evaluate_switch,
     evaluate_when,
+    render_spec,
 )
 from warrener.workflows.sources import may_create_any_file
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task import CACHE_OFF_REASON
-from warrener.workflows.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import JobSpec, prefers_project_dir
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
@@ -138,6 +139,15 @@ class _Lookup(NamedTuple):
     body: dict[str, Json]
     results: TaskResults
     tickets: Mapping[str, Sequence[str]]
+    layers: list[Layer]
+
+
+class _Job(NamedTuple):
+    """A job that may get copies of its inputs. `layers` has the outputs of its cached upstream tasks."""
+
+    prediction: _Prediction
+    queue: str
+    body: dict[str, Json]
     layers: list[Layer]
 
 
@@ -217,10 +227,10 @@ def _may_overlap(first: str, second: str) -> bool:
     return _ANY_FILE in (first, second) or all(map(may_match, first.split("/"), second.split("/")))
 
 
-async def predict_tasks(
+async def predict_run(
     gateway: GatewayContext, definition: WorkflowDefinition, plan: RunPlan, run: RunRow
-) -> list[DryRunTaskView]:
-    """Return what each task and map item of a run would do.
+) -> DryRunView:
+    """Return what each task and map item of a run would do, and how much it would copy.
 
     Args:
         gateway: The gateway.
@@ -231,9 +241,10 @@ async def predict_tasks(
     predictor = _RunPredictor(gateway, definition, plan, run)
     await predictor.predict()
     has_calls = any(task.policy.is_call for task in plan.tasks)
-    return [
+    tasks = [
         DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in predictor.listed
     ]
+    return DryRunView(workflow=plan.name, tasks=tasks, copied_bytes=await predictor.measure_copies())
 
 
 class _RunPredictor:
@@ -262,6 +273,7 @@ class _RunPredictor:
             [task.n for task in plan.tasks if task.policy.is_finally],
         )
         self._lookups: list[_Lookup] = []
+        self._jobs: list[_Job] = []
         self._upstream: _Upstream | None = None
         self._has_results = False
 
@@ -284,6 +296,20 @@ class _RunPredictor:
                 self._outcomes[task.n] = await self._predict_task(task)
                 unfinished[task.n] = task
         await self._finish(unfinished)
+
+    async def measure_copies(self) -> int:
+        """Return the bytes of existing files that the jobs which would run get copied. Call `predict` first."""
+        by_queue: dict[str, list[InputQuery]] = {}
+        for job in self._jobs:
+            if job.prediction.action == "run":
+                query = InputQuery(n=0, job=job.body, layers=job.layers, is_size_only=True)
+                by_queue.setdefault(job.queue, []).append(query)
+        total_bytes = 0
+        for queue, queries in by_queue.items():
+            with suppress(NoWorkerError):
+                answers = await self._files.query_inputs(queries, queue, self._near)
+                total_bytes += sum(answer.copied_bytes for answer in answers)
+        return min(total_bytes, MAX_COPIED_BYTES)
 
     async def _finish(self, tasks: dict[int, TaskPlan]) -> None:
         """Complete the predictions for some tasks that do not depend on each other, and then clear `tasks`."""
@@ -559,6 +585,7 @@ class _RunPredictor:
                 if task.kind is TaskKind.SWITCH:
                     return _predict_switch(name, spec, results, pending)
                 body = _render(task, spec, results, pending)
+                known = _render_known_parts(task, spec, results) if isinstance(body, _Prediction) else body
             if "cache" not in spec.get("data", ()):
                 prediction = _Prediction(name, "run", f"not cacheable: {_explain_uncached(task, spec)}")
             else:
@@ -571,6 +598,10 @@ class _RunPredictor:
         if task.temporary_needs and not isinstance(body, _Prediction):
             prediction.reads = _list_read_paths(task.kind, body)
         prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
+        if task.kind is TaskKind.JOB and not prefers_project_dir(known.get("workdir"), known.get("function")):
+            layers = self._list_layers(task, index, ())
+            assert not isinstance(layers, _Prediction)
+            self._jobs.append(_Job(prediction, task.scheduling_key.task_queue, known, layers))
         return self._add(prediction)
 
     async def _start_lookup(
@@ -830,6 +861,12 @@ def _render(
     text = json.dumps([spec["template"], spec.get("data", {}).get("cache")]) if pending else ""
     used = (item for need, item in pending.items() if need in spec["task_numbers"] or _mentions_task(text, need))
     return next(used, None) or render_cached_spec(spec, results)
+
+
+def _render_known_parts(task: TaskPlan, spec: Mapping[str, Any], results: TaskResults) -> dict[str, Json]:
+    """Return the spec of a task without its environment, in which the templates that need other tasks remain."""
+    template = {name: value for name, value in spec["template"].items() if name != "environment"}
+    return render_spec(task.kind, template, build_context(spec, results), (), [], keep_deferred=True)
 
 
 def _mentions_task(text: str, name: str) -> bool:

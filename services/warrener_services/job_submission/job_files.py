@@ -33,7 +33,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, open_delivery
-from warrener.files.directory_store import DigestMismatchError
+from warrener.files.directory_store import DigestMismatchError, DirectoryStore, can_clone
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import (
     EMPTY_DIGEST,
@@ -79,7 +79,7 @@ from warrener.workflows.item_sources import (
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
 from warrener.workflows.source_digests import hash_sources, list_sources
-from warrener.workflows.spec.task_kinds import JobSpec
+from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
 from warrener_services.job_submission.changed_inputs import ChangeFinder
 from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.project_writes import ProjectWrites
@@ -120,6 +120,7 @@ class _Selected(NamedTuple):
     project_outputs: str | None
     program_names: set[str]
     fix_versions: Callable[..., list[Entry]] | None
+    copied_bytes: int
 
 
 class _Resolved(NamedTuple):
@@ -132,8 +133,14 @@ class _Resolved(NamedTuple):
 
     def to_answer(self, n: int, digest: str | None = None) -> InputDigests:
         digest = self.digest if digest is None else digest
-        outputs = self.selected.project_outputs
-        return InputDigests(n=n, digest=digest, parts=_group(self.parts), project_outputs=outputs, missing=[])
+        return InputDigests(
+            n=n,
+            digest=digest,
+            parts=_group(self.parts),
+            project_outputs=self.selected.project_outputs,
+            copied_bytes=self.selected.copied_bytes,
+            missing=[],
+        )
 
 
 class _Batch:
@@ -179,6 +186,38 @@ class _Batch:
         return {f"the program {name}": known[name] for name in names if known[name]}
 
 
+class _CopyMeter:
+    """Measures the copies for the jobs of one host. Another host is assumed to have no clones. See `copy_notes`."""
+
+    def __init__(self, host: JobHost) -> None:
+        self._host = host
+        self._clones_by_device: dict[int, bool] = {}
+
+    def measure(self, spec: JobSpec, inputs: Iterable[Entry], store: DirectoryStore) -> int:
+        """Return the bytes that a job with a private directory gets as copies, not as clones or links. This blocks."""
+        outputs = PathPatterns(spec.outputs)
+        by_origin = defaultdict[str, list[Entry]](list)
+        for entry in inputs:
+            is_linked = spec.input_mode == "symlink" and entry.path not in outputs
+            if entry.kind == "file" and not entry.path.startswith("/") and not is_linked:
+                by_origin[entry.source.rpartition("/")[0]].append(entry)
+        copied = (files for files in by_origin.values() if not self._is_cloned(files[0], store))
+        return sum(entry.size_bytes for files in copied for entry in files)
+
+    def _is_cloned(self, entry: Entry, store: DirectoryStore) -> bool:
+        if not self._host.is_local:
+            return False
+        with suppress(OSError):
+            path = entry.source or store.locate(entry.key)
+            device = os.stat(path).st_dev  # noqa: PTH116 - this is done for every job
+            if device not in self._clones_by_device:
+                root = self._host.site.root.absolute()  # A dry run does not create it.
+                existing = next(directory for directory in (root, *root.parents) if directory.is_dir())
+                self._clones_by_device[device] = can_clone(path, existing)
+            return self._clones_by_device[device]
+        return False
+
+
 class JobFiles:
     """The files of one worker's jobs. The methods raise `TaskFailedError` for any problem with a job's files.
 
@@ -200,6 +239,7 @@ class JobFiles:
         self.access = access
         self.sandbox = sandbox
         self.writes = ProjectWrites(stores.site)
+        self._copies = _CopyMeter(host)
         self._url_inputs = url_inputs
         self._default_image = default_image
         self._versions = LRUCache[str, SourceVersions](_MAX_CACHED_RUNS)
@@ -312,7 +352,7 @@ class JobFiles:
         until_s = time.monotonic() + _MAX_SELECTION_S
         for query in queries:
             try:
-                is_new = _is_new_job(query)
+                is_new = _is_new_job(query) and not query.is_size_only
                 found.append(self._select(batch, JobSpec.model_validate(query.job), query) if is_new else None)
             except (OSError, TaskFailedError, ValidationError) as error:
                 found.append(error)
@@ -323,6 +363,8 @@ class JobFiles:
     async def _answer(
         self, batch: _Batch, query: InputQuery, selected: _Selected | None, report_wait: WaitReporter
     ) -> InputDigests:
+        if query.is_size_only:
+            return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
         if selected is not None:
             now = await self._resolve(batch, selected, report_wait)
             if query.time_s is None or query.recorded is None:
@@ -341,6 +383,16 @@ class JobFiles:
                 raise
             change = str(error)
         return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
+
+    def _measure_copies(self, batch: _Batch, query: InputQuery) -> int:
+        """Return the bytes that a job would get copied of those inputs that exist already. This blocks."""
+        spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
+        if self.get_project_dir(spec) is not None:
+            return 0
+        upstream = build_view(query.layers, batch.manifests)
+        upload = _unwrap(batch.uploads.get(spec.code))
+        inputs = InputResolver(spec, upstream, SourceReader(self.access, None), upload).resolve(missing_ok=True)
+        return self._copies.measure(spec, inputs.entries, batch.files.local)
 
     async def _discount_own_changes(self, batch: _Batch, query: InputQuery, selected: _Selected) -> str | None:
         """Return the `project_outputs` of a finished job, as if the later jobs of its chain had not written there."""
@@ -429,7 +481,9 @@ class JobFiles:
             outputs = self.writes.digest_left(spec, outputs or "") or outputs
         names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
         batch.program_names |= names
-        return _Selected(spec, inputs, upstream, project_dir, outputs, names, fix_versions)
+        is_measured = project_dir is None and isinstance(job, InputQuery)
+        copied_bytes = self._copies.measure(spec, inputs.entries, batch.files.local) if is_measured else 0
+        return _Selected(spec, inputs, upstream, project_dir, outputs, names, fix_versions, copied_bytes)
 
     async def _resolve(self, batch: _Batch, selected: _Selected, report_wait: WaitReporter) -> _Resolved:
         """Add what only the job's host and the object stores know about its inputs."""

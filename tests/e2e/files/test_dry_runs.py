@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.servers.sshd import SshServer
 from tests.support.terminal import Terminal
+from warrener.files.directory_store import can_clone
 
 pytestmark = pytest.mark.slow
 
@@ -42,3 +43,19 @@ def test_dry_run_reads_the_files_of_a_target_whose_worker_is_not_running(tmp_pat
     assert "0 to run, 1 cached" in terminal.check_output(*command, "--dry-run")
     source.write_text("2")
     assert "a.in changed" in terminal.check_output(*command, "--dry-run")
+
+
+def test_large_copies_are_announced_once_before_the_run_starts(tmp_path: Path) -> None:
+    with (tmp_path / "reference").open("wb") as file:
+        file.truncate(10**7)
+    if can_clone(tmp_path / "reference", tmp_path):
+        pytest.skip("this file system clones files")
+    align = {"for_each": [*range(500)], "inputs": ["reference"], "outputs": ["{{ item }}.out"], "shell": "false"}
+    (tmp_path / "w.yaml").write_text(json.dumps({"workflow": "w", "on_failure": "stop", "tasks": {"align": align}}))
+    terminal = Terminal.create(tmp_path)
+    note = "note: this run copies at least 5.0 GB of inputs"
+    assert note in terminal.check_output("run", "w.yaml", "--dry-run")
+    result = terminal.run("run", "w.yaml")
+    output = result.stdout + result.stderr
+    assert output.count("`workdir: project`") == 1
+    assert output.index(note) < output.index("Started run")

@@ -66,6 +66,14 @@ async def test_source_is_uploaded_once_for_concurrent_jobs(cluster: Cluster, cal
     assert calls["write_chunk"] == 2
 
 
+async def test_git_finds_the_repository_of_an_input_and_none_around_the_job(cluster: Cluster, tmp_path: Path) -> None:
+    commit = "git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m first"
+    setup = f"git init -q {tmp_path} && git init -q tool && cd tool && {commit}"
+    await asyncio.to_thread(subprocess.run, ["sh", "-c", setup], cwd=cluster.data, check=True)
+    script = "git rev-parse || env -i git rev-parse || git -C tool log --format=%s"
+    assert await cluster.run(script, directory=str(cluster.data), inputs=["tool"]) == "first"
+
+
 async def test_transfers_resume_after_disconnects(cluster: Cluster, calls: Counter[str]) -> None:
     (cluster.data / "big").write_bytes(data := os.urandom(12 * MIB))
 

@@ -6,6 +6,7 @@ import io
 import signal
 from datetime import UTC, datetime
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -21,6 +22,7 @@ from warrener.local.run_progress import (
     MAX_LINE_CHARS,
     OutputLine,
     ProgressPrinter,
+    RunFollower,
     RunProgress,
     _WaitExplainer,
     clean_output_line,
@@ -230,3 +232,15 @@ def test_table_in_returned_dictionary_keeps_its_lines() -> None:
 
     shown = format_return_value({"scores": Scores(), "best": 10})
     assert shown == {"Returned": "  scores:\n    C   mean\n    10  0.95\n  best: 10"}
+
+
+def test_growing_copies_of_a_run_are_announced_once() -> None:
+    states = [make_run(copied_bytes=size) for size in (999_999_999, 1_500_000_000, 3_000_000_000)]
+    states.append(states[-1].model_copy(update={"state": "succeeded"}))
+    stream = io.StringIO()
+    client = Mock(get_status=Mock(side_effect=states), list_dependencies=Mock(return_value=[]))
+    RunFollower(client, ProgressPrinter(stream), show_output=False).follow("r")
+    assert stream.getvalue() == (
+        "note: this run copies at least 1.5 GB of inputs into the directories of its jobs. "
+        "To avoid that, give the tasks `workdir: project` or `input_mode: symlink`.\n"
+    )

@@ -127,6 +127,8 @@ class RunRow:
     """Whether a local server has paused the run because those variables were lost in a restart."""
     is_backfill: bool | None = None
     """Whether a backfill has submitted the run. Such a run reads its workflow's state, but never saves it."""
+    copied_bytes: int | None = None
+    """How much is copied into the private directories of the jobs that have missed the cache so far."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

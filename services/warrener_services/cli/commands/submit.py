@@ -148,10 +148,9 @@ def _submit_one_run(
 
     The remaining `options` are passed to `Client.submit`.
     """
-    from warrener.local.resuming import submit_workflow
-
     with open_client(workflow.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
-        run = submit_workflow(client, workflow, print_stderr, **options)
+        definition = client.upload_workflow(workflow, project=options.get("project"), on_progress=print_stderr)
+        run = client.submit(definition, workflow.params, **options)
         for warning in run.note.splitlines() if run.new else ():
             print_stderr(f"warning: {warning}")
         print_schedule_hint(workflow)

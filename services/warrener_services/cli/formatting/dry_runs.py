@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from warrener.api.runs import DryRunAction, DryRunView
+from warrener.files.copy_notes import format_copy_note
 from warrener_services.cli.formatting.terminal import format_one_line, print_line
 
 _TASK_LABELS: dict[DryRunAction, str] = {
@@ -23,5 +24,7 @@ def print_dry_run(dry_run: DryRunView) -> None:
         print_line(f"{name:<{width}}  {_TASK_LABELS[task.action]}: {format_one_line(task.reason, 300)}")
     others = [f"{count:,} {label}" for action, label in _COUNT_LABELS.items() if (count := dry_run.count(action))]
     print_line(", ".join([f"{dry_run.count('run'):,} to run", f"{dry_run.count('cached'):,} cached", *others]))
+    if note := format_copy_note(dry_run.copied_bytes):
+        print_line(note)
     if dry_run.stopped_at:
         print_line(f"The rest of the workflow is not known yet: {format_one_line(dry_run.stopped_at, 500)}")

@@ -299,6 +299,7 @@ def build_run_detail(
         **view.model_dump(exclude={"progress"}),
         **(_read_task_fields(tx, run, max_tasks) if with_tasks else {}),
         progress=progress and RunProgressView.from_row(progress),
+        copied_bytes=run.copied_bytes or 0,
         params=_parse_stored_json(run.params),
         tags=[annotation.text for annotation in annotations if annotation.n],
         note="".join(annotation.text for annotation in annotations if not annotation.n),

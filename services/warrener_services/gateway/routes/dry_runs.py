@@ -20,7 +20,7 @@ from warrener.workflows.planning.run_admission import defer_if_slow, get_run_con
 from warrener.workflows.scheduling_policy import apply_task_classes
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, apply_overrides
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.dry_run import predict_tasks
+from warrener_services.gateway.dry_run import predict_run
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 from warrener_services.gateway.submission_admission import enforce_policies, validate_submission
@@ -39,8 +39,7 @@ async def dry_run(request: DryRunRequest, gateway: GatewayDep) -> DryRunView:
     Nothing is run or stored. A job worker reads the input files, which can take a while if large ones have changed.
     """
     submission, definition, planned = await _plan_submission(request, current_access.get().project, gateway)
-    tasks = await predict_tasks(gateway, definition, planned, submission.rows[0])
-    return DryRunView(workflow=planned.name, tasks=tasks)
+    return await predict_run(gateway, definition, planned, submission.rows[0])
 
 
 async def _plan_submission(

@@ -29,6 +29,7 @@ from warrener.db.rows.events import (
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import CACHE_TOPIC, format_task_key, format_topic
 from warrener.messages.control import SchedulerWakeupMessage
+from warrener.messages.files import MAX_COPIED_BYTES
 from warrener.scheduling.wait_state import TaskWaitState, parse_wait_state
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
@@ -128,7 +129,10 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         (lead,) = json.loads(wakeup.value)
         tick.tasks.mark_dirty(row)
         row.cache_miss = lead["reason"]
-        _resume_after_wait(tick, row, replace(state, ticket=None, leader_ticket=wakeup.ticket))
+        if state.copied_bytes and (run := tick.runs.get_for_update(row.run)) is not None:
+            run.copied_bytes = min((run.copied_bytes or 0) + state.copied_bytes, MAX_COPIED_BYTES)
+            tick.runs.mark_dirty(run)
+        _resume_after_wait(tick, row, replace(state, ticket=None, leader_ticket=wakeup.ticket, copied_bytes=0))
         if lead["has_followed"]:
             # Otherwise each handover would send the task to the back of the queue.
             restore_queue_time(tick, row, state.first_lookup_at, state.first_lookup_at)

@@ -237,7 +237,11 @@ def _apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> N
             _record_missing(tick, row, helper, answer.missing, "")
         elif answer is not None and answer.digest:
             tick.update_wait_state(
-                row, input_digest=answer.digest, input_parts=answer.parts, project_outputs=answer.project_outputs
+                row,
+                input_digest=answer.digest,
+                input_parts=answer.parts,
+                project_outputs=answer.project_outputs,
+                copied_bytes=answer.copied_bytes,
             )
         elif problem if answer is None else answer.change is None:
             # The job runs without the cache, and reports a missing input itself.

@@ -203,6 +203,7 @@ ALTER TABLE runs ADD COLUMN first_accepted_at BIGINT;
 ALTER TABLE runs ADD COLUMN latest_run TEXT;
 ALTER TABLE runs ADD COLUMN rerun_mode TEXT;
 ALTER TABLE runs ADD COLUMN skip_output TEXT;
+ALTER TABLE runs ADD COLUMN copied_bytes BIGINT;
 UPDATE runs SET rerun_mode = 'from' WHERE selected_tasks IS NOT NULL;
 CREATE INDEX runs_chain ON runs (first_run) WHERE first_run IS NOT NULL;
 CREATE INDEX runs_continued ON runs (finished_at, state) WHERE latest_run IS NOT NULL;
