@@ -29,7 +29,7 @@ from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.directory_store import DirectoryStore
-from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, compute_fast_digest
+from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, compute_fast_digest, drop_volatile
 from warrener.fs.safe_io import open_resolved_fd
 from warrener.sdk.journal import Journal, append_lines
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -109,7 +109,7 @@ class SourceVersions:
     ) -> None:
         """Raise `TaskFailedError` if somebody else has edited an output in the project that a job reads."""
         declared = PathPatterns(spec.inputs)
-        outputs = (e for e in entries if e.kind == "file" and e.source and e.task != NO_TASK)
+        outputs = (e for e in drop_volatile(entries) if e.kind == "file" and e.source and e.task != NO_TASK)
         edited = [e for e in outputs if (is_private or e.path in declared) and _is_edited(e, upstream)]
         if not edited:
             return
@@ -194,7 +194,7 @@ def _select_sources(spec: JobSpec, entries: Sequence[Entry], code: Collection[st
     changing = PathPatterns((*spec.awaited_files, *(() if is_private else spec.outputs)))
     return [
         entry
-        for entry in entries
+        for entry in drop_volatile(entries)
         if entry.kind == "file" and entry.source and entry.task == NO_TASK
         if entry.path in declared or entry.path in code or (is_private and entry.path[0] != "/")
         if entry.path.removeprefix(f"{spec.directory}/") not in changing

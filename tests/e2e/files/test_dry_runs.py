@@ -51,7 +51,9 @@ def test_large_copies_are_announced_once_before_the_run_starts(tmp_path: Path) -
     if can_clone(tmp_path / "reference", tmp_path):
         pytest.skip("this file system clones files")
     align = {"for_each": [*range(500)], "inputs": ["reference"], "outputs": ["{{ item }}.out"], "shell": "false"}
-    (tmp_path / "w.yaml").write_text(json.dumps({"workflow": "w", "on_failure": "stop", "tasks": {"align": align}}))
+    (tmp_path / "w.yaml").write_text(
+        json.dumps({"workflow": "w", "on_failure": "fail_fast", "tasks": {"align": align}})
+    )
     terminal = Terminal.create(tmp_path)
     note = "note: this run copies at least 5.0 GB of inputs"
     assert note in terminal.check_output("run", "w.yaml", "--dry-run")

@@ -203,6 +203,14 @@ async def test_volatile_file_arrives_but_does_not_count(jobs: Jobs, declared: st
     assert (before["digest"] == after["digest"]) == is_same
 
 
+async def test_volatile_file_may_change_between_two_jobs_of_a_run(jobs: Jobs) -> None:
+    bash("mkdir data/.git; echo old > data/.git/index", jobs.project)
+    await jobs.run("true", inputs=["data"])
+    bash("echo newer > data/.git/index", jobs.project)
+    await jobs.run("cat data/.git/index", inputs=["data"])
+    assert jobs.stdout == "newer\n"
+
+
 async def test_remembered_program_is_hashed_again_after_a_change(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(programs, "is_settled", lambda _: True)
     jobs, digests = Jobs(tmp_path), []
