@@ -13,7 +13,7 @@ import json
 import re
 import sys
 from bisect import bisect_left, insort
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -73,6 +73,7 @@ from warrener.workflows.planning.map_items import (
     parse_item_chunk,
 )
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
+from warrener.workflows.planning.required_results import describe_missing_result, is_writer
 from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     build_context,
@@ -287,6 +288,8 @@ class _RunPredictor:
                 await self._finish(unfinished)
             if task.name == PUBLISH_TASK_NAME:  # Warrener adds this task, and the summary of a run omits it too.
                 self._outcomes[task.n] = _TaskOutcome([_Prediction(task.name, "run")])
+                if message := describe_missing_result(task.spec, self._iter_writers):
+                    self._add(_predict_failure(task.name, message))
             elif is_environment_task(task.name):
                 output = await gateway.read(partial(self._find_built_environment, task))
                 built = _Prediction("its environment, which is new", "run", output=output, is_repeatable=True)
@@ -310,6 +313,13 @@ class _RunPredictor:
                 answers = await self._files.query_inputs(queries, queue, self._near)
                 total_bytes += sum(answer.copied_bytes for answer in answers)
         return min(total_bytes, MAX_COPIED_BYTES)
+
+    def _iter_writers(self, n: int, path: str) -> Iterator[tuple[str, TaskState | None]]:
+        """Yield the name and the expected state of a task, or of those of its items that write a path."""
+        outcome = self._outcomes[n]
+        for index, prediction in enumerate(outcome.predictions):
+            if outcome.items is None or is_writer(outcome.items[index], path):
+                yield prediction.name, prediction.state
 
     async def _finish(self, tasks: dict[int, TaskPlan]) -> None:
         """Complete the predictions for some tasks that do not depend on each other, and then clear `tasks`."""
@@ -477,10 +487,13 @@ class _RunPredictor:
             return _predict_unlisted(task, name, f"its inputs depend on {linked.name}")
         else:
             [item] = finish(build_items(spec, {}, linked))
-        gathered, skip_reason = select_inputs(fields, item, self._load_results)
+        gathered, skip_reason, error = select_inputs(fields, item, self._load_results)
         if skip_reason:
             return _Prediction(name, "skip", skip_reason, state=TaskState.SKIPPED)
-        return {**spec, "gathered": gathered, "item": {**spec.get("item", {}), **item.variables}}
+        spec = {**spec, "gathered": gathered, "item": {**spec.get("item", {}), **item.variables}}
+        if error:
+            return _check_when(name, spec, *self._get_results(spec)) or _predict_failure(name, error)
+        return spec
 
     def _list_upstream(self, task: TaskPlan, name: str, index: int | None) -> list[_Prediction]:
         """Return the predictions for an upstream task, or only for the items that item number `index` needs."""

@@ -5,6 +5,7 @@ graph.py                    the dependency graph: edges, cycles, and joins that 
 item_rules.py               finds the item variables of each task, and the tasks that they come from
 item_builder.py             builds the items of a task, each with the upstream items that it reads
 gathered_inputs.py          leaves out the files of skipped items, and absent optional outputs
+required_results.py         finds the published results that skips have left out
 item_paths.py               renders the paths of items, and finds the items that write a path
 tables.py                   parses and joins CSV and TSV tables
 file_dependencies.py        the dependencies that follow from inputs and outputs

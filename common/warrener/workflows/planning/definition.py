@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -53,7 +52,7 @@ from warrener.workflows.planning.graph import (
 )
 from warrener.workflows.planning.item_paths import list_variables
 from warrener.workflows.planning.item_rules import infer_item_rules
-from warrener.workflows.planning.map_items import ItemSourceSpec
+from warrener.workflows.planning.map_items import ItemSourceSpec, group_alternatives
 from warrener.workflows.planning.plan import (
     ParsedForEach,
     ParsedTask,
@@ -74,7 +73,7 @@ from warrener.workflows.planning.unresolved_spec import validate_spec
 from warrener.workflows.spec import workflow as fields
 from warrener.workflows.spec.control_flow import TABLES
 from warrener.workflows.spec.data_fields import split_map_data
-from warrener.workflows.spec.declared_paths import list_declared_paths
+from warrener.workflows.spec.declared_paths import group_listed_inputs, list_declared_paths
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS, get_glob_path
 from warrener.workflows.spec.params import ParamSpec, get_project_paths, resolve_params
 from warrener.workflows.spec.schedule import parse_schedule, validate_schedule_params, validate_templated_params
@@ -101,6 +100,15 @@ The cache pays off because submissions usually repeat the same workflow.
 _MAX_STORED_PLAN_LENGTH = 16 * 1024 * 1024
 _FOLLOWER_FIELDS = ("as", "max_items", "max_parallel", "tolerate", "on_failure")
 """The `for_each` fields that still apply to a map that takes its items from another map."""
+_INFERRED_FIELDS = (
+    "produced",
+    "upstream_outputs",
+    "companion_outputs",
+    "index_hint",
+    "may_be_empty",
+    "required_results",
+)
+"""The fields of `TaskFileDependencies` that become a part of the task's spec."""
 _NO_FILES = TaskFileDependencies()
 _CACHE_CAPACITY_CHARS = 4 * 1024 * 1024
 """The capacity of each definition cache, in JSON characters. The parsed form takes 10 to 20 times as much memory."""
@@ -500,10 +508,7 @@ def _add_produced(graph: _DeclaredGraph) -> Sequence[TaskSpec]:
     specs = dict[object, dict[str, Json]]()
     for n, task in enumerate(tasks):
         files = graph.files.by_task.get(n, _NO_FILES)
-        fields = {
-            name: getattr(files, name)
-            for name in ("produced", "upstream_outputs", "companion_outputs", "index_hint", "may_be_empty")
-        }
+        fields = {name: getattr(files, name) for name in _INFERRED_FIELDS}
         if graph.workflow.selection is not None:
             fields["companion_outputs"] = tuple(graph.workflow.selection.companion_outputs.get(task.name, ()))
         if files.links:
@@ -598,7 +603,8 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
     """Return what `build_items` and `select_inputs` need to know about a task, besides its `for_each`.
 
     `uses` has all item variables of its templates, and `labels` those outside of `inputs`. `lists` has the inputs that
-    are written together in one list. The other entries are those of `ItemRule` and `TaskFileDependencies`.
+    are written together in one list, and `patterns` those with `*` and a variable that no link restricts to the item's
+    own files. The other entries are those of `ItemRule` and `TaskFileDependencies`.
     """
     task = graph.workflow.tasks[n]
     files = graph.files.by_task.get(n, _NO_FILES)
@@ -606,11 +612,10 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
     inputs = list_declared_paths(task, "inputs")
     selection = graph.workflow.selection
     has_tables = any(variable.source == TABLES for variable in rule.variables)
-    lists: defaultdict[JsonPath, list[str]] = defaultdict(list)
-    for path in inputs if task.kind is TaskKind.JOB else ():
-        if isinstance(path.location[-1], int):
-            lists[path.location[:-1]].append(path.text)
     found: dict[str, Json] = {"outputs": task.for_each and [path.text for path in list_declared_paths(task, "outputs")]}
+    by_item = {text for link in files.links for text in (*link.inputs, *link.followed_inputs)}
+    patterns = [path.text for path in inputs if "*" in path.text and path.text not in by_item]
+    found["patterns"] = task.for_each and [text for text in patterns if list_variables(text)]
     if files.links or has_tables:
         texts = dict.fromkeys(path.text for path in inputs)
         linked = {text for link in files.links for text in link.inputs}
@@ -621,7 +626,9 @@ def _build_item_fields(n: int, graph: _DeclaredGraph) -> dict[str, Json]:
             "uses": list_free_names(task),
             "wildcards": [*rule.wildcards],
             "labels": list_free_names(replace(task, spec=task.spec | {"inputs": ["."] * len(inputs)})),
-            "lists": [texts for texts in lists.values() if texts[1:]],
+            "lists": group_listed_inputs(task),
+            "alternatives": group_alternatives(files.alternatives),
+            "optional_gathers": files.optional_gathers,
             "unordered_outputs": selection.unordered_outputs.get(task.name) if selection else files.unordered_outputs,
         }
     return {name: value for name, value in (found | {"keys": [*rule.keys]}).items() if value}

@@ -22,13 +22,13 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import accumulate, pairwise
+from itertools import accumulate, filterfalse, pairwise
 from typing import Final, NamedTuple
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
-from warrener.core.validation_messages import ValidationProblem
+from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_FINISHED, ON_NOT_FAILED, EdgeCondition, JoinMode
 from warrener.workflows.planning.companions import CompanionFinder
@@ -43,6 +43,7 @@ from warrener.workflows.planning.graph import (
     find_cycle,
     get_guaranteed_edges,
 )
+from warrener.workflows.planning.item_paths import list_variables
 from warrener.workflows.planning.item_rules import describe_unexplained_item
 from warrener.workflows.planning.map_items import MAX_ITEMS_CHARS, ItemLink, bind_item, resolve_values
 from warrener.workflows.planning.path_patterns import (
@@ -55,10 +56,11 @@ from warrener.workflows.planning.path_patterns import (
     has_unknowns,
     is_late,
     is_same_item,
+    join_patterns,
     to_stars,
 )
 from warrener.workflows.spec.control_flow import TABLES
-from warrener.workflows.spec.declared_paths import DeclaredPath, list_declared_paths
+from warrener.workflows.spec.declared_paths import DeclaredPath, group_listed_inputs, list_declared_paths
 from warrener.workflows.spec.directory import iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.globs import to_star_pattern
 from warrener.workflows.spec.task import TaskSpec
@@ -94,6 +96,12 @@ class TaskFileDependencies:
     """The linked maps of which each item of the task reads only the items that it needs."""
     checked: list[str] = field(default_factory=list)
     """The inputs that must be an output of a linked item, which may be skipped or may not write it."""
+    alternatives: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    """For each input that may drop out of its list, the entries of which one must exist, including itself."""
+    optional_gathers: list[str] = field(default_factory=list)
+    """The gathered inputs that skips may leave without files, because they depend on an optional output."""
+    required_results: tuple[tuple[str, tuple[int, ...]], ...] = ()
+    """See `StageTaskSpec.required_results`."""
     unordered_outputs: dict[str, str] = field(default_factory=dict)
     """For a map over a generated table, the outputs that its cells must not name, each with its task."""
     may_be_empty: tuple[int, ...] = ()
@@ -139,8 +147,10 @@ def infer_file_dependencies(
     """
     try:
         matcher = _FileMatcher(tasks, references, known)
-        by_task = _EdgeBuilder(tasks, declared, matcher, problems).build()
+        builder = _EdgeBuilder(tasks, declared, matcher, problems)
+        by_task = builder.build()
         problems.extend(_find_unproduced_results(tasks, matcher))
+        problems.extend(builder.find_results_read_back())
     except _TooComplexError:
         message = "too many inputs and outputs may refer to the same files to work out the dependencies between them"
         problems.append(ValidationProblem(("tasks",), f"{message}; give the files of each step their own directory"))
@@ -237,6 +247,10 @@ class _FileMatcher:
 
     def iter_inputs(self, n: int) -> Iterator[_PathUse]:
         """Yield the paths in the run directory that a task reads."""
+        return (use for use in self.list_all_inputs(n) if not is_external_path(to_stars(use.pattern[:16])))
+
+    def list_all_inputs(self, n: int) -> list[_PathUse]:
+        """Return the paths that a task reads, including absolute ones and URLs."""
         task = self._tasks[n]
         # A path that is just the result of a task is a file of that task, on which this one already depends.
         paths = (path for path in list_declared_paths(task, "inputs") if not is_task_result(path.text))
@@ -246,7 +260,7 @@ class _FileMatcher:
                 listing = DeclaredPath(text, (*task.task_path, "for_each"))
                 patterns = () if is_task_result(text) else self.parser.parse(to_star_pattern(text), None)
                 uses += (_PathUse(n, listing, pattern, is_listing=True) for pattern in patterns)
-        return (use for use in uses if not is_external_path(to_stars(use.pattern[:16])))
+        return uses
 
     def is_updater(self, use: _PathUse) -> bool:
         """Return whether the task both reads and writes this path."""
@@ -338,8 +352,23 @@ def _list_item_sources(pattern: PathPattern) -> set[str]:
     return set() if isinstance(pattern, str) else {p.source for p in pattern if isinstance(p, Unknown) and p.source}
 
 
+def _can_stand_in(task: TaskSpec, other: str, text: str) -> bool:
+    """Return whether an input is of the same kind as another, unlike a shared index beside the reads of a sample."""
+    names = {*list_variables(text)}
+    other_names = {*list_variables(other)}
+    if task.for_each is None:
+        return bool(other_names or "*" in other) or not (names or "*" in text)
+    return not names or (bool(names & other_names) and names.intersection(task.item_rule.keys) <= other_names)
+
+
 def _list_inputs(matches: Iterable[_Match]) -> list[str]:
     return [*dict.fromkeys(match.read.path.text for match in matches)]
+
+
+def _includes_result(read: PathPattern, published: PathPattern) -> bool:
+    """Return whether an input certainly takes a file that is published to a path."""
+    overlap = compare_paths(read, published)
+    return overlap > Overlap.POSSIBLE and not (overlap is Overlap.SAME_SHAPE and has_unknowns(read))
 
 
 def _list_star_paths(job: Mapping[str, Json], field_name: str) -> set[str]:
@@ -371,6 +400,8 @@ class _EdgeBuilder:
         self._problems = problems
         self._declared_order = Ancestry(declared)
         self._results: defaultdict[int, TaskFileDependencies] = defaultdict(TaskFileDependencies)
+        self._matches: Sequence[_Match] = ()
+        self._by_reader: defaultdict[int, list[_Match]] = defaultdict(list)
         self._skippable: set[int] = set()
 
     @cached_property
@@ -391,15 +422,63 @@ class _EdgeBuilder:
     def _find_skippable(self, matches: Sequence[_Match]) -> set[int]:
         """Return the tasks that may be skipped as a whole. A map is not if only its items are."""
         found = {m.read.n for m in matches if self._is_optional(m) and self._tasks[m.read.n].for_each is None}
-        successors: defaultdict[int, list[int]] = defaultdict(list)
-        for n, (task, needs) in enumerate(zip(self._tasks, self._extend(self._declared, matches), strict=True)):
+        for n, task in enumerate(self._tasks):
             names = task.item_rule.names if task.for_each else ()
             has_when = task.when is not None and compile_expression(task.when).references.names.isdisjoint(names)
             if has_when or {*self._declared[n].values()} - {None, ON_EACH}:
                 found.add(n)
+        return find_downstream(found, self._successors.__getitem__)
+
+    @cached_property
+    def _successors(self) -> defaultdict[int, list[int]]:
+        successors: defaultdict[int, list[int]] = defaultdict(list)
+        for n, needs in enumerate(self._extend(self._declared, self._matches)):
             for need in needs:
                 successors[need].append(n)
-        return find_downstream(found, successors.__getitem__)
+        return successors
+
+    def _has_condition(self, n: int) -> bool:
+        """Return whether a task has `when`, or runs only in one branch of another task."""
+        return self._tasks[n].when is not None or bool({*self._declared[n].values()} - {None, ON_EACH})
+
+    @cached_property
+    def _conditional(self) -> set[int]:
+        """The tasks that may be skipped, as a whole or item by item."""
+        if not self._has_branches:
+            return set()
+        found = {*filter(self._has_condition, range(len(self._tasks)))}
+        found.update(match.read.n for match in self._matches if self._is_optional(match))
+        return find_downstream(found, self._successors.__getitem__)
+
+    @cached_property
+    def _allowed_skips(self) -> set[int]:
+        """The tasks without a condition of their own that may be skipped for lack of an optional output."""
+        readers = {
+            match.read.n
+            for match in self._matches
+            if self._is_declared_optional(match)
+            if match.read.path.text not in self._results[match.read.n].alternatives
+            or all(map(self._is_declared_optional, self._list_alternative_matches(match.read)))
+        }
+        return find_downstream(
+            filterfalse(self._has_condition, readers), lambda n: filterfalse(self._has_condition, self._successors[n])
+        )
+
+    def _list_alternative_matches(self, read: _PathUse) -> list[_Match]:
+        texts = self._results[read.n].alternatives[read.path.text]
+        return [match for match in self._by_reader[read.n] if match.read.path.text in texts]
+
+    def _is_declared_optional(self, match: _Match) -> bool:
+        """Return whether an output is optional. A split is not for those who can read any number of its files."""
+        writer = self._tasks[match.written.n]
+        text = match.written.path.text
+        is_split = bool(writer.item_rule.wildcards) and "*" in text
+        takes_any_number = self._is_source(match) or self._tasks[match.read.n].name == PUBLISH_TASK_NAME
+        return text in writer.spec.get("optional", ()) and not (is_split and takes_any_number)
+
+    def _may_be_left_out(self, match: _Match) -> bool:
+        """Return whether the workflow allows skips to leave out an output."""
+        return self._is_declared_optional(match) or match.written.n in self._allowed_skips
 
     @cached_property
     def _numbers(self) -> dict[str, int]:
@@ -412,8 +491,9 @@ class _EdgeBuilder:
         matches = self._select_acyclic([*filter(self._can_precede, found)])
         if matches is None:
             return {}
+        self._matches = matches
         self._skippable = self._find_skippable(matches) if self._has_branches else set()
-        by_reader: defaultdict[int, list[_Match]] = defaultdict(list)
+        by_reader = self._by_reader
         for match in matches:
             by_reader[match.read.n].append(match)
         for n, task in enumerate(self._tasks):
@@ -422,6 +502,9 @@ class _EdgeBuilder:
                 self._add_dependencies(n, by_reader[n])
         self._check_named_files()
         self._mark_optional_results(matches)
+        if self._has_branches:
+            self._mark_optional_gathers()
+            self._mark_required_results()
         cells = [
             m
             for m in found
@@ -443,6 +526,86 @@ class _EdgeBuilder:
             task = self._tasks[read.n]
             if task.name == PUBLISH_TASK_NAME and written.n in optional and self._tasks[written.n].when is None:
                 self._results[read.n].may_be_empty += (int(read.path.location[-1]),)
+
+    def _mark_optional_gathers(self) -> None:
+        for n, matches in self._by_reader.items():
+            gathered = filter(self._is_source, matches)
+            self._results[n].optional_gathers = _list_inputs(filter(self._may_be_left_out, gathered))
+
+    def _list_published(self) -> Sequence[_Match]:
+        """Return the outputs that the entries of `publish` match. The publish task is the last one."""
+        has_publish = bool(self._tasks) and self._tasks[-1].name == PUBLISH_TASK_NAME
+        return self._by_reader.get(len(self._tasks) - 1, ()) if has_publish else ()
+
+    def _mark_required_results(self) -> None:
+        """Find the results that skips may leave out although the workflow does not allow that.
+
+        Each entry of `publish` is such a result. So is each output inside an entry, unless its task has a condition of
+        its own: that says plainly that the directory need not have the file.
+        """
+        entries: defaultdict[str, list[_Match]] = defaultdict(list)
+        outputs: defaultdict[str, list[_Match]] = defaultdict(list)
+        for match in self._list_published():
+            entries[to_stars(match.read.pattern)].append(match)
+            if match.overlap is Overlap.CONTAINS:
+                outputs[to_stars(match.written.pattern)].append(match)
+        inherited = {
+            path: matches
+            for path, matches in outputs.items()
+            if not any(self._has_condition(match.written.n) for match in matches)
+        }
+        for path, matches in (inherited | entries).items():
+            writers = {match.written.n for match in matches}
+            if writers <= self._conditional and not all(map(self._may_be_left_out, matches)):
+                self._results[matches[0].read.n].required_results += ((path, tuple(sorted(writers))),)
+
+    def find_results_read_back(self) -> Iterator[ValidationProblem]:
+        """Yield a problem for each input from which the next run would read a result that was made from it."""
+        published = [match for match in self._list_published() if match.overlap > Overlap.POSSIBLE]
+        if not published:
+            return
+        sources = self._list_source_inputs()
+        index = PathIndex(sources)
+        order = Ancestry(self._extend(self._declared, self._matches))
+        reported = set[JsonPath]()
+        for match in published if sources else ():
+            writer = match.written.n
+            for path in self._list_destinations(match):
+                for pattern in index.iter_candidates(path):
+                    for read in sources[pattern] if _includes_result(pattern, path) else ():
+                        if read.path.location not in reported and (read.n == writer or order.is_before(read.n, writer)):
+                            reported.add(read.path.location)
+                            message = (
+                                f"{read.path.text[:200]} would include {to_stars(path)[:200]}, which is published from "
+                                f"'{self._tasks[writer].name}', so each run would read the result of the one before; "
+                                "name only your own files here, or write `publish: {to: DIRECTORY, files: [...]}` with "
+                                "a directory that no input covers"
+                            )
+                            yield ValidationProblem(read.path.location, message)
+
+    def _list_source_inputs(self) -> dict[PathPattern, list[_PathUse]]:
+        """Return the inputs of jobs and the listings of maps that can take files from outside the run."""
+        produced = {match.read for match in self._matches if self._is_produced(match)}
+        sources: dict[PathPattern, list[_PathUse]] = {}
+        for n, task in enumerate(self._tasks):
+            for use in self._matcher.list_all_inputs(n):
+                if use not in produced and (use.is_listing or task.kind is TaskKind.JOB):
+                    sources.setdefault(use.pattern, []).append(use)
+        return sources
+
+    def _list_destinations(self, match: _Match) -> Iterator[PathPattern]:
+        """Yield the path to which an output is published, as an input would name it."""
+        spec = self._tasks[match.read.n].spec
+        path = match.read.pattern if match.overlap is Overlap.INSIDE else match.written.pattern
+        for to in self._matcher.parser.parse(spec["publish"].get("to", "results"), None):
+            is_inside = (*match.read.pattern, "/")[: len(to) + 1] == (*to, "/")  # See `PublishSpec.destination`.
+            destination = path if is_inside else join_patterns(to, path)
+            yield destination
+            if directory := spec.get("directory"):  # An input can name the same file by a relative or an absolute path.
+                if tuple(destination[: len(directory) + 1]) == (*directory, "/"):
+                    yield destination[len(directory) + 1 :]
+                elif not is_external_path(to_stars(destination)):
+                    yield join_patterns(directory, destination)
 
     def _check_named_files(self) -> None:
         """Handle the outputs of other jobs that a command names without declaring them, and so without an edge.
@@ -553,6 +716,7 @@ class _EdgeBuilder:
         result.temporary_writers = self._find_temporary_writers(n, matches)
         # A `finally` task waits for the regular tasks without ordinary edges.
         matches = [match for match in matches if self._get_phase(match.written.n) == self._get_phase(n)]
+        result.alternatives = self._find_alternatives(n, matches)
         conditions = self._choose_conditions(n, matches)
         result.followed = self._choose_followed(n, matches, conditions)
         self._add_links(n, matches, conditions)
@@ -582,12 +746,40 @@ class _EdgeBuilder:
         if task.policy.join is JoinMode.ANY and result.edges:
             self._check_join_any(n, matches)
 
+    def _find_alternatives(self, n: int, matches: Sequence[_Match]) -> dict[str, tuple[str, ...]]:
+        """Return `TaskFileDependencies.alternatives`. Only the outputs of tasks stand in for each other."""
+        task = self._tasks[n]
+        if not self._has_branches or task.kind is not TaskKind.JOB:
+            return {}
+        produced = {*self._results[n].produced}
+        uncertain = {m.read.path.text for m in matches if m.written.n in self._conditional or self._is_optional(m)}
+        uncertain -= {m.read.path.text for m in matches if not self._can_check(m)}
+        found = {}
+        for texts in group_listed_inputs(task):
+            written = [text for text in texts if text in produced]
+            by_kind: dict[tuple[object, ...], tuple[str, ...]] = {}
+            for text in (text for text in written if text in uncertain):
+                kind = ("*" in text, *list_variables(text))
+                if kind not in by_kind:
+                    by_kind[kind] = tuple(other for other in written if _can_stand_in(task, other, text))
+                if len(by_kind[kind]) > 1:
+                    found[text] = by_kind[kind]
+        return found
+
+    def _can_check(self, match: _Match) -> bool:
+        """Return whether a link can tell `select_inputs` if the writer of an input has run."""
+        if self._tasks[match.written.n].for_each is None or self._is_read_by_item(match):
+            return True
+        reader = self._tasks[match.read.n]
+        is_unknown = is_late(match.read.path.text) or is_late(match.written.path.text)
+        return reader.for_each is None and reader.policy.join is JoinMode.ALL_SUCCEEDED and not is_unknown
+
     def _add_links(self, n: int, matches: Sequence[_Match], conditions: TaskEdges) -> None:
         """Link a task to the writers whose items its own items are built from, or wait for."""
         task = self._tasks[n]
         result = self._results[n]
         by_writer: dict[int, list[_Match]] = {writer: [] for writer in result.followed}
-        optional = {match.read for match in matches if self._is_optional(match)}
+        optional = {m.read for m in matches if self._is_optional(m) or m.read.path.text in result.alternatives}
         if task.for_each is None and not optional and not task.item_rule.sources:
             return
         for match in matches:
@@ -598,7 +790,13 @@ class _EdgeBuilder:
             is_followed = writer in result.followed
             has_optional = any(match.read in optional for match in found)
             same = [match for match in found if is_followed and match.is_same_item]
-            by_path = [m for m in found if m not in same and (self._is_read_by_item(m) if is_map else has_optional)]
+            by_path = [
+                match
+                for match in found
+                if match not in same
+                if match.read.path.text in result.alternatives
+                or (self._is_read_by_item(match) if is_map else has_optional)
+            ]
             if is_map and task.for_each and len(same) + len(by_path) == len(found):
                 result.by_item.add(writer)
             sources = [source for source in task.item_rule.sources if source.writer == writer]
@@ -608,6 +806,8 @@ class _EdgeBuilder:
                 continue
             linked.update(same, by_path)
             condition = result.followed[writer] if is_followed else conditions[writer]
+            if result.alternatives and condition == ON_ANY_PRODUCER:
+                condition = ON_NOT_FAILED  # `select_inputs` decides for each item whether it has enough inputs.
             link = ItemLink(
                 self._tasks[writer].name, writer, is_map, is_followed, condition.on if condition else None,
                 followed_inputs=_list_inputs(same), inputs=_list_inputs(by_path),
@@ -618,6 +818,8 @@ class _EdgeBuilder:
             result.links.append(link)
         unlinked = _list_inputs(m for m in matches if m not in linked and m.overlap > Overlap.POSSIBLE)
         texts = {text for link in result.links for text in (*link.inputs, *link.optional_inputs)}
+        if result.alternatives:
+            texts.update(text for link in result.links for text in link.followed_inputs)
         produced = _list_inputs(match for match in matches if match in linked and self._is_produced(match))
         result.checked = [text for text in produced if text in texts and text not in unlinked]
 
@@ -699,7 +901,9 @@ class _EdgeBuilder:
         """Return the condition for each writer, so that the reader is skipped only if an input will be missing."""
         if not self._has_branches:
             return dict.fromkeys(match.written.n for match in matches)
+        alternatives = self._results[n].alternatives
         by_input: defaultdict[_PathUse | None, set[int]] = defaultdict(set)
+        by_text: defaultdict[str, set[int]] = defaultdict(set)
         for match in matches:
             is_source = (match.read.is_listing or self._matcher.is_updater(match.written)) and not self._is_produced(
                 match
@@ -708,6 +912,11 @@ class _EdgeBuilder:
                 # A final report runs as long as it has anything to gather.
                 is_gathered = self._tasks[n].for_each is None and self._is_source(match)
                 by_input[None if is_gathered else match.read].add(match.written.n)
+                by_text[match.read.path.text].add(match.written.n)
+        groups = {texts: {writer for text in texts for writer in by_text[text]} for texts in {*alternatives.values()}}
+        for read in by_input:
+            if read is not None and read.path.text in alternatives:
+                by_input[read] = groups[alternatives[read.path.text]]
         required = {writer for writers in by_input.values() if len(writers) == 1 for writer in writers}
         conditions: dict[int, EdgeCondition | None] = {match.written.n: ON_NOT_FAILED for match in matches}
         for writers in by_input.values():

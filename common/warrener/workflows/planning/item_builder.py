@@ -23,7 +23,7 @@ from collections import defaultdict
 from collections.abc import Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
-from itertools import islice
+from itertools import islice, product
 from typing import Final, NamedTuple, TypeVar
 
 from jinja2 import nodes
@@ -33,7 +33,7 @@ from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import suggest_name
 from warrener.files.manifest import is_inner_path, iter_parents
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
-from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex
+from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex, PatternIndex
 from warrener.workflows.planning.map_items import (
     MAX_ITEMS_CHARS,
     InputFile,
@@ -43,6 +43,7 @@ from warrener.workflows.planning.map_items import (
     iter_items,
     list_custom_keys,
     list_links,
+    parse_alternatives,
     resolve_values,
 )
 from warrener.workflows.planning.tables import format_values, iter_lines, join_tables, parse_table
@@ -187,6 +188,7 @@ class _ItemBuilder:
         self._keys: list[str] = [*dict.fromkeys((*self._fields.get("group_by", ()), *self._fields.get("keys", ())))]
         self._inputs = [ItemPath(text, spec["known"]) for text in self._fields.get("inputs", ())]
         self._outputs = [ItemPath(text, spec["known"]) for text in self._fields.get("outputs", ())]
+        self._alternatives = parse_alternatives(self._fields)
         self._upstream: dict[int, list[MapItem]] = {}
         self._indexes: dict[int, OutputIndex] = {}
         self._sources: dict[str, _Source] = {}
@@ -203,6 +205,7 @@ class _ItemBuilder:
             elif not self._is_partial:
                 for text in self._links[position].sources:
                     self._sources.setdefault(text, _Source(self._links[position].task))
+        yield from self._keep_rows_with_alternatives()
         groups: list[_Group] = []
         for item, writers in self._iter_first_items(listed):
             groups.append(_Group(item, [_Row(item.variables, item.origin, item.is_skipped, writers)]))
@@ -213,6 +216,8 @@ class _ItemBuilder:
         self._check_columns(groups[0].item)
         if "group_by" in self._fields or not self._own_columns.issuperset(self._keys):
             groups = yield from self._regroup(groups)
+        for text in self._fields.get("patterns", ()):
+            yield from self._check_own_files(groups, ItemPath(text, self._context))
         items = []
         for group in groups:
             variables = group.item.variables
@@ -260,7 +265,8 @@ class _ItemBuilder:
     def _iter_first_items(self, listed: Iterable[Json] | None) -> Iterator[tuple[MapItem, tuple[tuple[int, int], ...]]]:
         """Yield the items of step 1, each with the items that it follows."""
         followed = [n for n in self._upstream if self._links[n].is_followed]
-        if not any(link.is_followed for link in self._links):
+        # If the map to follow was skipped as a whole, step 2 takes the items from the writers of an alternative input.
+        if not followed and (self._alternatives or not any(link.is_followed for link in self._links)):
             yield from ((item, ()) for item in self._iter_own_items(listed))
             return
         indexes = {n: {item.key: index for index, item in enumerate(self._upstream[n])} for n in followed}
@@ -275,8 +281,34 @@ class _ItemBuilder:
             ):
                 names = " and ".join(self._links[n].task for n in followed)
                 raise TemplateError(f"it follows {names} item by item, but they have different items")
-            is_skipped = all(one.is_skipped for one in same)
+            texts = (text for n in followed for text in self._links[n].followed_inputs)
+            is_skipped = all(one.is_skipped for one in same) and not any(
+                self._has_alternative(text, item.variables) for text in texts
+            )
             yield MapItem(item.key, item.variables, origin=item.origin, is_skipped=is_skipped), writers
+
+    def _keep_rows_with_alternatives(self) -> Steps[None]:
+        """Let a row of a source count as skipped only if no other file stands in for its own."""
+        for text in self._alternatives.keys() & self._sources.keys():
+            rows = self._sources[text].rows
+            for n, row in enumerate(rows):
+                rows[n] = row._replace(is_skipped=row.is_skipped and not self._has_alternative(text, row.variables))
+                yield
+
+    def _list_writer_links(self, path: ItemPath) -> list[int]:
+        """Return the positions of the links that write an input."""
+        return [n for n, link in enumerate(self._links) if path.text in (*link.inputs, *link.followed_inputs)]
+
+    def _has_alternative(self, text: str, variables: Mapping[str, Json]) -> bool:
+        """Return whether a file may be written that stands in for an input."""
+        for path in (path for path in self._inputs if path.text in self._alternatives.get(text, ())):
+            positions = self._list_writer_links(path)
+            if not positions or not all(self._links[n].is_map for n in positions):
+                return True
+            for position, name in product(self._indexes.keys() & positions, path.render(variables)):
+                if not all(self._upstream[position][n].is_skipped for n in self._indexes[position].find(name)):
+                    return True
+        return False
 
     def _iter_own_items(self, listed: Iterable[Json] | None) -> Iterator[MapItem]:
         fields = self._fields
@@ -444,13 +476,21 @@ class _ItemBuilder:
                 for name in self._render(path, item, item.variables, is_input=True)
             ]
             writers += (writer for file in found for writer in file.writers)
-            if found and path.text in self._fields.get("checked", ()):
+            if self._alternatives and not (found and self._has_writer_list(path)):
+                files[path.text] = []
+            elif found and path.text in self._fields.get("checked", ()):
                 files[path.text] = found
         needs: list[list[int]] = [[] for _ in self._links]
         for position, index in dict.fromkeys(writers):
             needs[position].append(index)
         outputs = [name for path in self._outputs for name in self._render(path, item, item.variables, is_input=False)]
         return MapItem(item.key, item.variables, needs, outputs, item.origin, files, item.is_skipped)
+
+    def _has_writer_list(self, path: ItemPath) -> bool:
+        """Return False for an input that may drop out of its list, if all maps that write it have no items."""
+        positions = self._list_writer_links(path)
+        is_listed = any(n in self._indexes for n in positions)
+        return is_listed or self._is_partial or not positions or path.text not in self._alternatives
 
     def _add_source_columns(self, group: _Group) -> MapItem:
         """Return an item with the variables that it lacks and does not gather over. Each must have one value."""
@@ -586,7 +626,7 @@ class _ItemBuilder:
                 found += [(position, n) for n in indexes]
         if not found and path.text in self._fields.get("checked", ()) and self._indexes and not item.is_skipped:
             tasks = " or ".join(link.task for link in self._links if path.text in link.inputs)
-            if UNKNOWN not in item.variables.values() and not self._has_unknown_items:
+            if UNKNOWN not in item.variables.values() and not self._has_unknown_items and self._has_writer_list(path):
                 raise _build_error(item, f"no item of {tasks} writes {name[:200]}; check the spelling in both places")
         return found
 
@@ -605,6 +645,30 @@ class _ItemBuilder:
                 )
 
     # ── All items together ──────────────────────────────────────────────────────────────────────────────────
+
+    def _check_own_files(self, groups: Sequence[_Group], path: ItemPath) -> Steps[None]:
+        """Reject an input such as `WT_R*` if it matches all that the same entry gives for another item, `WT_Rescue_R*`.
+
+        This needs no listing, so it holds for files on any host. An item that is skipped still owns its files.
+        """
+        owners: dict[str, _Group] = {}
+        for group in groups:
+            for row in group.rows:
+                if len(_list_known(row, path.names)) == len(path.names):
+                    owners.update(dict.fromkeys(path.render(row.variables), group))
+                yield
+        index = PatternIndex(owners)
+        for other, owner in owners.items():
+            for name in index.find(other):
+                item = owners[name].item
+                if owners[name] is not owner and not self._is_skipped(item):
+                    values = format_values((one, owner.rows[0].variables[one]) for one in path.names)
+                    raise _build_error(
+                        item,
+                        f"the input {name[:200]} also matches {other[:200]}, the files of the item with {values}; "
+                        f"list the files without *, as in inputs: [{_suggest_files(path.text)}], or rename them",
+                    )
+            yield
 
     def _check_outputs(self, items: Sequence[MapItem]) -> Steps[None]:
         """Reject two items that write one path. Equal items of a list do the same work, and so do not conflict."""
@@ -683,6 +747,10 @@ def _align_files(files: list[InputFile], earlier: Iterable[Sequence[InputFile]])
             if by_key.keys() == {*keys}:
                 return [by_key[key] for key in keys]
     return files
+
+
+def _suggest_files(pattern: str) -> str:
+    return ", ".join(dump_json(pattern[:200].replace("*", number)) for number in "12")
 
 
 def _check_cell(cell: str, *, is_input: bool) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -135,6 +135,27 @@ class OutputIndex:
     @cached_property
     def _min_depth(self) -> int:
         return min((path.count("/") for path in self._paths), default=0)
+
+
+class PatternIndex:
+    """Finds the patterns that match a path, among many that come from one template, without trying each of them.
+
+    They are indexed by the text between two `*` that differs most among them. That text must occur in the path.
+    """
+
+    def __init__(self, patterns: Collection[str]) -> None:
+        pieces = zip(*(pattern.split("*") for pattern in patterns), strict=False)
+        texts = max(pieces, key=lambda texts: len({*texts}), default=())
+        self._by_text: dict[str, list[str]] = {}
+        for text, pattern in zip(texts, patterns, strict=True):
+            self._by_text.setdefault(text, []).append(pattern)
+        self._lengths = sorted({*map(len, self._by_text)})
+
+    def find(self, path: str) -> list[str]:
+        """Return the patterns that select a path, other than the path itself."""
+        texts = {path[start : start + length] for length in self._lengths for start in range(len(path) - length + 1)}
+        candidates = (pattern for text in texts for pattern in self._by_text.get(text, ()))
+        return sorted(pattern for pattern in candidates if pattern != path and is_selected(path, pattern))
 
 
 class ItemSelector:

@@ -143,6 +143,19 @@ def list_links(fields: Mapping[str, Json]) -> list[ItemLink]:
     return [*map(ItemLink._make, fields.get("links", ()))]
 
 
+def group_alternatives(alternatives: Mapping[str, tuple[str, ...]]) -> list[Json]:
+    """Return `TaskFileDependencies.alternatives` for an unresolved spec, with each distinct list stored once."""
+    groups: dict[tuple[str, ...], list[str]] = {}
+    for text, others in alternatives.items():
+        groups.setdefault(others, []).append(text)
+    return [[texts, [*others]] for others, texts in groups.items()]
+
+
+def parse_alternatives(fields: Mapping[str, Json]) -> dict[str, Sequence[str]]:
+    """Return `TaskFileDependencies.alternatives`, given the result of `get_item_fields`."""
+    return {text: others for texts, others in fields.get("alternatives", ()) for text in texts}
+
+
 def resolve_values(fields: Mapping[str, Json], context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
     """Return the values of the items in a list or a matrix.
 

@@ -158,6 +158,11 @@ def _normalize(parts: Sequence[_Part]) -> PathPattern:
     return joined if parts[0] == "/" else joined[1:]
 
 
+def join_patterns(directory: PathPattern, path: PathPattern) -> PathPattern:
+    """Return the pattern of a relative path inside a directory."""
+    return _normalize((*directory, "/", *path)) if directory else path
+
+
 def to_stars(pattern: PathPattern) -> str:
     """Return a pattern as text, with `*` for each part that is not known."""
     return "".join(part if isinstance(part, str) and len(part) == 1 else "*" for part in pattern)

@@ -84,7 +84,9 @@ def build_item_spec(
         spec["data"] = spec.pop("item_data")
     spec["item"] = item.variables
     if item.files or UNKNOWN in item.variables.values():
-        gather = {name: fields[name] for name in ("links", "lists", "labels") if name in fields}
+        gather = {
+            name: fields[name] for name in ("links", "alternatives", "optional_gathers", "labels") if name in fields
+        }
         spec |= {"gather": {**gather, "files": item.files}, "attempt": True}
     if "when" in fields:
         spec["when"] = fields["when"]

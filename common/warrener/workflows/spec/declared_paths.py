@@ -40,3 +40,12 @@ def list_declared_paths(task: TaskSpec, field: str) -> list[DeclaredPath]:
         # If the other side is a path, a template on this side gives a URL.
         if not isinstance(item.get(other), str) or has_scheme(item[other]) or item[other].startswith(TEMPLATE_OPEN)
     ]
+
+
+def group_listed_inputs(task: TaskSpec) -> list[list[str]]:
+    """Return the entries of each list in a job's `inputs` that has several."""
+    lists: dict[JsonPath, list[str]] = {}
+    for path in list_declared_paths(task, "inputs") if task.kind is TaskKind.JOB else ():
+        if isinstance(path.location[-1], int):
+            lists.setdefault(path.location[:-1], []).append(path.text)
+    return [texts for texts in lists.values() if len(texts) > 1]

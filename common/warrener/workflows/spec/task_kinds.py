@@ -221,7 +221,7 @@ DIRECTORY_FIELDS = frozenset(
 
 LITERAL_FIELDS = {
     TaskKind.ENV: {"target", "init", "config", "pinned", "pinned_digest"},
-    TaskKind.STAGE: {*DIRECTORY_FIELDS},
+    TaskKind.STAGE: {*DIRECTORY_FIELDS, "required_results"},
     TaskKind.JOB: {
         "files",
         "target",
@@ -499,6 +499,12 @@ class PublishSpec(TaskKindSpec):
         OneOrMany(),
     ]
     """The outputs to deliver: files, directories, or patterns with `*`. They keep their relative paths."""
+    optional: Annotated[
+        tuple[Annotated[str, AfterValidator(_validate_published_path)], ...],
+        Field(max_length=_MAX_DECLARED_FILES),
+        OneOrMany(),
+    ] = ()
+    """The results that may be missing because their tasks were skipped: files, directories, or patterns with `*`."""
 
     @property
     def destination(self) -> str:
@@ -540,6 +546,8 @@ class StageTaskSpec(WorkflowDirectorySpec):
     """The published outputs that do not replace those of other runs."""
     may_be_empty: SkipJsonSchema[tuple[int, ...]] = ()
     """The positions of the entries of `publish` whose files depend on an optional output or a split."""
+    required_results: SkipJsonSchema[tuple[tuple[str, tuple[int, ...]], ...]] = ()
+    """The paths and patterns that skips must not leave out, each with the numbers of the tasks that write it."""
     is_requested: SkipJsonSchema[bool] = False
     """Whether a user has asked for the files of `publish`, so that each of them must exist."""
     logical_time: SkipJsonSchema[str | None] = None

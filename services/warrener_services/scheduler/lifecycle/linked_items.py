@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import islice
 from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -14,8 +16,12 @@ from warrener.messages.files import parse_task_files
 from warrener.workflows.planning.gathered_inputs import select_inputs
 from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.map_items import ItemLink, MapItem, list_links
+from warrener.workflows.planning.required_results import describe_missing_result, is_writer
+from warrener.workflows.planning.unresolved_spec import evaluate_when
 from warrener.workflows.templates.filters import TemplateError
 from warrener_services.scheduler.tick.tick import Tick
+
+_WRITERS_PER_QUERY = 500
 
 
 def load_linked_items(tick: Tick, run: RunId, fields: Mapping[str, Any]) -> list[LinkedItems | None]:
@@ -33,11 +39,15 @@ def load_linked_items(tick: Tick, run: RunId, fields: Mapping[str, Any]) -> list
     return found
 
 
+def _load_states(tick: Tick, refs: Sequence[TaskRef]) -> dict[TaskRef, TaskState]:
+    states = {ref: state for ref, (state, _) in tick.tx.tasks.get_results(refs).items()}
+    return states | {ref: row.state for ref in refs if (row := tick.tasks.get_changed(ref)) is not None}
+
+
 def _load_results(tick: Tick, run: RunId, link: ItemLink, indexes: Iterable[int]) -> Sequence[ItemResult]:
     items = tick.maps.get_row(TaskRef(run, link.n)) if link.is_map else None
     refs = [TaskRef(run, link.n if items is None else items.first + index) for index in indexes]
-    states = {ref: state for ref, (state, _) in tick.tx.tasks.get_results(refs).items()}
-    states |= {ref: row.state for ref in refs if (row := tick.tasks.get_changed(ref)) is not None}
+    states = _load_states(tick, refs)
     has_files = link.optional_inputs and TaskState.SUCCEEDED in states.values()
     files = tick.tasks.get_files(run, [ref.n for ref in refs]) if has_files else {}
     return [ItemResult(states.get(ref), parse_task_files(files.get(ref.n)).found_paths) for ref in refs]
@@ -47,7 +57,7 @@ def gather_inputs(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]) -> 
     """Add the files that a task gathers to its spec, and return True, or skip it because an input was not written.
 
     Raises:
-        TaskFailedError: With cause `TEMPLATE`, if its variables have no values.
+        TaskFailedError: With cause `TEMPLATE`, if its variables have no values, or if skips have emptied a gather.
     """
     fields = unresolved_spec["gather"]
     try:
@@ -65,7 +75,37 @@ def gather_inputs(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]) -> 
     if any(unresolved_spec.get(name, {}) != value for name, value in changes.items()):
         unresolved_spec |= changes
         tick.tasks.replace_spec(row, dump_json(row.parse_spec() | changes), templated=True)
+    if selected.error and evaluate_when(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)):
+        raise TaskFailedError(FailureCause.TEMPLATE, selected.error)
     return True
+
+
+def check_required_results(tick: Tick, row: TaskRow) -> bool:
+    """Return whether the publish task may go on. It fails instead if skips have left out a required result."""
+    message = describe_missing_result(row.parse_spec(), partial(_iter_writers, tick, row.run))
+    if message is None:
+        return True
+    tasks = map(tick.tasks.get_current, tick.tx.tasks.list_top_level(row.run))
+    if any(task.cause == SkipReason.REQUESTED for task in tasks):
+        return True  # A user has chosen to go on without a task.
+    tick.fail(row, FailureCause.STAGE, message)
+    return False
+
+
+def _iter_writers(tick: Tick, run: RunId, n: int, path: str) -> Iterator[tuple[str, TaskState]]:
+    """Yield the name and the state of a task, or of those of its items that write a path."""
+    ref = TaskRef(run, n)
+    task = tick.tasks.load([ref])[ref]
+    items = tick.maps.get_row(ref)
+    if items is None:
+        if task.state is TaskState.SKIPPED or not task.for_each:
+            yield task.name, task.state
+        return
+    numbered = enumerate(tick.maps.iter_items(ref), items.first)
+    writers = ((TaskRef(run, number), item.key) for number, item in numbered if is_writer(item, path))
+    while keys := dict(islice(writers, _WRITERS_PER_QUERY)):
+        states = _load_states(tick, [*keys])
+        yield from ((f"{task.name}[{key}]", states[one]) for one, key in keys.items() if one in states)
 
 
 def get_item_needs(tick: Tick, run: RunId, n: int, index: int) -> Sequence[Sequence[int]]:

@@ -94,7 +94,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
         tick.set_timer(row, tick.now + _EXPANSION_WAIT)
         return
     fields = unresolved_spec["for_each"]
-    if "size" in fields and fields.keys().isdisjoint(("links", "outputs", "selection")):
+    if "size" in fields and fields.keys().isdisjoint(("links", "outputs", "patterns", "selection")):
         _open_with_items(tick, row, fields, fields["size"])
     elif not _end_if_upstream_empty(tick, row, list_links(fields)):
         active_map = ActiveMap(MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, 0))

@@ -10,7 +10,7 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
     DeferredWaitType,
@@ -49,7 +49,7 @@ from warrener_services.scheduler.lifecycle.file_requests import (
 )
 from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.history import commit_state, end_history, finish_wait, record_call_end
-from warrener_services.scheduler.lifecycle.linked_items import gather_inputs
+from warrener_services.scheduler.lifecycle.linked_items import check_required_results, gather_inputs
 from warrener_services.scheduler.lifecycle.linked_runs import (
     apply_selection,
     check_earlier_result,
@@ -261,6 +261,9 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
 
 
 def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None, *, is_batched: bool = False) -> None:
+    may_publish = row.name == PUBLISH_TASK_NAME and decision in (JoinDecision.RUN, JoinDecision.SKIP)
+    if may_publish and not (apply_selection(tick, row) and check_required_results(tick, row)):
+        return
     if decision is JoinDecision.RUN:
         row.unmet_needs = 0
         row.cause = None

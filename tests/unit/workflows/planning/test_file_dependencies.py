@@ -227,3 +227,34 @@ def test_time_grows_linearly_with_the_number_of_tasks(directory: str) -> None:
         assert len(WorkflowDefinition.parse(definition, locate=str).task_templates[1].needs) == 2
 
     assert not is_superlinear(parse, 100, 400)
+
+
+def publish_here(*files: str) -> dict[str, Any]:
+    return {"to": ".", "files": [*files]}
+
+
+@pytest.mark.parametrize(("tasks", "publish", "expected"), [
+    ({"a": job("data/*.csv", "data/all.csv")}, publish_here("data/all.csv"), "data/*.csv would include data/all.csv"),
+    ({"a": job("data/", "x"), "b": job("x", "all")}, {"to": "data", "files": "all"}, "data/ would include data/all"),
+    ({"a": job("x/*", "all")}, {"to": "{{ params.p }}", "files": "all"}, "x/* would include x/all"),
+    ({"a": job("x/*", "all")}, {"to": "/project/x", "files": "all"}, "x/* would include x/all"),
+    ({"a": job("/project/x/*", "all")}, {"to": "x", "files": "all"}, "would include /project/x/all"),
+    ({"a": job("results/*", "results/all")}, ["results/"], "results/* would include results/all"),
+    ({"a": job("", "data/<s>.clean.fastq", for_each=GLOB)}, publish_here("data/"), "include data/*.clean.fastq"),
+])  # fmt: skip
+def test_result_that_would_become_its_own_input_is_rejected(tasks: dict[str, Any], publish: Any, expected: str) -> None:
+    with pytest.raises(InvalidWorkflowError) as raised:
+        plan(tasks, publish=publish, directory="/project")
+    (problem,) = raised.value.problems
+    assert expected in problem
+
+
+@pytest.mark.parametrize(("tasks", "publish"), [
+    ({"a": job("data/*.csv", "data/all.csv")}, ["data/all.csv"]),
+    ({"a": job("data/*.csv", "data/all.txt")}, publish_here("data/")),
+    ({"a": job("", "data/a.csv"), "b": job("data/*.csv", "all.csv")}, publish_here("data/", "all.csv")),
+    ({"a": job("data/<s>.fastq", "data/<s>.bam", for_each=GLOB)}, publish_here("data/")),
+    ({"a": job("<fq>", "<sample>", for_each={"table": "in/s.csv"})}, {"to": "out", "files": "*"}),
+])  # fmt: skip
+def test_result_may_be_published_beside_the_inputs(tasks: dict[str, Any], publish: Any) -> None:
+    assert "warrener.publish" in plan(tasks, publish=publish, directory="/project")

@@ -88,12 +88,35 @@ def test_sheet_from_excel_names_its_items(tmp_path: Path, encoding: str) -> None
     ("C,1,a.fq", {"m": {"for_each": {"table": ["s.csv", "p.csv"]}}}, "s.csv:2: no row of p.csv has sample 'C'"),
     ("A,1,a.fq\nA_x,1,a.fq", {"m": MERGE | {"inputs": "out/{{ sample }}_*.bam"}},
      "s.csv:2: out/A_*.bam also matches the output of align[A_x,1]"),
+    ("A,1,a.fq\nA_x,1,a.fq", {"align": ALIGN | {"inputs": "{{ sample }}_*.fq", "when": "sample == 'A'"}},
+     "s.csv:2: the input A_*.fq also matches A_x_*.fq, the files of the item with sample 'A_x'"),
     ("A,1,a.fq", {"m": {"outputs": "a.fq"}}, "s.csv:2: a.fq is an output of 'm'; to wait for it, add needs: [m]"),
     ("A,1,a.fq", {"m": {"outputs": "out/A_1.bam"}}, "s.csv:2: 'm' may write out/A_1.bam at the same time"),
 ])  # fmt: skip
 def test_mistake_is_reported_with_the_line(tmp_path: Path, rows: str, tasks: dict[str, Any], expected: str) -> None:
     [problem] = find_missing_inputs(load_workflow(save(tmp_path, (HEADER + rows).encode(), tasks)), {})
     assert problem.message.startswith(expected)
+
+
+@pytest.mark.parametrize(("for_each", "pattern", "expected"), [
+    ("{s}_R*.fq", "{{ s }}_R*.fq", [
+        ("the input WT_R*.fq also matches WT_Rescue_R*.fq, the files of the item with s 'WT_Rescue'; list the files "
+        'without *, as in inputs: ["{{ s }}_R1.fq", "{{ s }}_R2.fq"], or rename them')
+    ]),
+    (["R1", "Rescue_R1"], "*_{{ item }}.fq", [
+        ("the input *_R1.fq also matches *_Rescue_R1.fq, the files of the item with item 'Rescue_R1'; list the files "
+        'without *, as in inputs: ["1_{{ item }}.fq", "2_{{ item }}.fq"], or rename them')
+    ]),
+    ("{s}_R*.fq", "{{ s }}_R1.*", []),
+    ("{s}_R{read}.fq", "{{ s }}_R1*", []),
+])  # fmt: skip
+def test_pattern_must_not_take_the_files_of_another_item(
+    tmp_path: Path, for_each: Any, pattern: str, expected: list[str]
+) -> None:
+    for name in ("WT_R1.fq", "WT_R2.fq", "WT_Rescue_R1.fq"):
+        (tmp_path / name).touch()
+    workflow = load_workflow(save(tmp_path, b"", {"align": {"for_each": for_each, "inputs": pattern}}))
+    assert [problem.message for problem in find_missing_inputs(workflow, {})] == expected
 
 
 SHEET = b"sample,lane,fq,other\nB,2,a.fq,A\nB,1,b.fq,A\nA,1,a.fq,A\n"
