@@ -35,6 +35,7 @@ from typing import Any, Literal
 from warrener.config.config_file import CONFIG_FILE, list_search_directories
 from warrener.core import system
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError
+from warrener.fs.ignore_file import create_ignore_file
 
 STATE_DIR_NAME = ".warrener"
 SERVER_LOCK = "server.lock"
@@ -230,9 +231,8 @@ def create_state_dir(state: Path, *, is_named_by_project: bool = False) -> None:
                 "to your own directory"
             )
         _require_private(state)
-        if state.name == STATE_DIR_NAME and not os.path.lexists(ignore_file := state / ".gitignore"):
-            # A plain `*` would also hide the files in the jobs' directories from programs that search them.
-            ignore_file.write_text("# Warrener keeps this project's runs and cache here.\n/*\n")
+        if state.name == STATE_DIR_NAME:
+            create_ignore_file(f"{state}/.gitignore")
 
 
 def _require_private(state: Path) -> None:

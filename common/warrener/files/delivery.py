@@ -37,6 +37,7 @@ from warrener.files.directory_store import (
 )
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry, Manifest, iter_parents
+from warrener.fs.ignore_file import create_ignore_file
 from warrener.fs.permissions import create_directory, get_group, restrict_mode, set_group
 from warrener.fs.safe_io import (
     Descriptor,
@@ -373,6 +374,8 @@ def open_delivery(
     state_dir = state_dir.resolve() if access.trusts_workflows else state_dir
     name = _get_record_name(directory, project_dir)
     _create_private_subdirectory(state_dir, "delivered")
+    with _open_path(state_dir, create=True) as dir_fd:
+        create_ignore_file(".gitignore", dir_fd=dir_fd)
     with _open_path(state_dir / "delivered", create=True) as dir_fd:
         flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         descriptor = os.open(f"{name}.lock", flags, 0o666, dir_fd=dir_fd)

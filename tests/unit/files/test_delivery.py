@@ -148,6 +148,11 @@ def test_directory_is_backed_up_after_an_edited_result_in_it(project: Project) -
     assert read(backups["out/a"]) == {"notes": "mine"}
 
 
+def test_git_ignores_the_record_in_a_project_without_its_own_server(project: Project) -> None:
+    project.publish({"out": "1"}, 1)
+    assert "/*" in (project.directory / ".warrener/.gitignore").read_text().splitlines()
+
+
 def test_result_gets_a_new_mode_although_its_content_is_the_same(project: Project) -> None:
     [entry] = project.describe({"out": "1"})
     project.publish([entry], 1)
