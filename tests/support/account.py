@@ -49,9 +49,10 @@ class UnixAccount:
         os.chown(directory, self.uid, self.gid)
         return directory
 
-    def wrap_command(self, *argv: object) -> list[str]:
+    def wrap_command(self, *argv: object, extra_gid: int | None = None) -> list[str]:
         """Return a command line that runs `argv` as this account, with the caller's environment variables."""
-        return ["setpriv", f"--reuid={self.uid}", f"--regid={self.gid}", "--clear-groups", *map(str, argv)]
+        groups = "--clear-groups" if extra_gid is None else f"--groups={extra_gid}"
+        return ["setpriv", f"--reuid={self.uid}", f"--regid={self.gid}", groups, *map(str, argv)]
 
 
 @cache

@@ -20,6 +20,8 @@ def main() -> int:
     seeds = [seed for each in arguments.pop("seeds") for seed in each]
     is_verbose = arguments.pop("verbose")
     arguments["env"] = dict(entry.split("=", 1) for entry in arguments["env"])
+    is_switchable = arguments["server"] != "bucket" and arguments["python"] == sys.executable
+    arguments["as_ordinary_user"] &= is_switchable and os.geteuid() == 0
     isolate_process()
     install_cleanup_signal_handlers()
     violations: Counter[str] = Counter()
@@ -39,9 +41,7 @@ def main() -> int:
                 _print("\n".join(scenario.log))
             steps = ", ".join(line[3:] for line in scenario.log if line.startswith("-- "))
             _print(f"seed {seed} ({time.monotonic() - started_s:.0f} s; {steps}): {result}")
-    refusals = {name: counts.pop(name) for name in sorted(counts) if name.startswith("refusal")}
     _print("actions: " + ", ".join(f"{name} {count}" for name, count in sorted(counts.items())))
-    _print(f"errors that name the file: {sum(refusals.values())} {refusals or ''}")
     cpu_s = sum(os.times()[:4])
     _print(f"{len(seeds)} projects: {violations.total()} violations {dict(violations) or ''}")
     _print(f"{cpu_s:.0f} s of CPU, without detached processes such as embedded servers")
@@ -65,7 +65,7 @@ def _parse_arguments() -> argparse.Namespace:
     add("--profile", default="", help="a profile of the file in --config")
     add("--config", type=lambda path: path and Path(path).read_text(), default="", help="the projects' warrener.toml")
     add("--env", action="append", default=[], metavar="NAME=VALUE", help="set a variable for commands and servers")
-    add("--user", dest="as_ordinary_user", action="store_true", help="run as an account without privileges")
+    add("--root", dest="as_ordinary_user", action="store_false", help="do not switch to an account without privileges")
     add("--no-switches", dest="has_switches", action="store_false", help="for jobs that cannot see this host's /tmp")
     add("--python", default=sys.executable, help="test the Warrener of this interpreter")
     add("--timeout", dest="timeout_s", type=float, default=Options.timeout_s, help="seconds for each command")

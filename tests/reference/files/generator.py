@@ -8,9 +8,11 @@ from random import Random
 from typing import Any
 
 SAMPLE = "{{ sample }}"
+TOOL_SCRIPT = "tool/build.sh"
+"""The only tracked file of `tool/`, which is a Git repository inside the project's."""
 LARGE_BYTES = 17 * 2**20
 _SIZES_BYTES = (0, 1, 300, 300, 300, 5_000, 300_000, 1_200_000)
-_MODES = (0o644, 0o644, 0o644, 0o600, 0o755, 0o444)
+_MODES = (0o644, 0o644, 0o664, 0o600, 0o444)
 _SAMPLE_NAMES = ("a", "b c", "d.1", "e", "f")
 _SHEET, _SHEET_SAMPLE_NAMES = "lanes.csv", ("wt", "wt_heat", "007", "NA", "b c")
 _FIRST_SEED_WITH_SHEET = 100
@@ -19,6 +21,7 @@ rows() { tail -n +2 lanes.csv | tr -d '\r'; }
 distinct() { awk '!seen[$0]++'; }
 values() { rows | cut -d, -f"$1" | distinct; }
 files() { mapfile -t inputs < <(rows | awk -F, -v k="$2" "\$$1 == k \"\" { print $3 }" | distinct); }
+existing() { inputs=(); for file; do if test -e "$file"; then inputs+=("$file"); fi; done; }
 """
 _SCRIPTS = {
     "scripts/sum.sh": 'source scripts/lib.sh\necho "$label" {n}\ncksum\n',
@@ -26,7 +29,15 @@ _SCRIPTS = {
     "scripts/tool": "#!/bin/sh\necho tool {n}\nwc -c\n",
     "scripts/size.py": "import sys\nimport helper\nprint({n}, helper.N, len(sys.stdin.buffer.read()))\n",
     "scripts/helper.py": "N = {n}\n",
+    TOOL_SCRIPT: "echo built {n}\n",
+    "tool/.gitignore": "# {n}\n*.log\n",
+    "ref/.ignore": "# {n}\ntwin.txt\n",
 }
+_COMPRESSORS = (("gzip -1n", "gunzip", "gz"), ("bzip2 -1", "bunzip2", "bz2"), ("xz -0 -T1", "unxz", "xz"))
+_SQL = (
+    "python3 -S -c 'import sqlite3, sys; "
+    "print(*sqlite3.connect(sys.argv[1], isolation_level=None).execute(sys.argv[2]))'"
+)
 
 
 @dataclass(frozen=True)
@@ -40,6 +51,8 @@ class Source:
 
     @property
     def content(self) -> bytes:
+        if self.size_bytes >= LARGE_BYTES:  # bzip2 is slow on repeated lines, but not on a repeated byte.
+            return self.text.encode().ljust(self.size_bytes, b".")
         return (self.text.encode() * (self.size_bytes // len(self.text) + 1))[: self.size_bytes]
 
 
@@ -58,6 +71,9 @@ class Task:
         has_for_each: Whether a map has its own glob. Otherwise it follows the map that writes its input.
         may_be_temporary: Whether the workflow would be valid with `is_temporary`.
         is_temporary: Whether the output is listed in `temporary`.
+        may_be_published: Whether the output is certain to exist.
+        may_work_in_project: Whether the command gives the same result among the files of earlier runs.
+        works_in_project: Whether it has `workdir: project`.
         version: A number that edits of the workflow change.
         fields: Further fields of the task.
         loop: For a task over the sample sheet, the bash loop that does the same. It sets the variables and `inputs`,
@@ -74,6 +90,9 @@ class Task:
     has_for_each: bool = False
     may_be_temporary: bool = True
     is_temporary: bool = False
+    may_be_published: bool = True
+    may_work_in_project: bool = False
+    works_in_project: bool = False
     version: int = 1
     fields: dict[str, Any] = field(default_factory=dict)
     loop: str = ""
@@ -85,17 +104,28 @@ class Task:
     @property
     def has_switches(self) -> bool:
         """Whether it is certain to have a job, if it is a map for each sample, and that job has one known output."""
-        return "chunk" not in self.output
+        return "chunk" not in self.output and "when" not in self.fields
 
     @property
     def script(self) -> str:
         return f"export LC_ALL=C\nV={self.version}\n{self.command}\n"
 
 
-class Project:
-    """The present state of a project. `tasks` is in an order in which they can run."""
+def _toggle_executable(mode: int) -> int:
+    return mode ^ ((mode & 0o444) >> 2)
 
-    def __init__(self, seed: int) -> None:
+
+class Project:
+    """The present state of a project. `tasks` is in an order in which they can run.
+
+    Args:
+        seed: Decides everything that is drawn.
+        is_visible: Whether jobs can see the project's directory. Otherwise no task has `workdir: project`.
+    """
+
+    def __init__(self, seed: int, *, is_visible: bool = True) -> None:
+        self.searches_upwards = False
+        self._is_visible = is_visible
         self.seed, self._random = seed, Random(f"project {seed}")
         self.sources: dict[str, Source] = {}
         self.tasks: list[Task] = []
@@ -107,7 +137,7 @@ class Project:
         self._create_sources()
         if self._has_sheet:
             self._add_sheet_tasks()
-        for _ in range(self._random.randint(2, 3) - 2 * self._has_sheet):
+        for _ in range(self._random.randint(3, 4) - 3 * self._has_sheet):
             self._add_step()
         self._choose_published(self.tasks)
 
@@ -132,6 +162,7 @@ class Project:
                 "inputs": task.inputs,
                 "outputs": [task.output] if task.declares_output else None,
                 "temporary": task.is_temporary,
+                "workdir": "project" if task.works_in_project else None,
                 "shell": f"{task.script}S={switch_prefix}\n"
                 f'while test -e {switch}.hold; do : > "$S-reached"; sleep 0.05; done\n'
                 f"if test -e {switch}.fail; then rm -f {debris}; echo debris > {debris}; exit 17; fi\n",
@@ -162,9 +193,9 @@ class Project:
                 [
                     replace(old, text=other_text),  # The same size and time, as after `cp -p` or `rsync -t`.
                     replace(old, text=other_text, size_bytes=old.size_bytes + 70, mtime_s=self._draw_mtime()),
-                    replace(old, mode=random.choice([mode for mode in _MODES if mode != old.mode])),
+                    replace(old, mode=_toggle_executable(old.mode)),
                     replace(old, mtime_s=self._draw_mtime()),
-                    self._draw_source(),
+                    self._draw_source(path),
                 ]
             )
         self.sources[path] = new
@@ -175,17 +206,19 @@ class Project:
         random, samples = self._random, self.samples
         unused = [name for name in self._names if name not in samples]
         if unused and (len(samples) == 1 or random.random() < 0.4):
-            self.sources[path := f"data/{random.choice(unused)}.txt"] = self._draw_source()
+            path = f"data/{random.choice(unused)}.txt"
+            self.sources[path] = self._draw_source(path)
         else:
             removed = self.sources.pop(path := f"data/{random.choice(samples)}.txt")
             if unused and random.random() < 0.3:
-                self.sources[f"data/{random.choice(unused)}.txt"] = removed
+                new_path = f"data/{random.choice(unused)}.txt"
+                self.sources[new_path] = replace(removed, mode=self._get_mode(new_path))
         if self._has_sheet:
             self.sources[_SHEET] = self._draw_sheet()
         return path
 
     def edit_workflow(self) -> str:
-        """Change a command, add tasks, or change whether an output is temporary, and return the task's name."""
+        """Change a command, add tasks, or change `temporary` or `workdir`, and return the task's name."""
         task, choice = self._random.choice(self.tasks), self._random.random()
         if choice < 0.3:
             count = len(self.tasks)
@@ -194,6 +227,8 @@ class Project:
             return self.tasks[-1].name
         if choice < 0.5 and task.may_be_temporary:
             task.is_temporary = not task.is_temporary
+        elif choice < 0.7 and task.may_work_in_project:
+            task.works_in_project = self._is_visible and not task.works_in_project
         else:
             task.version = task.version % 2 + 1  # A second edit returns to results that the cache has.
         return task.name
@@ -204,21 +239,32 @@ class Project:
     def _draw_mtime(self) -> int:
         return self._random.randrange(1_000_000_000, 1_600_000_000)
 
-    def _draw_source(self) -> Source:
+    def _get_mode(self, path: str) -> int:
+        """Return a source's mode. Commands read it, so a path keeps the bits that do not count for the cache."""
+        return Random(f"mode {self.seed} {path}").choice(_MODES)
+
+    def _draw_source(self, path: str) -> Source:
         """Draw from few texts and sizes, so that equal contents with different modes and times are common."""
         random = self._random
         line = self._format_line(random.randrange(3))
-        return Source(line, random.choice(_SIZES_BYTES), random.choice(_MODES), self._draw_mtime())
+        mode = self._get_mode(path)
+        if random.random() < 0.2:
+            mode = _toggle_executable(mode)
+        return Source(line, random.choice(_SIZES_BYTES), mode, self._draw_mtime())
 
     def _create_sources(self) -> None:
         random, sources = self._random, self.sources
         samples = [f"data/{name}.txt" for name in random.sample(self._names, random.randint(2, 3))]
         for path in (*samples, "ref/table.txt", "ref/.hidden", "ref/sub dir/deep.txt", "ledger.txt"):
-            sources[path] = self._draw_source()
-        if random.random() < 0.2:
+            sources[path] = self._draw_source(path)
+        for path in ("tool/draft.txt", "tool/ignored.log"):
+            sources[path] = self._draw_source(path)
+        if random.random() < 0.25:
             for path in ("ref/table.txt", samples[0]):
                 sources[path] = replace(sources[path], size_bytes=LARGE_BYTES)
-        sources["ref/twin.txt"] = replace(sources["ref/table.txt"], mode=0o750, mtime_s=self._draw_mtime())
+        sources["ref/twin.txt"] = replace(
+            sources["ref/table.txt"], mode=self._get_mode("ref/twin.txt"), mtime_s=self._draw_mtime()
+        )
         for name in "xyz":
             sources[f"notes/{name}.txt"] = Source(self._format_line(0), 100, 0o644, self._draw_mtime())
         for path, template in _SCRIPTS.items():
@@ -233,7 +279,7 @@ class Project:
             is_read = any(path.startswith(root) for each in later for path in (*each.inputs, *each.undeclared))
             if not task.declares_output or any(each.output == task.output for each in later):
                 continue
-            if not is_read or self._random.random() < 0.3:
+            if not is_read or (task.may_be_published and self._random.random() < 0.3):
                 self.publish.append(
                     self._random.choice([root, f"{root}*.txt"]) if task.is_map and not task.loop else root
                 )
@@ -267,11 +313,32 @@ class Project:
             return f"values 1 | while read -r sample; do {body}; done"
 
         choices, path = self._random.sample(["group", "scatter", "split"], self._random.randint(1, 2)), "bam/[sample]"
-        if self._random.random() < 0.2:
+        for_rows = "rows | while IFS=, read -r sample lane _ _ first second; do"
+        layout = self._random.random()
+        if layout < 0.15:
             loop = for_samples("""files 1 "$sample" '$5'; job""")
             add("merge", "[first]", path, loop, for_each={"table": _SHEET, "group_by": "sample"})
+        elif layout < 0.6:
+            for name, operator in (("single", "=="), ("paired", "!=")):
+                loop = f'{for_rows} if [ "$second" {operator} "" ]; then inputs=("$first" $second); job; fi; done'
+                when = f"second {operator} ''"
+                add(name, "[first] [second]", f"{name}/[sample]_[lane]", loop, for_each={"table": _SHEET}, when=when)
+                self.tasks[-1].may_be_published = False
+            either = "single/[sample]_[lane] paired/[sample]_[lane]"
+            if layout < 0.4:
+                loop = f'{for_rows} existing {{single,paired}}/"${{sample}}_$lane"; job; done'
+                add("align", either, "lanes/[sample]_[lane]", loop)
+                add(
+                    "merge",
+                    "lanes/[sample]_[lane]",
+                    path,
+                    for_samples("""files 1 "$sample" '"lanes/" $1 "_" $2'; job"""),
+                )
+            else:
+                lanes = """files 1 "$sample" '$1 "_" $2'; existing "${inputs[@]/#/single/}" "${inputs[@]/#/paired/}\""""
+                add("merge", either, path, for_samples(f"{lanes}; job"))
         else:
-            loop = 'rows | while IFS=, read -r sample lane _ _ first second; do inputs=("$first" $second); job; done'
+            loop = f'{for_rows} inputs=("$first" $second); job; done'
             add("align", "[first] [second]", "lanes/[sample]_[lane]", loop, for_each={"table": _SHEET})
             add("merge", "lanes/[sample]_[lane]", path, for_samples("""files 1 "$sample" '"lanes/" $1 "_" $2'; job"""))
         if "group" in choices:
@@ -308,12 +375,20 @@ class Project:
     def _add_step(self) -> None:
         steps = [self._add_directory_reader, self._add_directory_writer, self._add_map] * 3
         steps += [self._add_file_reader] * 2 + [self._add_undeclared] * 2 + [self._add_update, self._add_times]
+        steps += [self._add_consumer] * 4 + [self._add_search] * 2 + [self._add_unpacking, self._add_database]
+        steps += [self._add_project_chain] * 3
         self._random.choice(steps)(f"t{len(self.tasks)}")
 
     def _add(self, task: Task, *, is_readable: bool = True) -> None:
         self.tasks.append(task)
         if is_readable:
             (self._directories if task.output.endswith("/") else self._files).append(task.output)
+
+    def _allow_project(self, task: Task, probability: float) -> None:
+        """Let a task work in the project, unless another task's version of a source would be delivered there."""
+        task.may_work_in_project = "ledger.txt" not in task.inputs
+        is_drawn = self._random.random() < probability
+        task.works_in_project = is_drawn and task.may_work_in_project and self._is_visible
 
     def _pick(self, paths: list[str]) -> str:
         """Choose an input, with a preference for the latest output, so that tasks form chains."""
@@ -346,17 +421,95 @@ class Project:
         )
         self._add(Task(name, command, output, [file], named))
 
+    def _add_project_chain(self, name: str) -> None:
+        """Add two tasks that may work in the project, of which the second reads the output of the first."""
+        file = self._pick(self._files)
+        for stage, probability in ((name, 0.9), (f"{name}next", 0.4)):
+            program, scripts = self._draw_filter()
+            output = f"{stage}.out"
+            command = f"{{ {program} < {file}; echo $V; }} > {output}"
+            if stage != name and self._random.random() < 0.4:
+                output = f"{stage}/"
+                command = f"rm -rf {stage}; mkdir {stage}; {program} < {file} > {stage}/v$V; cat {file} > {stage}/copy"
+            self._add(Task(stage, command, output, [file], scripts))
+            self._allow_project(self.tasks[-1], probability)
+            file = output
+
+    def _add_consumer(self, name: str) -> None:
+        """Add a job that removes, renames, locks or touches its input."""
+        file = self._random.choice(["ref/table.txt", self._pick(self._files)])
+        output = f"{name}.out"
+        compress, _, suffix = self._random.choice(_COMPRESSORS)
+        command = self._random.choice(
+            [
+                f"{compress} {file}; mv {file}.{suffix} {output}",
+                f"{compress} -k {file}; cksum {file} {file}.{suffix} > {output}",
+                f"mv {file} {output}",
+                f"mv {file} {output}",
+                f"touch -d @1234567890 {file}; stat -c '%Y %s %h' {file} > {output}",
+                f"chmod 700 {file}; stat -c '%a %s' {file} > {output}",
+                f"flock -n {file} cksum {file} > {output}",
+                f"cksum {file} > {output}; rm -f {file}",
+            ]
+        )
+        self._add(Task(name, f"{command}\nchmod u+w {output}; echo $V >> {output}", output, [file]))
+
+    def _add_unpacking(self, name: str) -> None:
+        file = self._pick(self._files)
+        compress, decompress, suffix = self._random.choice(_COMPRESSORS)
+        archive = f"{name}.data.{suffix}"
+        self.tasks.append(Task(name, f"{{ cat {file}; echo $V; }} | {compress} > {archive}", archive, [file]))
+        option = self._random.choice(["", "-k"])
+        command = f"{decompress} {option} {archive}; mv {name}.data {name}.out; echo $V >> {name}.out"
+        self._add(Task(f"{name}unpack", command, f"{name}.out", [archive]))
+
+    def _add_database(self, name: str) -> None:
+        """Add a job that creates a database, and two that each rename and update it."""
+        file = self._random.choice(["ref/table.txt", self._pick(self._files)])
+        database = f"{name}.db"
+        command = f'{_SQL} {database} "CREATE TABLE t AS SELECT $V AS n, zeroblob($(wc -c < {file})) AS data"'
+        self.tasks.append(Task(name, command, database, [file], may_be_published=False))
+        for stage in (f"{name}left", f"{name}right"):
+            command = (
+                f'mv {database} own.db; {_SQL} own.db "UPDATE t SET n = n * 10 + $V"\n'
+                f'{_SQL} own.db "SELECT n, length(data) FROM t" > {stage}.out'
+            )
+            self._add(Task(stage, command, f"{stage}.out", [database]))
+
+    def _add_search(self, name: str) -> None:
+        """Add a job whose programs look for a repository or for ignore files in the directories above them."""
+        self.searches_upwards = True
+        directory = self._pick(self._directories)
+        search = "if command -v rg > /dev/null; then rg --files {0} || test $? = 1; fi | sort"
+        command, path = self._random.choice(
+            [
+                ("cd tool; git rev-parse --show-prefix; git status --porcelain; git show HEAD:build.sh", "tool/"),
+                ("cd tool; git reset -q --hard; sh build.sh; cksum draft.txt", "tool/"),
+                ("mv tool own; cd own; echo false > build.sh; git reset -q --hard; git clean -qfd; ls", "tool/"),
+                (f"cd {directory}; git reset -q --hard 2> /dev/null || echo no repository", directory),
+                (f"git rev-parse --is-inside-work-tree 2> /dev/null || ls {directory}", directory),
+                (search.format("tool"), "tool/"),
+                (search.format(directory), directory),
+                (search.format(directory), directory),
+            ]
+        )
+        self._add(Task(name, f"({command}; echo $V) > {name}.out", f"{name}.out", [path]))
+
     def _add_directory_reader(self, name: str, directory: str = "") -> None:
         directory, output = directory or self._pick(self._directories), f"{name}.out"
         command = self._random.choice(
             [
                 f"find {directory} -type f -exec cksum {{}} + | sort",
                 f"find {directory} -type f -printf '%p %m %s\\n' -o -printf '%p %y\\n' | sort",
-                f"tar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner -cf - {directory}",
+                f"tar --sort=name --mtime=@0 --owner=0 --group=0 --numeric-owner --mode=g-s -cf - {directory}",
                 f"{{ grep -rac project {directory} || test $? = 1; }} | sort",
             ]
         )
-        self._add(Task(name, f"{{ {command}; echo $V; }} > {output}", output, [directory]))
+        inputs = [directory]
+        if self._random.random() < 0.3:
+            part = "ref/table.txt" if directory == "ref/" else f"{directory}*"
+            inputs.insert(self._random.randrange(2), self._random.choice([part, part, directory]))
+        self._add(Task(name, f"{{ {command}; echo $V; }} > {output}", output, inputs))
 
     def _add_directory_writer(self, name: str) -> None:
         directory, file = self._pick(self._directories), self._pick(self._files)
@@ -382,8 +535,12 @@ class Project:
         for stage in (name, f"{name}next")[: self._random.choice([1, 1, 2])]:
             (program, scripts), output = self._draw_filter(), f"{stage}/{SAMPLE}.txt"
             shared = [self._pick(self._files)] if self._random.random() < 0.3 else []
+            if stage == name and self._random.random() < 0.2:
+                shared = ["data/*.txt"]
             command = f"{{ {program} < {path}; {''.join(f'cksum {file}; ' for file in shared)}echo $V; }} > {output}"
-            self.tasks.append(Task(stage, command, output, [path, *shared], scripts, has_for_each=stage == name))
+            inputs = self._random.choice([[path, *shared], [*shared, path]])
+            self.tasks.append(Task(stage, command, output, inputs, scripts, has_for_each=stage == name))
+            self._allow_project(self.tasks[-1], 0.25)
             path = output
         if self._random.random() < 0.5:
             self._add_directory_reader(f"{name}all", f"{stage}/")

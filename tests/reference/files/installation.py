@@ -12,8 +12,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
@@ -31,6 +31,7 @@ from tests.support.slurm import get_shared_slurm
 SERVERS = ("up", "embedded", "remote", "bucket")
 _PROJECT_VARIABLE = "TEST_PROJECT_ROOT"
 _POLL_S = 0.02
+_LAB_GID = 54_321
 
 
 @dataclass(frozen=True)
@@ -61,6 +62,15 @@ class Options:
     has_switches: bool = True
     python: str = sys.executable
     timeout_s: float = 180
+
+
+@contextmanager
+def use_umask(umask: int) -> Iterator[None]:
+    previous = os.umask(umask)
+    try:
+        yield
+    finally:
+        os.umask(previous)
 
 
 class Command:
@@ -102,6 +112,7 @@ class Installation(ExitStack):
         directory: Contains the projects, the user's home directory and the servers' files.
         state: The state directory of the shared server.
         run_options: The options that every `warrener run` gets.
+        lab_gid: A group of the user. It is not the primary one, if this process can arrange that.
         keeps_files: Whether `directory` remains after the exit.
     """
 
@@ -112,6 +123,7 @@ class Installation(ExitStack):
         self.state = self.directory / "server/state"
         self.run_options = ["--profile", options.profile] if options.profile else []
         self.keeps_files = False
+        self.lab_gid = _LAB_GID if os.geteuid() == 0 else max({*os.getgroups()} - {os.getegid()}, default=os.getegid())
         self.is_local = options.server in ("up", "embedded") and not options.gateway
         self._account = get_ordinary_account() if options.as_ordinary_user else None
         self._python = str(self._account.python) if self._account else options.python
@@ -132,7 +144,7 @@ class Installation(ExitStack):
 
     def __enter__(self) -> Self:
         self.callback(lambda: self.keeps_files or shutil.rmtree(self.directory, ignore_errors=True))
-        self.callback(os.umask, os.umask(0o022))
+        self.enter_context(use_umask(0o022))
         try:
             self.directory.chmod(0o755)
             for name in ("home", "server", "target"):
@@ -158,16 +170,21 @@ class Installation(ExitStack):
         """Make the user the owner of a file, and of its parents below `directory`."""
         for each in (path, *path.parents):
             if self._account and self.directory in each.parents and each.stat().st_uid != self._account.uid:
-                os.chown(each, self._account.uid, self._account.gid)
+                os.chown(each, self._account.uid, -1)
 
     def start(self, arguments: Sequence[str], root: Path, *, is_embedded: bool = False, **env: str) -> Command:
-        """Start a command in a project's directory, with the shared server unless `is_embedded` is set."""
+        """Start a command in a project's directory, with the shared server unless `is_embedded` is set.
+
+        The command inherits this process's umask.
+        """
         self._end_command()
         (log := self.directory / "command.log").unlink(missing_ok=True)
         log.touch()
         self.give_to_user(log)
         env = self._env | ({_PROJECT_VARIABLE: str(root)} if is_embedded else self._client_env) | env
-        request = {"arguments": arguments, "cwd": str(root), "env": env, "log": str(log)}
+        umask = os.umask(0o022)
+        os.umask(umask)
+        request = {"arguments": arguments, "cwd": str(root), "env": env, "log": str(log), "umask": umask}
         assert self._launcher.stdin
         assert self._launcher.stdout
         os.write(self._launcher.stdin.fileno(), json.dumps(request).encode() + b"\n")
@@ -222,7 +239,7 @@ class Installation(ExitStack):
             "-P",
             *map(str, arguments),
         ]
-        return self._account.wrap_command(*argv) if self._account else argv
+        return self._account.wrap_command(*argv, extra_gid=self.lab_gid) if self._account else argv
 
     def _start_launcher(self) -> None:
         argv = self._wrap(self._env, Path(__file__).with_name("launcher.py"))
@@ -249,7 +266,8 @@ class Installation(ExitStack):
         argv = self._wrap(self._env | self._server_env, "-m", "warrener_services.cli", "up", "--slots", 4)
         log = self.directory / "server/up.log"
         offset = log.stat().st_size if log.exists() else 0
-        self._server = ManagedProcess.start("warrener up", argv, log=log, cwd=log.parent)
+        with use_umask(0o022):
+            self._server = ManagedProcess.start("warrener up", argv, log=log, cwd=log.parent)
         self.callback(self._server.stop)
         self._server.wait_until(lambda: b"  gateway" in log.read_bytes()[offset:], timeout_s=self.options.timeout_s)
 

@@ -29,6 +29,7 @@ def _run_command(request: dict[str, Any], modules_fd: int) -> NoReturn:
         os.dup2(log_fd, 1)
         os.dup2(log_fd, 2)
         os.chdir(request["cwd"])
+        os.umask(request["umask"])
         os.environ.clear()
         os.environ.update(request["env"])
         sys.argv = ["warrener", *request["arguments"]]

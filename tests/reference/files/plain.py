@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.reference.files.generator import SAMPLE, Project, Source, Task
+from tests.reference.files.generator import SAMPLE, TOOL_SCRIPT, Project, Source, Task
 
 
 class FileState(NamedTuple):
@@ -42,6 +42,20 @@ def write_source(path: Path, source: Source) -> None:
     os.utime(path, (source.mtime_s, source.mtime_s))
 
 
+def run_git(repository: Path, *arguments: str) -> str:
+    """Run Git without anyone's configuration, also in another user's repository, and return its output."""
+    identity = ["-c", "user.name=Ada", "-c", "user.email=ada@example.org"]
+    env = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1", "GIT_DIR": ".git", "GIT_OPTIONAL_LOCKS": "0"}
+    return subprocess.check_output(["git", *identity, *arguments], cwd=repository, env=env, text=True)
+
+
+def commit(repository: Path, *paths: str) -> None:
+    """Commit files, and create the repository if necessary."""
+    run_git(repository, "init", "--quiet", "--template=", "--initial-branch=main")
+    run_git(repository, "add", *paths)
+    run_git(repository, "commit", "--quiet", "--allow-empty", "--message=Save the work")
+
+
 def read_tree(root: Path) -> dict[str, FileState]:
     """Return the files below a directory. A symbolic link counts as the file that it points to."""
     files = {}
@@ -61,6 +75,8 @@ def run_plain(project: Project, parent: Path) -> PlainResults:
         sources, outputs, work, results = (Path(temporary, name) for name in ("sources", "outputs", "work", "results"))
         for path, source in project.sources.items():
             write_source(sources / path, source)
+        if project.searches_upwards:
+            commit((sources / TOOL_SCRIPT).parent, Path(TOOL_SCRIPT).name)
         for task in project.tasks:
             if task.loop:
                 _run_loop(task, sources, outputs, work)
@@ -68,7 +84,8 @@ def run_plain(project: Project, parent: Path) -> PlainResults:
             for sample in project.samples if task.is_map else [""]:
                 output = task.output.replace(SAMPLE, sample)
                 (work / output).parent.mkdir(parents=True)
-                for path in (*task.inputs, *task.undeclared):
+                # A directory comes last, because it replaces the copies of its parts and keeps its symbolic links.
+                for path in sorted((*task.inputs, *task.undeclared), key=lambda path: path.endswith("/")):
                     pattern = path.replace(SAMPLE, sample)
                     assert _copy(pattern, outputs, work) or _copy(pattern, sources, work), f"{pattern} is missing"
                 script = task.script.replace(SAMPLE, shlex.quote(sample))

@@ -1,8 +1,8 @@
-"""Applies random edits, failures, interruptions and clean-ups to a project, and checks every run that succeeds.
+"""Applies random edits, failures, interruptions and clean-ups to a project, and checks every run.
 
-A run may fail only if a failure was injected, or with an error that names a file that was edited during a run, damaged
-in the store, written by a job that must not write it, or put by the user where a task's output belongs. The second kind
-is counted as a refusal. The scenario then does what a user would do, and a later run must succeed.
+The project is a Git repository with uncommitted work, in a directory that belongs to a group. Every run must succeed
+with the results of bash. The only exceptions are those in which bash has no result to compare with: a job was told to
+fail or edits its input, a source is missing, or a source changes during the run. The error must then name the cause.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ from random import Random
 
 import yaml
 
-from tests.reference.files.generator import Project, Source, Task
-from tests.reference.files.installation import Command, Installation
-from tests.reference.files.plain import read_tree, run_plain, write_source
+from tests.reference.files.generator import TOOL_SCRIPT, Project, Source, Task
+from tests.reference.files.installation import Command, Installation, use_umask
+from tests.reference.files.plain import FileState, commit, read_tree, run_git, run_plain, write_source
 
 _WORKFLOW = "workflow.yaml"
 _OWN_RESULT = "results/README"
-_MAX_REFUSALS = 3
+_DRAFT = "paper.md"
+_STAGED = "plan.md"
 _EMBEDDED_EVERY = 10
 
 
@@ -45,40 +46,55 @@ class Scenario:
     Attributes:
         directory: Contains the project, and is kept after a violation.
         log: The actions so far, and what the commands have printed.
-        counts: The numbers of steps, comparisons and refusals.
+        counts: The numbers of steps, commands and comparisons.
     """
 
     def __init__(self, seed: int, installation: Installation) -> None:
         self.directory = installation.directory / f"seed-{seed}"
         self.log: list[str] = []
         self.counts: Counter[str] = Counter()
-        self._installation, self._project, self._random = installation, Project(seed), Random(f"steps {seed}")
+        self._installation = installation
+        self._random = Random(f"steps {seed}")
+        self._project = Project(seed, is_visible=installation.is_local and installation.options.target in ("", "slurm"))
+        self._umask = self._random.choice([0o002, 0o022])
         self._root = self.directory / "project"
+        # Only an embedded server has its jobs' directories inside the project, where a search upwards can go wrong.
         self._is_embedded = installation.is_local and (
-            installation.options.server == "embedded" or seed % _EMBEDDED_EVERY == _EMBEDDED_EVERY - 1
+            installation.options.server == "embedded"
+            or seed % _EMBEDDED_EVERY == _EMBEDDED_EVERY - 1
+            or self._project.searches_upwards
         )
         self._state = self._root / ".warrener" if self._is_embedded else installation.state
         self._written: dict[str, Source] = {}
-        self._other_files = {_OWN_RESULT: Source("written by hand\n", 16, 0o640, 1_500_000_000)}
+        self._other_files = {
+            _OWN_RESULT: Source("written by hand\n", 16, 0o640, 1_500_000_000),
+            _DRAFT: Source("committed\n", 10, 0o664, 1_500_000_000),
+            ".gitignore": Source("/results/\n", 10, 0o664, 1_500_000_000),
+        }
         if config := installation.options.config:
             self._other_files["warrener.toml"] = Source(config, len(config.encode()), 0o644, 1_500_000_000)
         self._edited_results: dict[str, bytes] = {}
-        self._excuses: dict[str, str] = {}  # The paths that an error may name, with the reason.
+        self._moved: dict[str, bytes] = {}
+        self._project_paths: set[str] = set()  # The starts of the paths that jobs in the project have read or written.
+        self._git_states: dict[Path, str] = {}
+        self._is_cache_complete = True
         self._damaged: dict[Path, int] = {}
         self._started_ns = time.time_ns()
 
     def run(self) -> None:
         """Run the scenario. Raises `ViolationError` at the first difference."""
-        steps = [self._step_edit] * 3 + [self._step_user_file, self._step_write_input, self._step_clean]
+        steps = [self._step_edit] * 3 + [self._step_clean, self._step_disturb] * 2
+        steps += [self._step_user_file, self._step_write_input, self._step_delete_results, self._step_remove_source]
+        steps += [self._step_disturb] * (7 if any(task.works_in_project for task in self._project.tasks) else 1)
         faults = [self._step_fail, self._step_fail, self._step_interrupt, self._step_interrupt, self._step_race]
         faults = faults if self._installation.options.has_switches else []
-        self._root.mkdir(parents=True)
         has_failed = True
         try:
-            self._save()
-            self._run_step(self._random.choice([*faults, *[self._finish] * 5]))
-            for _ in range(2):
-                self._run_step(self._random.choice([*steps, self._step_clean, *faults]))
+            with use_umask(self._umask):
+                self._create_project()
+                self._run_step(self._random.choice([*faults, *[self._finish] * 5]))
+                for _ in range(2):
+                    self._run_step(self._random.choice([*steps, *faults, *faults[-1:]]))
             has_failed = False
         finally:
             self._remove_switches()
@@ -104,15 +120,11 @@ class Scenario:
             failed = self._run_workflow()
         if failed.exit_code == 0:
             raise ViolationError("ignored failure", failed.output)
-        if "exit code 17" not in failed.output:
-            self._accept_refusal(failed)
-            self._finish()
-            return
-        self._check_user_files()
+        self._check_failure(failed, "exit code 17")
         project, choice = self._project, self._random.random()
         if choice < 0.45:
             if self._random.random() < 0.7:
-                self._excuses[self._edit(project.edit_source)] = "source edited before rerun"
+                self._edit(project.edit_source)
             self._finish("rerun", "last", "--watch")
         elif choice < 0.6 and "--with" in self._installation.get_help("rerun"):
             self._edit(project.edit_workflow)
@@ -138,17 +150,23 @@ class Scenario:
             if how.endswith("server"):
                 self._installation.kill_server(self._root if self._is_embedded else None)
             if self._random.random() < 0.5:
-                self._excuses[self._edit()] = "source edited during a run"
+                self._edit()
         self._finish()
 
     def _step_race(self) -> None:
-        """Edit a source during a run. That run may see either version, but must not mislead the next one."""
+        """Edit a source during a run. That run must use one version or name the file, and not mislead the next one."""
         with self._set_switch("hold"):
+            before = run_plain(self._project, self.directory).published
             command = self._start_until_held()
-            self._excuses[self._edit(self._project.edit_source)] = "source edited during a run"
+            path = self._edit(self._project.edit_source)
         if self._wait(command).exit_code:
-            self._accept_refusal(command)
-        self._expire_excuses()
+            self._check_failure(command, path)
+            self._note("the run names the edited source")
+        else:
+            try:
+                self._compare(before)
+            except ViolationError:
+                self._compare()
         self._finish()
 
     def _step_clean(self) -> None:
@@ -157,45 +175,107 @@ class Scenario:
         self._finish()
 
     def _step_user_file(self) -> None:
-        """Edit a published file in place, or leave a file in the project where the outputs of a map belong."""
+        """Leave a file in the project where the outputs of a map belong, or else edit a published file."""
         maps = [task for task in self._project.tasks if task.is_map]
-        if maps and self._random.random() < 0.5:
+        if maps:
             path = re.sub(r"\{+[^}]*}+", "leftover", self._random.choice(maps).output)
             self._other_files[path] = Source("leftover\n", 9, 0o644, 1_500_000_000)
-            self._excuses[path] = "project file at an output's path"
+            self.log.append(f"the user writes {path}")
         else:
-            path = self._random.choice(sorted(run_plain(self._project, self.directory).published))
-            file = (self._root / "results" / path).resolve()
-            path, mode = str(file.relative_to(self._root / "results")), file.stat().st_mode
-            file.chmod(0o600)
-            with file.open("ab") as stream:
-                stream.write(b"edited by hand %d\n" % len(self.log))
-            file.chmod(mode)
-            self._edited_results[path] = file.read_bytes()
-            self._excuses[path] = "edited result"
-        self.log.append(f"the user writes {path}")
+            self._disturb(self._choose_result(), "edit")
         self._edit()
         self._finish()
 
+    def _step_disturb(self) -> None:
+        """Edit, move or delete a published result or an output in the project, which may be the only copy."""
+        if self._random.random() < 0.5:
+            self._run_clean()
+        outputs = run_plain(self._project, self.directory).outputs
+        roots = tuple(task.output.partition("{")[0] for task in self._project.tasks if task.works_in_project)
+        in_project = [path for path in sorted(outputs) if path.startswith(roots) and (self._root / path).is_file()]
+        paths = [self._choose_result()]
+        if in_project:
+            output = self._random.choice(in_project)
+            paths = self._random.choice([[output], [output], [output, *paths]])
+        for path in paths:
+            self._disturb(path, self._random.choice(["edit", "overwrite", "move", "delete"]))
+        if self._random.random() < 0.6:
+            self._edit(self._project.edit_workflow)
+        self._finish()
+
+    def _step_delete_results(self) -> None:
+        """Delete `results/`. No job may run again, unless a clean-up has freed the other copies."""
+        if self._random.random() < 0.6:
+            self._run_clean()
+        shutil.rmtree(self._root / "results")
+        self._other_files.pop(_OWN_RESULT, None)
+        self._written.pop(_OWN_RESULT, None)
+        self._edited_results.clear()
+        tasks = self._project.tasks
+        if self._is_cache_complete and all(task.declares_output for task in tasks):
+            self._note("no job may run")
+            for task in tasks:
+                for sample in self._project.samples if task.is_map else [""]:
+                    (self.directory / f"switch-{task.name}{sample}.fail").touch()
+        self._finish()
+        self._remove_switches()
+
+    def _step_remove_source(self) -> None:
+        """Move a source away, which must stop a run that declares it, and then put a copy in its place."""
+        path = "ref/table.txt"
+        (self._root / path).rename(self.directory / "table.txt")
+        source = self._written.pop(path)
+        if any(path in task.inputs for task in self._project.tasks):
+            command = self._run_workflow()
+            if command.exit_code == 0:
+                raise ViolationError("ignored failure", f"{path} is missing, and the run has succeeded")
+            self._check_failure(command, path)
+        write_source(self.directory / "table.txt", Source("changed\n", source.size_bytes, 0o644, source.mtime_s))
+        self._edit(self._project.edit_workflow)
+        self._finish()
+
     def _step_write_input(self) -> None:
-        """Run a job that appends to its input. Neither the original nor any later result may change."""
+        """Run a job that appends to its input. It must fail, and neither the original nor a later result may change."""
         tasks = self._project.tasks
         outputs = [task.output for task in tasks if task.declares_output and task.output.endswith(".out")]
         path = self._random.choice(["ref/table.txt", self._random.choice(outputs or ["ref/table.txt"])])
-        tasks.append(Task("overwrite", f"echo damage >> {path}; echo $V > overwrite.out", "overwrite.out", [path]))
+        script = f"chmod u+w {path}; echo damage >> {path}; echo $V > overwrite.out"
+        tasks.append(Task("overwrite", script, "overwrite.out", [path]))
         self._save()
         command = self._run_workflow()
-        self._check_user_files()
-        if command.exit_code:
-            self._excuses[path] = "write to an input"
-            self._accept_refusal(command)
-        elif path in self._project.sources:
-            raise ViolationError("lost write", f"a job has changed the source {path}, and the run has succeeded")
-        else:
-            self._compare()
+        if command.exit_code == 0:
+            raise ViolationError("lost write", f"a job has changed its input {path}, and the run has succeeded")
+        self._check_failure(command, path)
         tasks.pop()
         self._edit(self._project.edit_workflow)
         self._finish()
+
+    def _choose_result(self) -> str:
+        path = self._random.choice(sorted(run_plain(self._project, self.directory).published))
+        return str((self._root / "results" / path).resolve().relative_to(self._root.resolve()))
+
+    def _disturb(self, path: str, how: str) -> None:
+        """Change a file that a run has written. `overwrite` keeps its size and its time."""
+        is_result = path.startswith("results/")
+        self._note(f"{how} {'result' if is_result else 'output in the project'}")
+        self.log.append(path)
+        file = self._root / path
+        info = file.stat()
+        if how == "delete":
+            file.unlink()
+        elif how == "move":
+            new_path = f"moved-{len(self.log)}"
+            self._moved[new_path] = file.read_bytes()
+            file.rename(self._root / new_path)
+        else:
+            file.chmod(0o600)
+            with file.open("ab" if how == "edit" else "r+b") as stream:
+                stream.write(b"edited by hand %d\n" % len(self.log) if how == "edit" else b"#")
+            file.chmod(info.st_mode)
+            if how == "overwrite":
+                os.utime(file, ns=(info.st_atime_ns, info.st_mtime_ns))
+            if is_result:
+                self._edited_results[path] = file.read_bytes()
 
     def _edit(self, edit: Callable[[], str] | None = None) -> str:
         project = self._project
@@ -209,22 +289,20 @@ class Scenario:
         """Run `warrener clean`, or delete or damage some of the files that this project has added to the store."""
         random = Random(self._random.random())  # The store's content must not affect the later steps.
         if random.random() < 0.4:
-            if "\n  clean " in self._installation.get_help() and self._installation.is_local:
-                self._note("warrener clean")
-                if (command := self._wait(self._start("clean", "--yes"))).exit_code:
-                    raise ViolationError("unexpected failure", command.output)
+            self._run_clean()
             return
-        # A read-only source may be linked into the store. Damaging it there would damage the original.
-        sources = {(self._root / path).stat().st_ino for path in self._written}
+        self._is_cache_complete = False
         for path in sorted((self._state / "site/store").rglob("*")):
             with suppress(FileNotFoundError):
                 info = path.lstat()
-                is_candidate = stat.S_ISREG(info.st_mode) and info.st_ctime_ns > self._started_ns
-                if is_candidate and info.st_ino not in sources and random.random() < 0.3:
+                if stat.S_ISREG(info.st_mode) and info.st_ctime_ns > self._started_ns and random.random() < 0.3:
                     self._damage(path, info, random.choice(["delete", "truncate", "overwrite"]))
-        if self._damaged:
-            paths = [*self._project.sources, *run_plain(self._project, self.directory).outputs]
-            self._excuses |= {path: "damaged store" for path in paths if "." in path or "/" in path}
+
+    def _run_clean(self) -> None:
+        if self._installation.is_local:
+            self._note("warrener clean")
+            self._is_cache_complete = False
+            self._check_success(self._wait(self._start("clean", "--yes")))
 
     def _damage(self, path: Path, info: os.stat_result, how: str) -> None:
         self.counts[f"{how} stored file"] += 1
@@ -254,7 +332,32 @@ class Scenario:
             if source != self._written.get(path):
                 write_source(self._root / path, source)
                 self._installation.give_to_user(self._root / path)
+        if files[TOOL_SCRIPT] != self._written.get(TOOL_SCRIPT):
+            repository = (self._root / TOOL_SCRIPT).parent
+            commit(repository, Path(TOOL_SCRIPT).name)
+            self._record_repository(repository)
         self._written = files
+        for task in self._project.tasks:
+            if task.works_in_project:
+                self._project_paths |= {path.partition("{")[0] for path in (task.output, *task.inputs)}
+        self._project_paths -= {"data/"}
+
+    def _create_project(self) -> None:
+        self._root.mkdir(parents=True)
+        os.chown(self._root, -1, self._installation.lab_gid)
+        self._root.chmod(0o2775)
+        self._save()
+        commit(self._root, _DRAFT, ".gitignore", _WORKFLOW, "scripts", "notes")
+        self._other_files[_DRAFT] = Source("not committed\n", 14, 0o664, 1_500_000_100)
+        self._other_files[_STAGED] = Source("staged\n", 7, 0o664, 1_500_000_100)
+        self._save()
+        run_git(self._root, "add", _STAGED)
+        self._record_repository(self._root)
+
+    def _record_repository(self, repository: Path) -> None:
+        for path in (repository / ".git").rglob("*"):
+            self._installation.give_to_user(path)
+        self._git_states[repository] = _read_git_state(repository)
 
     @contextmanager
     def _set_switch(self, action: str) -> Iterator[None]:
@@ -287,16 +390,13 @@ class Scenario:
 
     def _start_until_held(self) -> Command:
         (reached := self.directory / "switch-reached").unlink(missing_ok=True)
-        for _ in range(_MAX_REFUSALS):
-            command = self._start_workflow()
-            if not command.wait(until=reached.exists):
-                raise ViolationError("timeout", command.output)
-            if command.exit_code is None:
-                return command
-            if self._wait(command).exit_code == 0:
-                raise ViolationError("job did not run", command.output)
-            self._accept_refusal(command)
-        raise ViolationError("no recovery", command.output)
+        command = self._start_workflow()
+        if not command.wait(until=reached.exists):
+            raise ViolationError("timeout", command.output)
+        if command.exit_code is None:
+            return command
+        self._check_success(self._wait(command))
+        raise ViolationError("job did not run", command.output)
 
     def _wait(self, command: Command) -> Command:
         if not command.wait():
@@ -307,47 +407,22 @@ class Scenario:
         return command
 
     def _finish(self, *arguments: str) -> None:
-        """Run this command, or else the workflow, until it succeeds, and check the results."""
+        """Run this command, or else the workflow, and check the results."""
         if arguments:
             self._note(" ".join(word for word in arguments if word in ("rerun", "--with")))
-        command = self._wait(self._start(*arguments)) if arguments else self._run_workflow()
-        for _ in range(_MAX_REFUSALS):
-            if command.exit_code == 0:
-                break
-            self._check_user_files()
-            self._accept_refusal(command)
-            command = self._run_workflow()
-        if command.exit_code:
-            raise ViolationError("no recovery", command.output)
-        self._expire_excuses()
-        self._check_user_files()
+        self._check_success(self._wait(self._start(*arguments)) if arguments else self._run_workflow())
         self._compare()
+        self._check_sharing()
 
-    def _expire_excuses(self) -> None:
-        """Keep only the causes that can go unnoticed in one run, and stop a later one."""
-        lasting = ("damaged store", "project file at an output's path")
-        self._excuses = {path: reason for path, reason in self._excuses.items() if reason in lasting}
-
-    def _accept_refusal(self, command: Command) -> None:
-        """Count a failure that names an excused file, and remove the user's file if it is in the way."""
-        if "changed as we read it" in command.output and "set `input_mode: copy`" in command.output:
-            self._note("refusal (tar noticed another job's link)")
-            return
-        named = {path: reason for path, reason in self._excuses.items() if path in command.output}
-        named = {
-            path: reason for path, reason in named.items() if reason != "edited result" or "results" in command.output
-        }
-        named = {path: reason for path, reason in named.items() if "." in path or "/" in path}  # Not names of tasks.
-        if not named:
-            self._check_user_files()
+    def _check_success(self, command: Command) -> None:
+        self._check_user_files()
+        if command.exit_code:
             raise ViolationError("unexpected failure", command.output)
-        self._note(f"refusal ({min(named.values())})")
-        for path in named:
-            if self._other_files.pop(path, None):
-                self._save()
-                (self._root / path).parent.rmdir()
-            if self._edited_results.pop(path, None):
-                (self._root / "results" / path).unlink(missing_ok=True)
+
+    def _check_failure(self, command: Command, cause: str) -> None:
+        self._check_user_files()
+        if cause not in command.output:
+            raise ViolationError("unexpected failure", command.output)
 
     def _check_user_files(self) -> None:
         for path, source in self._written.items():
@@ -357,19 +432,39 @@ class Scenario:
             info = file.stat()
             if (stat.S_IMODE(info.st_mode), info.st_mtime_ns) != (source.mode, source.mtime_s * 10**9):
                 raise ViolationError("damaged source", f"{path} was {source}, and is {info}")
+        for path, content in self._moved.items():
+            if not (self._root / path).is_file() or (self._root / path).read_bytes() != content:
+                raise ViolationError("damaged source", f"{path}, which the user has moved there, has changed")
+        for repository, state in self._git_states.items():
+            if (actual := _read_git_state(repository)) != state:
+                raise ViolationError("damaged repository", f"{repository} had\n{state}and has\n{actual}")
+        allowed = ("results/", ".warrener/", ".git/", "tool/.git/", "scripts/__pycache__/", *self._project_paths)
         for file in self._root.rglob("*"):
             path = str(file.relative_to(self._root))
-            if not (file.is_dir() or path in self._written or path.startswith(("results/", ".warrener/"))):
+            if not (file.is_dir() or path in self._written or path in self._moved or path.startswith(allowed)):
                 raise ViolationError("stray file", f"{path} has appeared in the project")
         for path, content in self._edited_results.items():
             files = (file for file in self._root.rglob("*") if file.is_file())
             if not any(file.stat().st_size == len(content) and file.read_bytes() == content for file in files):
-                raise ViolationError("lost edit", f"the project has no copy of the edited results/{path}")
+                raise ViolationError("lost edit", f"the project has no copy of the edited {path}")
 
-    def _compare(self) -> None:
+    def _check_sharing(self) -> None:
+        """Check that the results belong to the group, that it can reach the run's files, and that Git ignores those."""
+        for path in (self._root / "results").rglob("*"):
+            if path.lstat().st_gid != self._installation.lab_gid:
+                raise ViolationError("wrong group", str(path))
+        if untracked := run_git(self._root, "ls-files", "--others", "--exclude-standard", ".warrener"):
+            raise ViolationError("stray file", f"`git add .` would add {untracked}")
+        for file in (self._root / ".warrener/latest").rglob("*") if self._is_embedded else ():
+            for parent in file.resolve().parents:
+                if file.exists() and self._root in parent.parents and not parent.stat().st_mode & stat.S_IXGRP:
+                    raise ViolationError("not shared", f"the group cannot enter {parent} to read {file}")
+
+    def _compare(self, expected: dict[str, FileState] | None = None) -> None:
         self.counts["compared runs"] += 1
         results = self._root / "results"
-        expected, actual = run_plain(self._project, self.directory).published, read_tree(results)
+        expected = expected or run_plain(self._project, self.directory).published
+        actual = read_tree(results)
         for path, state in expected.items():
             if path not in actual:
                 raise ViolationError("missing result", f"results/{path}")
@@ -385,3 +480,8 @@ class Scenario:
     def _note(self, action: str) -> None:
         self.counts[action] += 1
         self.log.append(f"-- {action}")
+
+
+def _read_git_state(repository: Path) -> str:
+    """Return the history of a repository's HEAD, and what is staged."""
+    return run_git(repository, "reflog") + run_git(repository, "ls-files", "--stage")

@@ -29,9 +29,10 @@ def check_seeds(options: Options, seeds: Iterable[int]) -> None:
 @pytest.mark.parametrize(
     "seeds",
     [
-        pytest.param([100], id="sample-sheet"),
-        pytest.param([51], id="edit-before-rerun", marks=pytest.mark.slow),
-        pytest.param([13], id="file-times-and-killed-command", marks=pytest.mark.slow),
+        pytest.param([100, 6], id="sample-sheet-and-outputs-in-the-project"),
+        pytest.param([5], id="rerun-and-deleted-results", marks=pytest.mark.slow),
+        pytest.param([2], id="large-files-and-databases", marks=pytest.mark.slow),
+        pytest.param([12], id="git-and-killed-server", marks=pytest.mark.slow),
     ],
 )
 def test_results_equal_those_of_plain_bash(seeds: list[int]) -> None:
@@ -51,4 +52,4 @@ def test_results_equal_those_of_plain_bash(seeds: list[int]) -> None:
     ],
 )
 def test_results_equal_those_of_plain_bash_in_every_installation(options: Options) -> None:
-    check_seeds(options, sample([0, 60, 237], 2))
+    check_seeds(options, sample([3, 27, 103], 2))
