@@ -153,6 +153,10 @@ class FencedError(WarrenerError):
     """
 
 
+class DiskFullError(OSError):
+    """The target's disk or the account's quota currently has no space for a job's files."""
+
+
 class DependentWriteError(WarrenerError):
     """A database change was not written, because it depends on an earlier change that could not be written."""
 

@@ -787,10 +787,7 @@ def try_copy_range(source: int, target: int, offset: int, size_bytes: int) -> in
     """Let the kernel copy a part of an open file to the same offset of another. Return how much, or 0 if it cannot."""
     if _IS_PORTABLE:
         return 0
-    try:
-        return os.copy_file_range(source, target, size_bytes, offset, offset)
-    except (OSError, AttributeError):  # Some builds of Python lack it, and it may refuse two file systems.
-        os.lseek(target, offset, os.SEEK_SET)
+    os.lseek(target, offset, os.SEEK_SET)
     try:
         return os.sendfile(target, source, offset, size_bytes)
     except OSError:

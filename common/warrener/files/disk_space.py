@@ -12,11 +12,10 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
 from warrener.core.sizes import format_size
 from warrener.files.directory_store import DirectoryStore, can_clone
 from warrener.files.manifest import Entry
-from warrener.targets.base import DiskFullError
 
 _BLOCK_BYTES = 512
 

@@ -470,10 +470,6 @@ class EnvironmentProvidingTarget(Protocol):
     provides_env: Literal[True]
 
 
-class DiskFullError(OSError):
-    """The target's disk or the account's quota currently has no space for a job's files."""
-
-
 class FailoverHeartbeatRecord(NamedTuple):
     """The latest heartbeat record that the active one of several workers with the same name wrote at their target.
 

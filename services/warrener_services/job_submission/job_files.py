@@ -25,7 +25,7 @@ from cachetools import LRUCache
 from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.backoff import Backoff
-from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
@@ -67,7 +67,7 @@ from warrener.messages.files import (
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.sdk.encoding import TAG, VALUE, iter_references
 from warrener.sdk.journal import Writes
-from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount, DiskFullError
+from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt

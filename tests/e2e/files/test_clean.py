@@ -37,10 +37,17 @@ def query(project: Project, sql: str) -> list[str]:
         return [value for (value,) in database.execute(sql)]
 
 
+def list_copies(site: Path) -> list[Path]:
+    return [path for path in site.glob("store/default/*/*") if path.is_file()]
+
+
 def read_store(site: Path) -> set[str]:
-    """Return the texts in a store other than manifests, after verifying all contents."""
-    contents = {path.name: path.read_bytes() for path in site.glob("store/default/*/*")}
+    """Return the texts in a store other than manifests, including those that it has only at a location."""
+    contents = {path.name: path.read_bytes() for path in list_copies(site)}
     assert [name for name, data in contents.items() if hashlib.sha256(data).hexdigest() != name] == []
+    for link in site.glob("store/default/*/*.at/*"):
+        if link.exists() and hashlib.sha256(link.read_bytes()).hexdigest() == link.parent.stem:
+            contents[link.parent.stem] = link.read_bytes()
     return {data.decode().strip() for data in contents.values() if not data.startswith(b"[")}
 
 
@@ -57,7 +64,7 @@ def test_only_the_latest_and_the_latest_successful_run_keep_their_files(project:
     assert read_store(site) == {"a3", "ba3", "afail4"}
     kept = query(project, f"SELECT files FROM tasks WHERE files IS NOT NULL AND run IN ('{succeeded}', '{failed}')")
     manifests = {digest for files in kept for digest in json.loads(files)[::2] if digest}
-    assert {path.name for path in site.glob("store/default/*/*") if path.read_text().startswith("[")} == manifests
+    assert {path.name for path in list_copies(site) if path.read_text().startswith("[")} == manifests
     assert [path.name for path in site.glob("failed/*")] == [failed]
     assert [path.name for path in (site / "runs" / old).rglob("*") if path.is_file()] == ["notes"]
     assert (project.read_lines("results/b.txt"), project.read_lines("in.txt")) == (["ba3"], ["fail4"])
@@ -84,7 +91,7 @@ def test_deleted_run_leaves_its_text_in_no_row_and_no_file(project: Project) -> 
     }
     project.write("w.yaml", params={"p": ""}, tasks=tasks)
     project.run("warrener", "run", "w.yaml", "-p", "p=canary", "--quiet", exit_code=1)
-    contents = project.directory.glob(".warrener/site/store/default/??/*")
+    contents = list_copies(project.directory / ".warrener/site")
     unused, row = json.loads(project.run("warrener", "admin", "usage", "--json"))["rows"]
     assert (row["runs"], row["jobs"], row["cpu_s"] > 0) == (2, 4, True)
     assert unused["stored_bytes"] + row["stored_bytes"] == sum(path.stat().st_size for path in contents)

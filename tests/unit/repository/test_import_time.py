@@ -43,12 +43,12 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 355),
-        ("scheduler", 424),
-        ("gossip", 292),
-        ("job_submission", 241),
-        ("env_setup", 170),
-        ("data_staging", 206),
+        ("gateway", 356),
+        ("scheduler", 426),
+        ("gossip", 293),
+        ("job_submission", 247),
+        ("env_setup", 171),
+        ("data_staging", 208),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

@@ -14,9 +14,16 @@ import structlog
 
 from warrener.core.backoff import Backoff
 from warrener.core.control_characters import shorten_reason
-from warrener.core.errors import FailureCause, FencedError, TaskFailedError, UnavailableError, describe_error
+from warrener.core.errors import (
+    DiskFullError,
+    FailureCause,
+    FencedError,
+    TaskFailedError,
+    UnavailableError,
+    describe_error,
+)
 from warrener.files.base import WaitReporter
-from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, DiskFullError
+from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN
 from warrener_plugins.hpc.remote import codec
 from warrener_plugins.hpc.remote.bootstrap import build_helper_archive
 

@@ -13,8 +13,7 @@ from typing import Any
 import structlog
 from structlog.processors import JSONRenderer, add_log_level, format_exc_info
 
-from warrener.core.errors import FencedError, TaskFailedError, UnavailableError
-from warrener.targets.base import DiskFullError
+from warrener.core.errors import DiskFullError, FencedError, TaskFailedError, UnavailableError
 from warrener_plugins.hpc.remote import codec
 
 _MAX_BUFFER_BYTES = 1024 * 1024

@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError
+from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError, UnavailableError
 from warrener.core.sizes import format_binary_size
 from warrener.files.digests import lock, read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
@@ -23,7 +23,7 @@ from warrener.files.relay import open_relayed_store
 from warrener.files.workspace import open_store
 from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
-from warrener.targets.base import DiskFullError, is_disk_full
+from warrener.targets.base import is_disk_full
 from warrener.targets.runner import write_all
 from warrener_plugins.hpc.remote.rpc_server import serve_rpc
 
