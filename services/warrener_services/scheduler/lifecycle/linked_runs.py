@@ -333,7 +333,7 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         return True
     if is_checked and row.wait_state.input_digest is None and parse_task_files(earlier.files).input_digest:
         request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
-    elif (call := row.wait_state.call) is not None and call.lost_file and row.kind == TaskKind.JOB:
+    elif (call := row.wait_state.call) is not None and call.lost_file and row.kind != TaskKind.WAIT:
         tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
         _record_difference(tick, row, f"{call.lost_file} was changed or deleted")
         return True
