@@ -35,6 +35,7 @@ from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import CHECKING_CACHE, MergedManifest, MissingFiles
 from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, reads_resources, resolve_spec
+from warrener.workflows.spec.task_kinds import prefers_project_dir
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec
 from warrener_services.scheduler.lifecycle.environments import check_environment, load_environment_task
 from warrener_services.scheduler.lifecycle.helper_tasks import (
@@ -328,13 +329,16 @@ def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
     }
     awaited = None
     absent = list[TaskRow]()
+    busy = list[TaskRow]()
     for producer in producers:
         helper = helpers.get(producer.wait_state.helper or NO_TASK)
         if helper is not None and helper.state not in FINAL_TASK_STATES:
             awaited = helper
+            busy.append(producer)
             _add_waiter(tick, row, awaited)
         elif _must_recreate(tick, row, producer, helper, missing):
             absent.append(producer)
+    absent = _select_one_project_step(absent, busy)
     builders = (load_environment_task(tick, producer) for producer in absent)
     if absent and (
         not can_add_helpers(tick, row.run)
@@ -353,6 +357,22 @@ def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
             tick, row, awaited, f"the output of {producers[-1].name}{more}, which {awaited.name} must provide first"
         )
     return awaited is None
+
+
+def _select_one_project_step(absent: Sequence[TaskRow], busy: Sequence[TaskRow]) -> list[TaskRow]:
+    """Return the absent producers that may run now, while the busy ones are being recreated.
+
+    Jobs in the project rewrite their outputs in place, where another step may be reading them. So only the items of
+    one such step run at a time.
+    """
+    steps = {}
+    for producer in (*busy, *absent):
+        spec = producer.parse_spec()
+        spec = spec.get("template", spec)
+        if prefers_project_dir(spec.get("workdir"), spec.get("function")):
+            steps[producer.n] = producer.history_name
+    first = next(iter(steps.values()), None)
+    return [producer for producer in absent if steps.get(producer.n, first) == first]
 
 
 def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow | None, missing: MissingFiles) -> bool:

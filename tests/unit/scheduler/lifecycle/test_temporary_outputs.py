@@ -24,7 +24,7 @@ from warrener.files.manifest import Manifest, overlay
 from warrener.files.workspace import open_store
 from warrener.local.run_summary import summarize_run
 from warrener.messages.dispatches import Dispatch
-from warrener.messages.files import TaskFiles
+from warrener.messages.files import FILES_FIELD, TaskFiles
 from warrener.messages.reports import AttemptOutcome
 from warrener.workflows.layers import list_run_layers
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -309,6 +309,25 @@ def test_run_recovers_from_an_empty_store(harness: Pipelines) -> None:
     harness.begin(chain(**KEPT, sort=EDITED)).complete()
     assert harness.executed.count("trim[A]") == 1
     assert (harness.state, harness.get_task(harness.last_run, 2).message) == ("succeeded", None)
+
+
+def test_steps_in_the_project_are_recreated_one_after_another(
+    harness: Pipelines, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(harness, "compute_content", lambda dispatch, _: dispatch.body["outputs"][0])
+    tasks = {
+        "trim": step(["data/{{ item }}"], "trimmed/{{ item }}", for_each=ITEMS, workdir="project"),
+        "align": step(["trimmed/{{ item }}"], "mapped/{{ item }}", workdir="project"),
+        "report": step(["trimmed/*", "mapped/*"], "report"),
+    }
+    harness.begin(tasks).complete(until=lambda: "report" in {each.task_name for each in harness.list_in_flight()})
+    harness.purge()
+    rounds = []
+    while attempts := harness.list_in_flight():
+        rounds.append(sorted(attempt.task_name for attempt in attempts if FILES_FIELD not in attempt.body))
+        harness.execute(attempts)
+    assert harness.state == "succeeded"
+    assert [*filter(None, rounds)] == [["report"], ["trim[A]", "trim[B]"], ["align[A]", "align[B]"], ["report"]]
 
 
 def test_lost_output_of_an_uncached_task_fails_its_reader_with_what_to_rerun(harness: Pipelines) -> None:
