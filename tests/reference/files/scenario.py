@@ -57,6 +57,8 @@ class Scenario:
         self._random = Random(f"steps {seed}")
         self._project = Project(seed, is_visible=installation.is_local and installation.options.target in ("", "slurm"))
         self._umask = self._random.choice([0o002, 0o022])
+        if not installation.is_local:  # The jobs of a shared server have the umask of its workers.
+            self._umask = 0o022
         self._root = self.directory / "project"
         # Only an embedded server has its jobs' directories inside the project, where a search upwards can go wrong.
         self._is_embedded = installation.is_local and (
