@@ -12,12 +12,13 @@ and the files of the omitted calls are intact.
 from __future__ import annotations
 
 import binascii
+import json
 import os
 import sys
 from collections.abc import Callable
 from typing import Any
 
-from warrener.sdk.journal import CALLS_FILE, append_lines, read_lines
+from warrener.sdk.journal import CALLS_FILE, read_lines
 from warrener.sdk.side_effects import is_user_code
 
 
@@ -40,7 +41,10 @@ class CallLog:
     """
 
     def __init__(self, request: dict[str, Any], find_lost_file: Callable[[str], str]) -> None:
-        self._path = os.path.join(request["journal"], CALLS_FILE)
+        path = os.path.join(request["journal"], CALLS_FILE)
+        os.makedirs(request["journal"], mode=0o700, exist_ok=True)
+        # It stays open, because opening it later would look like the function's own use of a file.
+        self._descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
         self._run = request["run"]
         self._code_dir = request["code"]
         self._find_lost_file = find_lost_file
@@ -50,7 +54,7 @@ class CallLog:
         self._known: set[str] = set()
         self._used: set[str] = set()
         self._has_new_call = False
-        for run, key, own, signature in read_lines(self._path):
+        for run, key, own, signature in read_lines(path):
             if run == self._run:
                 self._decided[own] = signature
                 continue
@@ -68,7 +72,7 @@ class CallLog:
             signature = own if is_settled else self._find_earlier(key) or own
             if signature in self._used:  # Another call has taken it.
                 signature = f"{own}-{len(self._used)}"
-            append_lines(self._path, [[self._run, key, own, signature]])
+            os.write(self._descriptor, f"\n{json.dumps([self._run, key, own, signature])}".encode())
         self._has_new_call |= signature not in self._known
         self._used.add(signature)
         return signature

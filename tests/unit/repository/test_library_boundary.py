@@ -11,6 +11,7 @@ EXCEPTIONS = {
     "warrener.sdk.preload": "The entry point of function jobs imports it by name.",
     "warrener.sdk.worker_process": "The entry point of function jobs imports it by name.",
     "warrener.sdk.driver_process": "The entry point of function jobs imports it by name.",
+    "warrener.sdk.omitted_calls": "It is a part of `driver_process`.",
     "warrener.local.executor_runs": "`warrener.Executor` imports it by name.",
     "warrener.local.executor_arguments": "It is a part of `executor_runs`.",
     "warrener.local.executor_output": "It is a part of `executor_runs`.",
