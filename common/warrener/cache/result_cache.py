@@ -120,9 +120,12 @@ def record_uses(journal: EventJournal, run: RunId, project: str, uses: Sequence[
 
 
 def replace_result_files(journal: EventJournal, run: RunId, key: str, ticket: str, files: str | None) -> None:
-    """Give a cached result the files that a run has created again."""
+    """Give a cached result the files that a run has created again. Without any, the result no longer holds."""
     if (result := journal.rows.results.get_one(key)) is not None and result.ticket == ticket and result.output:
-        journal.rows.results.put(result._replace(files=files, used_at=journal.now, holder_run=run))
+        if files is None:
+            journal.rows.results.delete([key])
+        else:
+            journal.rows.results.put(result._replace(files=files, used_at=journal.now, holder_run=run))
 
 
 def release_leader(journal: EventJournal, wait: TaskWaitRow) -> TaskWaitRow:

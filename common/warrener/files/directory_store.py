@@ -98,6 +98,12 @@ class DirectoryStore:
             with suppress(FileExistsError):
                 os.symlink(target, link)
 
+    def delete_at_locations(self, keys: Iterable[str]) -> None:
+        """Delete the files of the user that have some contents, which must be those of temporary outputs."""
+        for key in keys:
+            while location := self.find_location(key):
+                os.unlink(location)
+
     def free_copy(self, key: str) -> None:
         """Delete the store's own copy of a content, provided that a location has it."""
         if location := self.find_location(key):

@@ -389,6 +389,7 @@ class RunFiles:
         """Delete the temporary outputs that a manifest lists, here and in the stores that received them."""
         found = (await self.load_manifests([manifest])).get(manifest, Manifest())
         files = [entry for entry in found if entry.tag]
+        await run_in_thread(self.local.delete_at_locations, [entry.key for entry in files if entry.is_in_project])
         await run_in_thread(self.local.delete, [entry.key for entry in files])
         for store, group in self._group_by_store(files):
             if store is not None:

@@ -539,7 +539,7 @@ class _OutputScan:
                 continue
             elif not self._plan.outputs:
                 self._add(name, f"{self._job_dir}/{name}", stats)
-            elif not stat.S_ISDIR(stats.st_mode):
+            elif not stat.S_ISDIR(stats.st_mode) and "__pycache__" not in name.split("/"):
                 self._discarded.append(name)
         for name, entry in self._inputs.items():
             if name.startswith("../") and entry.kind == "file":

@@ -616,7 +616,7 @@ def list_current(
     if directory is None:
         return [*found.values()]
     for name, entry in [*found.items()] if outputs.project_dirs else ():
-        root = entry.is_in_project and outputs.find_project_dir(name)
+        root = entry.is_in_project and not entry.tag and outputs.find_project_dir(name)
         if root and (directory / root.path).is_dir() and not os.path.lexists(directory / name):
             del found[name]
     for root_path in (path for path in outputs.project_dirs if pattern and may_overlap(path, pattern)):
@@ -626,7 +626,7 @@ def list_current(
                 found[name] = next(reader.list_entries(name, directory / name))._replace(task=root.task)
     for name, entry in found.items():
         if entry.is_in_project and entry.kind == "file" and (directory / name).is_file():
-            found[name] = next(reader.list_entries(name, directory / name))._replace(task=entry.task)
+            found[name] = next(reader.list_entries(name, directory / name))._replace(task=entry.task, tag=entry.tag)
     return [*found.values()]
 
 

@@ -688,6 +688,8 @@ class JobFiles:
             )
         except ValidationError:
             raise TaskFailedError(FailureCause.LOST, "the record of the job's inputs was damaged") from None
+        if spec.temporary and any(entry.is_in_project for entry in entries):
+            assignment.files = assignment.files._replace(left=_digest_lasting(outputs, spec))
         if collected.changed:
             project_dir = await run_in_thread(self.get_project_dir, spec)
             own = PathPatterns(str(Path(project_dir or "/", name)) for name in written)
@@ -718,7 +720,7 @@ class JobFiles:
             return self.writes.record_left(spec, uses, outputs) if directory else ""
 
         with translate_os_errors("cannot record which files the function has left"):
-            assignment.files = assignment.files._replace(left=await run_in_thread(record))
+            assignment.files = assignment.files._replace(left=await run_in_thread(record) or assignment.files.left)
 
     async def keep_failed(self, assignment: AssignedAttempt, tails: Collection[str]) -> FailedOutputs:
         """Keep what a failed job has written, and tell `assignment` where. This raises no error."""
@@ -854,7 +856,7 @@ def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: Jo
 
 
 def _hash_project_outputs(directory: Path, spec: JobSpec, batch: _Batch) -> str:
-    """Return the `content_digest` that a job would report if it left its outputs in a directory as they are now."""
+    """Return the `_digest_lasting` that a job would report if it left its outputs in a directory as they are now."""
     entries = []
     for name, path, stats in iter_project_files(directory, spec.outputs):
         if path.is_symlink():
@@ -864,7 +866,13 @@ def _hash_project_outputs(directory: Path, spec: JobSpec, batch: _Batch) -> str:
                 name, "directory" if path.is_dir() else "file", stats.st_mode & 0o777 | 0o400, source=str(path)
             )
             entries.append(batch.reader.add_digest(entry))
-    return overlay([entries]).content_digest
+    return _digest_lasting(overlay([entries]), spec)
+
+
+def _digest_lasting(outputs: Manifest, spec: JobSpec) -> str:
+    """Return the `content_digest` of those outputs of a job that are not temporary."""
+    temporary = PathPatterns(spec.temporary)
+    return Manifest(entry for entry in outputs if entry.path not in temporary).content_digest
 
 
 def _group(parts: Mapping[str, str]) -> dict[str, str]:

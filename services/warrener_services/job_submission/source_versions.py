@@ -118,10 +118,11 @@ class SourceVersions:
         writes = journal.load()
         for entry in () if self._has_had_writers else edited:
             if not writes.is_left_by_calls(entry.source):
+                advice = "delete it, and run the workflow again" if entry.tag else "run the workflow again"
                 raise TaskFailedError(
                     FailureCause.REJECTED,
-                    f"the input {entry.path} has changed since a task wrote it; run the workflow again to create it "
-                    "anew, or, if another task changes it, add it to that task's outputs",
+                    f"the input {entry.path} has changed since a task wrote it; to create it anew, {advice}; "
+                    "if another task changes it, add it to that task's outputs",
                 )
 
     def begin_job(self, task: int, spec: JobSpec) -> None:

@@ -29,6 +29,20 @@ tasks:
   between: {inputs: one, outputs: two, cache: false, WORKDIR shell: 'cp one two; cd "$PROJECT"; CHANGE'}
   last: {inputs: [one, two, data], outputs: both, WAIT shell: python3 show.py data | cat two - > both}
 """
+TEMPORARY = """\
+workflow: temporary
+defaults: {workdir: project}
+tasks:
+  first: {outputs: [large, parts/], temporary: true, shell: "mkdir -p parts; echo a | tee large > parts/a; echo first >> ledger"}
+  second: {inputs: [large, parts/], outputs: all, shell: "cat large parts/* > all; echo second >> ledger"}
+"""
+IRREPRODUCIBLE = """\
+workflow: irreproducible
+publish: [a, b]
+tasks:
+  a: {outputs: a, shell: date +%N > a}
+  b: {inputs: a, outputs: b, shell: cp a b; echo b >> b}
+"""
 SCRIPT = "import sys, greeting; print(greeting.TEXT, open(sys.argv[1]).read().strip())"
 
 
@@ -100,3 +114,33 @@ def test_run_uses_one_version_of_each_source(  # noqa: PLR0917
     done = Terminal(tmp_path, server.environment).run("run", "w.yaml")
     results = "".join(path.read_text() for path in tmp_path.glob("results/*"))
     assert expected in (results or done.stdout)
+
+
+def test_temporary_output_in_the_project_is_deleted_and_created_again_for_a_reader(
+    server: Terminal, tmp_path: Path
+) -> None:
+    (tmp_path / "w.yaml").write_text(TEMPORARY)
+    terminal = Terminal(tmp_path, server.environment)
+
+    def run() -> str:
+        terminal.check_output("run", "w.yaml")
+        assert (tmp_path / "all").read_text() == "a\na\n"
+        assert [*tmp_path.glob("large"), *tmp_path.glob("parts/*")] == []
+        return " ".join((tmp_path / "ledger").read_text().split())
+
+    assert run() == run() == "first second"
+    (tmp_path / "all").unlink()
+    assert run() == "first second first second"
+
+
+@pytest.mark.slow
+def test_next_run_takes_a_result_that_has_come_out_differently(tmp_path: Path) -> None:
+    (tmp_path / "w.yaml").write_text(IRREPRODUCIBLE)
+    terminal = Terminal.create(tmp_path)
+    with terminal.run_up():
+        terminal.check_output("run", "w.yaml")
+        terminal.check_output("clean", "--yes")
+        shutil.rmtree(tmp_path / "results")
+        assert "came out differently" in terminal.run("run", "w.yaml").stdout
+        terminal.check_output("run", "w.yaml")
+    assert (tmp_path / "results/b").read_text() == (tmp_path / "results/a").read_text() + "b\n"

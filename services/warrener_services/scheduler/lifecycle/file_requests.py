@@ -7,7 +7,8 @@
 
 A producer stays succeeded while it is recreated, so no dependency has to be counted again. Contents are found by their
 digests, so a reader never gets a file that came out differently: it reports the file as missing once more. It then
-fails, with the command that reruns the producer and everything downstream of it.
+fails, with the command that reruns the producer and everything downstream of it. A new run takes the new file
+from the cache.
 """
 
 from __future__ import annotations
@@ -73,12 +74,12 @@ def set_files(tick: Tick, row: TaskRow, files: str | None) -> None:
         tick.runs.mark_dirty(run)
 
 
-def _update_cache_entry(tick: Tick, row: TaskRow) -> None:
+def _update_cache_entry(tick: Tick, row: TaskRow, files: str | None) -> None:
     """Tell the event processor which files a succeeded task's cache entry now has."""
     state = row.wait_state
     if state.cache_key and (ticket := state.cache_hit.ticket if state.cache_hit else state.leader_ticket):
         tick.add_inbox_item(
-            EventProcessorInboxType.RESULT_RECREATED, row.run, dump_json([state.cache_key, ticket, row.files])
+            EventProcessorInboxType.RESULT_RECREATED, row.run, dump_json([state.cache_key, ticket, files])
         )
 
 
@@ -436,6 +437,8 @@ def _apply_recreation(tick: Tick, helper: TaskRow) -> None:
     producer.message = f"it ran again as {helper.name}, because {helper.cache_miss}"
     if _get_output_digest(helper) == _get_output_digest(producer):
         producer.files = helper.files  # The contents may be in another store now, and the old manifest may be gone.
-        _update_cache_entry(tick, producer)
+        _update_cache_entry(tick, producer, helper.files)
         if (map_task := load_task(tick, producer.run, producer.parent)) and map_task.wait_state.merged_outputs:
             tick.update_wait_state(map_task, merged_outputs=None)
+    else:  # The next run must not count on the lost files again.
+        _update_cache_entry(tick, producer, helper.files if helper.output == producer.output else None)
