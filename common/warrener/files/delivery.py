@@ -111,13 +111,7 @@ class Delivery:
             ContentNeededError: If the store lacks a content. No file has been replaced then.
             TaskFailedError: If a path is not allowed.
         """
-        with (
-            _open_path(self._state_dir / "delivered") as dir_fd,
-            suppress(FileNotFoundError),
-            open_regular_file(self._record_name, dir_fd=dir_fd) as file,
-        ):
-            self._saved = file.read()
-        self._record = DeliveryRecord(self._saved)
+        self._load()
         self._real_dirs = {"": self._directory}
         entries = Manifest(entries).validate().entries.values()
         entries = [entry._replace(mode=restrict_mode(entry.mode)) for entry in entries]
@@ -146,13 +140,33 @@ class Delivery:
             with suppress(FileNotFoundError), _open_path(self._directory) as root:
                 shutil.rmtree(self._temporary_name, ignore_errors=True, dir_fd=root)
         self._set_directory_modes(plan.entries)
-        if run is not None:
+        if run is not None or is_stale is not None:
             self._add_locations(plan.entries)
         self._record.finish(plan)
         self._save()
 
+    def back_up_edited(self, names: Iterable[str]) -> None:
+        """Copy those of some published files to the backups that neither a delivery nor a job has written."""
+        self._load()
+        for name in filter(self._record.is_published, names):
+            found = self._inspect(name)
+            if found and found.digest and not self._record.has_written(found) and self._store.find_missing([found.key]):
+                backup = self._state_dir / self._backup_name / name
+                with _open_path(backup.parent, create=True):
+                    shutil.copy2(found.source, backup, follow_symlinks=False)
+                self.backups[name] = backup
+
+    def _load(self) -> None:
+        with (
+            _open_path(self._state_dir / "delivered") as dir_fd,
+            suppress(FileNotFoundError),
+            open_regular_file(self._record_name, dir_fd=dir_fd) as file,
+        ):
+            self._saved = file.read()
+        self._record = DeliveryRecord(self._saved)
+
     def _add_locations(self, entries: Iterable[Entry]) -> None:
-        """Tell the store where the results are, so that a cleanup can free its own copies."""
+        """Tell the store where the results, or the inputs of a job, are, so that a cleanup can free its own copies."""
         for entry in entries:
             parent, _, name = entry.path.rpartition("/")
             if entry.kind == "file" and (directory := self._find_directory(parent)):
@@ -386,6 +400,11 @@ def open_delivery(
                 time.sleep(_LOCK_POLL_INTERVAL_S)
         with closing(Delivery(directory, state_dir, name, store, access)) as delivery:
             yield delivery
+
+
+def has_deliveries(project_dir: Path) -> bool:
+    """Return whether anything has been delivered to a project's own directory."""
+    return (project_dir / STATE_DIR_NAME / f"delivered/{_get_record_name(project_dir, project_dir)}.json").exists()
 
 
 def find_publisher(file: Path, project_dirs: Iterable[Path]) -> tuple[str, str] | None:

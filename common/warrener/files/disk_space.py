@@ -1,6 +1,6 @@
 """Decides whether the copies of a job's inputs fit on the disk, before the first one is made.
 
-One process fills the directories of all jobs on a host, so it knows which of them have copies that will be removed.
+One process fills the directories of all jobs on a host, so it knows which of them will be removed.
 This module also runs on the hosts of jobs.
 """
 
@@ -9,13 +9,16 @@ from __future__ import annotations
 import os
 import shutil
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
 from warrener.core.sizes import format_size
 from warrener.files.directory_store import DirectoryStore, can_clone
 from warrener.files.manifest import Entry
+from warrener.fs.threads import raise_if_cancelled
+from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 
 _BLOCK_BYTES = 512
 
@@ -29,24 +32,22 @@ _being_filled: set[str] = set()
 def reserve_space(directory: str, files: Sequence[Entry], store: DirectoryStore) -> Iterator[None]:
     """Reserve the space for copying some files into a job's directory, which the block does. This blocks.
 
-    Beside other jobs with at least as many copies, a job also waits until there is as much room again for its outputs.
+    Beside other jobs that take at least as much space, a job also waits for as much room again for its outputs.
 
     Raises:
         DiskFullError: If the copies will fit only when other jobs have ended.
         TaskFailedError: If they will not fit even then.
     """
     needed_bytes = sum(entry.size_bytes for entry in files)
-    if not needed_bytes:
-        yield
-        return
     with _lock:
         others = [path for path in _held_bytes if os.path.dirname(path) == os.path.dirname(directory)]
         reserved_bytes = sum(_held_bytes[path] for path in others if path in _being_filled)
         free_bytes = shutil.disk_usage(directory).free - reserved_bytes
-        if 2 * needed_bytes > free_bytes:
+        if needed_bytes and 2 * needed_bytes > free_bytes:
             needed_bytes = _measure_copies(files, directory, store)
-            held_bytes = sum(_held_bytes[path] for path in others if path != directory and os.path.isdir(path))
-            _check_space(directory, needed_bytes, free_bytes, held_bytes, reserved_bytes)
+            held_bytes = _measure_directories(path for path in others if path != directory)
+            free_bytes = max(free_bytes, shutil.disk_usage(directory).free - reserved_bytes)  # One may have ended.
+            _check_space(directory, needed_bytes, free_bytes, held_bytes + reserved_bytes)
         _held_bytes[directory] = needed_bytes
         _being_filled.add(directory)
     try:
@@ -61,7 +62,7 @@ def release_space(directory: str) -> None:
         _held_bytes.pop(directory, None)
 
 
-def _check_space(directory: str, needed_bytes: int, free_bytes: int, held_bytes: int, reserved_bytes: int) -> None:
+def _check_space(directory: str, needed_bytes: int, free_bytes: int, held_bytes: int) -> None:
     wanted_bytes = needed_bytes if held_bytes < needed_bytes else 2 * needed_bytes
     if not needed_bytes or wanted_bytes <= free_bytes:
         return
@@ -69,11 +70,18 @@ def _check_space(directory: str, needed_bytes: int, free_bytes: int, held_bytes:
         f"the copies of the job's inputs take {format_size(needed_bytes)}, "
         f"but {os.path.dirname(directory)} has only {format_size(max(0, free_bytes))} free"
     )
-    if needed_bytes <= free_bytes + held_bytes + reserved_bytes:
+    if needed_bytes <= free_bytes + held_bytes:
         raise DiskFullError(f"{problem} until other jobs have ended")
     raise TaskFailedError(
         FailureCause.REJECTED, f"{problem}; to copy nothing, set `input_mode: symlink` or `workdir: project`"
     )
+
+
+def _measure_directories(paths: Iterable[str]) -> int:
+    usage = DiskUsage()
+    for path in map(Path, paths):
+        measure_disk_usage(path.parent, path.name, usage, raise_if_cancelled)
+    return usage.size_bytes
 
 
 def _measure_copies(files: Sequence[Entry], directory: str, store: DirectoryStore) -> int:

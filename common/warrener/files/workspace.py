@@ -391,11 +391,12 @@ class Workspace:
             return FailedOutputs(values=values)
         job_dir = Path(self._get_job_dir(placed.plan))
         kept_dir = self._site.get_failed_dir(self._ref)
+        given = {signature.rpartition(" ")[0] for signature in placed.signatures.values()}
         sizes = {
             name: stats.st_size
             for name, stats in _walk(job_dir, is_lenient=True)
             if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files
-            if get_signature(stats).split()[:3] != placed.signatures.get(name, "").split()[:3]
+            if get_signature(stats).rpartition(" ")[0] not in given  # The job may have renamed an input.
         }
         is_kept = False
         is_full = shutil.disk_usage(self.directory).free < _LAST_FREE_BYTES
@@ -507,6 +508,7 @@ class _OutputScan:
             name
             for name, version in self._placed.signatures.items()
             if name[0] == "/" and _get_version(name) != version and not find_volatile_root(name)
+            if not self._is_only_touched(name)
         ]
         return CollectedOutputs(
             [*Manifest(self._entries).validate()],
@@ -515,6 +517,13 @@ class _OutputScan:
             changed[:_MAX_LISTED_NAMES],
             self._plan.context,
         )
+
+    def _is_only_touched(self, path: str) -> bool:
+        """Return whether an input in the workflow's directory still has its content."""
+        entry = self._inputs.get(path.removeprefix(f"{self._plan.project_dir}/"))
+        with suppress(OSError):
+            return entry is not None and entry.path[0] != "/" and self._hash(os.path.realpath(path)) == entry.digest
+        return False
 
     def _scan_project(self) -> None:
         for pattern in self._plan.outputs:

@@ -29,8 +29,11 @@ from warrener.files.manifest import Entry, FileView
 from warrener.files.run_files import RunFiles
 from warrener.files.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
 from warrener.fs.threads import run_in_thread
+from warrener.sdk.journal import Journal
+from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import SourceReader, list_current
 from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches, select_published
+from warrener.workflows.source_versions import SourceVersions
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 from warrener_services.data_staging.directory_copy import MAX_CONCURRENT_FILES
 from warrener_services.data_staging.task_files import TaskDirectoryTransfer
@@ -41,9 +44,10 @@ _LOCK_RENEWAL_S = 10.0
 _LOCK_EXPIRY_S = 40.0
 
 
-async def publish_to_directory(
-    spec: StageTaskSpec, run: Publication, outputs: FileView, files: RunFiles, access: LocalAccess
-) -> PublishResult:
+async def publish_to_directory(  # noqa: PLR0917 - the run and its files
+    spec: StageTaskSpec, run: Publication, outputs: FileView, files: RunFiles, access: LocalAccess,
+    assignment: AssignedAttempt,
+) -> PublishResult:  # fmt: skip
     """Publish to a directory on this host. Raises `TaskFailedError`."""
     assert spec.publish is not None
     to = spec.publish.destination
@@ -51,7 +55,7 @@ async def publish_to_directory(
     def locate() -> tuple[Path, Path | None, list[Entry]]:
         base = Path("/") if to[0] == "/" else access.resolve_workflow_directory(spec.directory, spec.directory_inode)
         project_dir = None
-        entries = select_published(outputs, run.patterns)
+        written = entries = select_published(outputs, run.patterns)
         with suppress(TaskFailedError):
             directory = access.resolve_workflow_directory(spec.directory, spec.directory_inode)
             reader = SourceReader(access, files.local.digests)
@@ -60,6 +64,10 @@ async def publish_to_directory(
             state_dir = directory / STATE_DIR_NAME
             is_writable = os.access(state_dir if state_dir.exists() else directory, os.W_OK)
             project_dir = access.resolve(directory, writing=True) if is_writable else None
+        site = assignment.site
+        journal = Journal(str(site.journals_dir / assignment.dispatch.chain_id))
+        versions = SourceVersions(site.sources_dir / assignment.dispatch.run)
+        versions.check_outputs(written, entries, journal, Path(spec.directory or "/"))
         return Path(os.path.normpath(base / to)), project_dir, entries
 
     def deliver() -> PublishResult:

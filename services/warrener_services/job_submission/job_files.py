@@ -32,7 +32,7 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
-from warrener.files.delivery import STATE_DIR_NAME, open_delivery
+from warrener.files.delivery import STATE_DIR_NAME, has_deliveries, open_delivery
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, can_clone
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import (
@@ -45,6 +45,8 @@ from warrener.files.manifest import (
     PathPatterns,
     describe_file_change,
     drop_volatile,
+    is_inner_path,
+    iter_parents,
     iter_stems,
     overlay,
 )
@@ -76,14 +78,14 @@ from warrener.workflows.item_sources import (
     read_page,
     validate_item_name,
 )
-from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
+from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader, match_source_paths
 from warrener.workflows.planning.map_items import ListingSpec
 from warrener.workflows.source_digests import hash_sources, list_sources
+from warrener.workflows.source_versions import SourceVersions
 from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
 from warrener_services.job_submission.changed_inputs import ChangeFinder
 from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.project_writes import ProjectWrites
-from warrener_services.job_submission.source_versions import SourceVersions
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
 if TYPE_CHECKING:
@@ -473,7 +475,9 @@ class JobFiles:
         if batch.versions is not None and given is None:
             is_private = project_dir is None
             journal = self.writes.open_journal(batch.dispatch.chain_id)
-            batch.versions.check_outputs(spec, inputs.entries, upstream, journal, is_private=is_private)
+            patterns = [*spec.inputs, *(entry.path for entry in inputs.entries if is_private and entry.task != NO_TASK)]
+            written = [entry for pattern in {*patterns} for entry in upstream.select(pattern) if entry.is_in_project]
+            batch.versions.check_outputs(written, inputs.entries, journal, Path(spec.directory or "/"))
             fix_versions = partial(batch.versions.fix, job.n, spec, batch.files.local, is_private=is_private)
             inputs = inputs._replace(entries=fix_versions(inputs.entries, inputs.code))
         outputs = _hash_project_outputs(project_dir, spec, batch) if project_dir and spec.outputs else None
@@ -577,9 +581,8 @@ class JobFiles:
         if conflicts := selected.inputs.conflicts:
             note = f"note: left out {format_names(conflicts)}, which several upstream tasks have written independently"
             assignment.log("stderr", f"{note}\n")
-        if selected.project_dir is not None and (produced := [e for e in entries if not e.source and e.path[0] != "/"]):
-            await files.fetch(produced)
-            warnings += await run_in_thread(_deliver, selected.project_dir, files, entries, spec, selected.upstream)
+        if selected.project_dir is not None:
+            warnings += await _prepare_project(assignment, selected.project_dir, selected, entries, files)
         assignment.warning = "; ".join(warnings)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
@@ -671,6 +674,8 @@ class JobFiles:
                     f"the input {format_names(changed)} changed while the job ran; check it and run the task again"
                 )
                 raise TaskFailedError(FailureCause.REJECTED, message)
+            if collected.changed:
+                await run_in_thread(self._reject_edited_inputs, spec, collected.changed)
             entries = [entry._replace(task=NO_TASK) for entry in Manifest(collected.entries).validate()]
             if entries and not spec.outputs:
                 upstream = await files.load(dispatch.layers)
@@ -699,6 +704,17 @@ class JobFiles:
             advice = "to keep a file, add it to outputs" if spec.outputs else "only files and links to them are kept"
             assignment.log("stderr", f"note: discarded {names}; {advice}\n")
         return warnings
+
+    def _reject_edited_inputs(self, spec: JobSpec, changed: Sequence[str]) -> None:
+        """Raise `TaskFailedError` if a declared input in the workflow's directory was edited in place. This blocks."""
+        prefix = f"{self.get_project_dir(spec)}/"
+        names = (path.removeprefix(prefix) for path in changed if path.startswith(prefix) and Path(path).exists())
+        if edited := [name for name in names if name in PathPatterns(spec.inputs)]:
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the input {format_names(edited)} was modified while the job ran; if the job updates it, list it in "
+                "outputs as well; if jobs share it as a log or a database, remove it from inputs",
+            )
 
     async def record_writes(self, dispatch: Dispatch, spec: JobSpec, directory: PurePath) -> dict[str, str]:
         """Record what a job that has ended in a directory has changed, if that is the project. See `Journal.close`."""
@@ -833,6 +849,23 @@ def _add_base(entry: Entry, upstream: FileView, published: PathPatterns) -> Entr
     return entry._replace(base=old.digest if old else EMPTY_DIGEST)
 
 
+async def _prepare_project(
+    assignment: AssignedAttempt, directory: Path, selected: _Selected, inputs: Sequence[Entry], files: RunFiles
+) -> list[str]:
+    """Prepare the workflow's directory for a job that works there, and return warnings for the user."""
+    spec = selected.spec
+    warnings = []
+    if produced := [entry for entry in inputs if not entry.source and entry.path[0] != "/"]:
+        await files.fetch(produced)
+        warnings += await run_in_thread(_deliver, directory, files, inputs, spec, selected.upstream)
+    if spec.outputs:
+        warnings += await run_in_thread(_back_up_edited_results, directory, files, spec)
+    if spec.inputs and (stale := await run_in_thread(_list_stale, directory, spec, inputs)):
+        warnings.append(f"its inputs also match {format_names(stale)}, which no task of this run has written")
+        assignment.is_uncacheable = True
+    return warnings
+
+
 def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: JobSpec, upstream: FileView) -> list[str]:
     """Copy outputs of upstream tasks into the workflow's directory, and return a warning for each file in the way.
 
@@ -853,6 +886,24 @@ def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: Jo
     return [
         f"moved your {name} to {path}, because a task has written that path" for name, path in delivery.backups.items()
     ]
+
+
+def _list_stale(directory: Path, spec: JobSpec, inputs: Sequence[Entry]) -> list[str]:
+    """Return what a job in the workflow's directory finds by the patterns in its inputs, apart from those inputs."""
+    known = {name for entry in inputs for name in (entry.path, *iter_parents(entry.path))}
+    outputs = PathPatterns(spec.outputs)
+    patterns = (name for name in spec.inputs if "*" in name and is_inner_path(name))
+    matches = (match for pattern in patterns for match in match_source_paths(directory, pattern))
+    return sorted({match for match in matches if match not in known and match not in outputs})
+
+
+def _back_up_edited_results(directory: Path, files: RunFiles, spec: JobSpec) -> list[str]:
+    """Copy the outputs of a job that have been published in place and then edited, and return a warning for each."""
+    if not has_deliveries(directory):
+        return []
+    with open_delivery(directory, files.local) as delivery:
+        delivery.back_up_edited(name for name, _, _ in iter_project_files(directory, spec.outputs))
+    return [f"saved your edited {name} as {path}" for name, path in delivery.backups.items()]
 
 
 def _hash_project_outputs(directory: Path, spec: JobSpec, batch: _Batch) -> str:

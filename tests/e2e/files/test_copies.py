@@ -33,7 +33,10 @@ TEMPORARY = """\
 workflow: temporary
 defaults: {workdir: project}
 tasks:
-  first: {outputs: [large, parts/], temporary: true, shell: "mkdir -p parts; echo a | tee large > parts/a; echo first >> ledger"}
+  first:
+    outputs: [large, parts/]
+    temporary: true
+    shell: mkdir -p parts; echo a | tee large > parts/a; echo first >> ledger
   second: {inputs: [large, parts/], outputs: all, shell: "cat large parts/* > all; echo second >> ledger"}
 """
 IRREPRODUCIBLE = """\
@@ -43,6 +46,16 @@ tasks:
   a: {outputs: a, shell: date +%N > a}
   b: {inputs: a, outputs: b, shell: cp a b; echo b >> b}
 """
+GATHER = """\
+workflow: gather
+defaults: {workdir: project}
+publish: {to: ., files: [all]}
+tasks:
+  part: {for_each: [a], outputs: "parts/{{ item }}", shell: "echo {{ item }} > {{ outputs }}"}
+  all: {inputs: "parts/*", outputs: all, shell: "cat {{ inputs }} > all"}
+"""
+MAKE = "outputs: made/, shell: mkdir -p made; echo a | tee made/a made/b"
+IN_PROJECT = f"workdir: project, {MAKE}"
 SCRIPT = "import sys, greeting; print(greeting.TEXT, open(sys.argv[1]).read().strip())"
 
 
@@ -97,7 +110,7 @@ def test_each_file_is_kept_once_and_is_created_again_when_it_is_lost(tmp_path: P
     ("change", "workdir", "wait", "expected"),
     [
         ("echo new > data", "", "", "the input data has changed since an earlier task of this run used it"),
-        ("echo new > one", "", "", "the input one has changed since a task wrote it"),
+        ("echo new > one", "", "", "one has changed since a task wrote it"),
         ("echo pass > show.py; rm greeting.py", "", "", "hello old\nhello old\n"),
         ("echo new > data", "workdir: project,", "", "hello old\nhello new\n"),
         ("echo new > data", "", "awaits: [{file: 'file:data', stable: 0s}],", "hello old\nhello new\n"),
@@ -144,3 +157,45 @@ def test_next_run_takes_a_result_that_has_come_out_differently(tmp_path: Path) -
         assert "came out differently" in terminal.run("run", "w.yaml").stdout
         terminal.check_output("run", "w.yaml")
     assert (tmp_path / "results/b").read_text() == (tmp_path / "results/a").read_text() + "b\n"
+
+
+@pytest.mark.parametrize(
+    ("first", "change", "last", "expected"),
+    [
+        (IN_PROJECT, "rm made/a", "inputs: [made/], shell: 'true'", "made/a has changed since a task wrote it"),
+        (IN_PROJECT, "echo b > made/a", "shell: 'true'", "made/a has changed since a task wrote it"),
+        (IN_PROJECT, "true", "inputs: data/a, workdir: project, shell: echo >> data/a", "data/a was modified while"),
+        ("inputs: data/, " + MAKE, "touch data/b", "inputs: data/, shell: 'true'", "the input data has changed since"),
+    ],
+    ids=["deleted", "published", "edited by the job", "added"],
+)
+def test_change_in_the_project_fails_the_run_and_is_named(  # noqa: PLR0917
+    server: Terminal, tmp_path: Path, first: str, change: str, last: str, expected: str
+) -> None:
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/a").touch()
+    (tmp_path / "w.yaml").write_text(f"""
+        workflow: changes
+        publish: [made/, done]
+        tasks:
+          first: {{{first}, cache: false}}
+          between: {{needs: [first], outputs: between, shell: 'touch between; cd "{tmp_path}"; {change}'}}
+          last: {{needs: [between], {last}}}
+          done: {{needs: [last], outputs: done, shell: touch done}}
+    """)
+    done = Terminal(tmp_path, server.environment).run("run", "w.yaml")
+    assert (done.returncode, expected in done.stdout) == (1, True), done.stdout + done.stderr
+
+
+def test_job_in_the_project_names_stale_matches_and_saves_an_edited_result(server: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "w.yaml").write_text(GATHER)
+    (tmp_path / "parts").mkdir()
+    (tmp_path / "parts/stale").write_text("stale\n")
+    terminal = Terminal(tmp_path, server.environment)
+    assert "its inputs also match parts/stale" in terminal.check_output("run", "w.yaml")
+    (tmp_path / "parts/stale").unlink()
+    terminal.check_output("run", "w.yaml")
+    assert (tmp_path / "all").read_text() == "a\n"
+    (tmp_path / "all").write_text("edited")
+    terminal.check_output("run", "w.yaml")
+    assert [path.read_text() for path in tmp_path.glob(".warrener/backups/*/all")] == ["edited"]

@@ -3,7 +3,8 @@
 The first job that gets a source decides its version. Data are not copied for this, so a later job that finds another
 version fails, and names the file. Scripts and their modules are kept in the store, and a job in a private directory
 gets them from there. A version that only one task has used gives way to a new one when that task is retried.
-An output in the workflow's directory has the version that its task has written.
+An output in the workflow's directory has the version that its task has written. The version of a declared directory is
+the list of its entries, until a job works in the workflow's directory, which may add its outputs to it.
 
 A run's own jobs may change sources. One that works in the workflow's directory gives up the versions of the files that
 it was seen to change. If it declares no outputs, it may write anything, so no version counts while it runs, or
@@ -13,12 +14,13 @@ The workers of a site share a log for each run, in which the first of several ve
 
     ["use", task, path, digests, code]    the fields of a `_Version`; a further task makes it shared
     ["forget", paths]                     these paths have no version any more
-    ["begin", task]                       a job that may write anything has started
+    ["begin", task, is_free]              a job has started in the workflow's directory; a free one may write anything
     ["end", task]                         it has ended
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import threading
@@ -29,7 +31,14 @@ from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.directory_store import DirectoryStore
-from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, compute_fast_digest, drop_volatile
+from warrener.files.manifest import (
+    NO_TASK,
+    Entry,
+    PathPatterns,
+    compute_fast_digest,
+    drop_volatile,
+    iter_stems,
+)
 from warrener.fs.safe_io import open_resolved_fd
 from warrener.sdk.journal import Journal, append_lines
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -63,6 +72,7 @@ class SourceVersions:
         self._versions: dict[str, _Version] = {}
         self._writers: set[int] = set()
         self._has_had_writers = False
+        self._has_had_project_jobs = False
 
     def fix(
         self, task: int, spec: JobSpec, store: DirectoryStore, entries: Sequence[Entry], code: Collection[str], *,
@@ -82,12 +92,14 @@ class SourceVersions:
             TaskFailedError: If a source has changed since the run first used it, and that version has not been kept.
         """
         sources = _select_sources(spec, entries, code, is_private=is_private)
+        sources += _describe_directories(spec, entries) if is_private else ()
         if not sources:
             return [*entries]
         with self._lock:
             self._read_log()
             if self._writers:
                 return [*entries]
+            sources = [entry for entry in sources if entry.kind == "file" or not self._has_had_project_jobs]
             self._record(task, sources, [e for e in sources if e.path in code and e.path[0] != "/"], store)
             versions = {entry: self._versions.get(entry.source) for entry in sources}
         found = {entry.path: entry for entry in entries}
@@ -105,35 +117,40 @@ class SourceVersions:
         return [found[path] for path in sorted(found)]
 
     def check_outputs(
-        self, spec: JobSpec, entries: Sequence[Entry], upstream: FileView, journal: Journal, *, is_private: bool
+        self, written: Iterable[Entry], present: Iterable[Entry], journal: Journal, directory: Path
     ) -> None:
-        """Raise `TaskFailedError` if somebody else has edited an output in the project that a job reads."""
-        declared = PathPatterns(spec.inputs)
-        outputs = (e for e in drop_volatile(entries) if e.kind == "file" and e.source and e.task != NO_TASK)
-        edited = [e for e in outputs if (is_private or e.path in declared) and _is_edited(e, upstream)]
-        if not edited:
+        """Raise `TaskFailedError` if somebody else has edited or deleted an output in the workflow's directory.
+
+        Args:
+            written: The outputs that are about to be used, as their tasks have written them.
+            present: The result of `list_current` for them, with digests.
+            journal: The journal of the run's chain.
+            directory: The workflow's directory.
+        """
+        digests = {entry.path: entry.digest for entry in present}
+        outputs = (entry for entry in drop_volatile(written) if entry.kind == "file" and entry.is_in_project)
+        changed = [e for e in outputs if digests.get(e.path) not in (e.digest, compute_fast_digest(e))]
+        if not changed:
             return
         with self._lock:
             self._read_log()
         writes = journal.load()
-        for entry in () if self._has_had_writers else edited:
-            if not writes.is_left_by_calls(entry.source):
+        for entry in () if self._has_had_writers else changed:
+            if not writes.is_left_by_calls(os.path.realpath(directory / entry.path)):
                 advice = "delete it, and run the workflow again" if entry.tag else "run the workflow again"
                 raise TaskFailedError(
                     FailureCause.REJECTED,
-                    f"the input {entry.path} has changed since a task wrote it; to create it anew, {advice}; "
+                    f"{entry.path} has changed since a task wrote it; to create it anew, {advice}; "
                     "if another task changes it, add it to that task's outputs",
                 )
 
     def begin_job(self, task: int, spec: JobSpec) -> None:
         """Record that a job starts to work in the workflow's directory."""
-        if not spec.outputs:
-            append_lines(self._path, [["begin", task]])
+        append_lines(self._path, [["begin", task, not spec.outputs]])
 
     def end_job(self, task: int, changed: Iterable[str]) -> None:
         """Record that such a job has ended, and has changed some real paths."""
-        if os.access(self._path, os.F_OK):
-            append_lines(self._path, [["forget", [*changed]], ["end", task]])
+        append_lines(self._path, [["forget", [*changed]], ["end", task]])
 
     def _record(self, task: int, sources: Sequence[Entry], code: Sequence[Entry], store: DirectoryStore) -> None:
         lines: list[list[Any]] = []
@@ -174,29 +191,45 @@ class SourceVersions:
             for path in subject:
                 self._versions.pop(path, None)
         elif action == "begin":
-            self._writers.add(subject)
-            self._has_had_writers = True
+            self._writers.update([subject] if details[0] else ())
+            self._has_had_writers |= details[0]
+            self._has_had_project_jobs = True
         elif subject in self._writers:
             self._writers.remove(subject)
             self._versions.clear()
 
 
-def _is_edited(output: Entry, upstream: FileView) -> bool:
-    written = (entry for entry in upstream.select(output.path) if entry.path == output.path)
-    return any(output.digest not in (entry.digest, compute_fast_digest(entry)) for entry in written)
+def _describe_directories(spec: JobSpec, entries: Sequence[Entry]) -> list[Entry]:
+    """Return the declared source directories, each with a digest of its visible entries."""
+    declared = PathPatterns(spec.inputs)
+    awaited = PathPatterns(spec.awaited_files)
+    found = []
+    for entry in entries:
+        is_source = entry.kind == "directory" and entry.source and entry.task == NO_TASK and "/." not in entry.path
+        if is_source and entry.path in declared and not awaited.overlaps(entry.path):
+            with suppress(OSError):  # It may be on the job's host.
+                names = sorted(name for name in os.listdir(entry.source) if name[0] != "." and name != "__pycache__")  # noqa: PTH208
+                found.append(entry._replace(digest=hashlib.sha256(repr(names).encode()).hexdigest()))
+    return found
 
 
 def _select_sources(spec: JobSpec, entries: Sequence[Entry], code: Collection[str], *, is_private: bool) -> list[Entry]:
     """Return the inputs that have a fixed version.
 
-    A file that a job merely names, and uses in place, does not. It may be a log or a database that jobs share.
+    A file that a job merely names, and uses in place, does not. It may be a log or a database that jobs share. Nor
+    does a companion, which may be a log too.
     """
     declared = PathPatterns(spec.inputs)
     changing = PathPatterns((*spec.awaited_files, *(() if is_private else spec.outputs)))
+    paths = {entry.path for entry in entries}
+
+    def is_named(path: str) -> bool:
+        return path[0] != "/" and paths.isdisjoint(iter_stems(path))
+
     return [
         entry
         for entry in drop_volatile(entries)
         if entry.kind == "file" and entry.source and entry.task == NO_TASK
-        if entry.path in declared or entry.path in code or (is_private and entry.path[0] != "/")
+        if entry.path in declared or entry.path in code or (is_private and is_named(entry.path))
         if entry.path.removeprefix(f"{spec.directory}/") not in changing
     ]
