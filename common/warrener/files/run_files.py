@@ -173,6 +173,7 @@ class RunFiles:
 
     Attributes:
         local: The project's store in the directory of the worker's site.
+        layout: The directories of that site.
         has_home: Whether the run's home store is another one.
         uploads: The project's uploads, behind the gateway.
     """
@@ -196,6 +197,7 @@ class RunFiles:
         self._home = home
         self._report_wait = report_wait
         self.local = open_store(site.site, project)
+        self.layout = site.site
 
     async def load(self, layers: Sequence[Layer]) -> FileView:
         """Return the files that upstream tasks have left. Raise `MissingContentError` if a manifest is missing."""

@@ -62,7 +62,9 @@ class PartialResults:
         """Deliver the results, and return the run's summary with them."""
         async with self._open() as (files, outputs):
             access = LocalAccess.from_settings(self._settings)
-            result = await publish_to_directory(self._spec, self._publication, outputs, files, access)
+            result = await publish_to_directory(
+                self._spec, self._publication, outputs, files, access, run_id=self._summary.run.id
+            )
         leftovers = [f"{result.destination}/{name}" for name in result.list_leftovers()]
         return replace(
             self._summary,

@@ -292,7 +292,9 @@ class StageExecutor:
             progress.finish()
         else:
             access = await run_in_thread(LocalAccess.from_settings, self._settings)
-            result = await publish_to_directory(spec, publication, upstream, run.files, access, assignment)
+            result = await publish_to_directory(
+                spec, publication, upstream, run.files, access, run_id=assignment.dispatch.run
+            )
         return await run_in_thread(_report_published, result, publication.patterns, assignment)
 
     async def _plan_copy(

@@ -30,7 +30,6 @@ from warrener.files.run_files import RunFiles
 from warrener.files.transfers.base import ObjectStoreTransfer, TransferObserver, TransferSourceFile
 from warrener.fs.threads import run_in_thread
 from warrener.sdk.journal import Journal
-from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.job_inputs import SourceReader, list_current
 from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches, select_published
 from warrener.workflows.source_versions import SourceVersions
@@ -44,11 +43,10 @@ _LOCK_RENEWAL_S = 10.0
 _LOCK_EXPIRY_S = 40.0
 
 
-async def publish_to_directory(  # noqa: PLR0917 - the run and its files
-    spec: StageTaskSpec, run: Publication, outputs: FileView, files: RunFiles, access: LocalAccess,
-    assignment: AssignedAttempt,
-) -> PublishResult:  # fmt: skip
-    """Publish to a directory on this host. Raises `TaskFailedError`."""
+async def publish_to_directory(
+    spec: StageTaskSpec, run: Publication, outputs: FileView, files: RunFiles, access: LocalAccess, *, run_id: str
+) -> PublishResult:
+    """Publish to a directory on this host. `run_id` is the present run of the chain. Raises `TaskFailedError`."""
     assert spec.publish is not None
     to = spec.publish.destination
 
@@ -64,9 +62,8 @@ async def publish_to_directory(  # noqa: PLR0917 - the run and its files
             state_dir = directory / STATE_DIR_NAME
             is_writable = os.access(state_dir if state_dir.exists() else directory, os.W_OK)
             project_dir = access.resolve(directory, writing=True) if is_writable else None
-        site = assignment.site
-        journal = Journal(str(site.journals_dir / assignment.dispatch.chain_id))
-        versions = SourceVersions(site.sources_dir / assignment.dispatch.run)
+        journal = Journal(str(files.layout.journals_dir / run.run))
+        versions = SourceVersions(files.layout.sources_dir / run_id)
         versions.check_outputs(written, entries, journal, Path(spec.directory or "/"))
         return Path(os.path.normpath(base / to)), project_dir, entries
 

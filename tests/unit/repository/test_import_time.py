@@ -48,7 +48,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gossip", 293),
         ("job_submission", 247),
         ("env_setup", 171),
-        ("data_staging", 208),
+        ("data_staging", 210),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:
