@@ -674,7 +674,7 @@ class JobFiles:
                     f"the input {format_names(changed)} changed while the job ran; check it and run the task again"
                 )
                 raise TaskFailedError(FailureCause.REJECTED, message)
-            if collected.changed:
+            if collected.changed and spec.function is None:  # A function may do what it does in plain Python.
                 await run_in_thread(self._reject_edited_inputs, spec, collected.changed)
             entries = [entry._replace(task=NO_TASK) for entry in Manifest(collected.entries).validate()]
             if entries and not spec.outputs:

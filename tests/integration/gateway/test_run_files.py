@@ -60,7 +60,8 @@ class Fleet:
 @pytest.fixture
 async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fleet]:
     async def read_without_store(_gateway, function):
-        return function(SimpleNamespace(pools=SimpleNamespace(load=PoolDirectory)))
+        references = SimpleNamespace(list_extended_runs=lambda _: [])
+        return function(SimpleNamespace(pools=SimpleNamespace(load=PoolDirectory), file_references=references))
 
     scheduler, worker = FakeScheduler(), JobExecutorHarness(tmp_path, "w1")
     fleet = Fleet(worker.site, scheduler)
