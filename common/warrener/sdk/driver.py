@@ -863,7 +863,8 @@ class Driver:
             files = {name: options.get(name) for name in ("inputs", "outputs")}
             identity.append(self._values.identify(self._values.encode_arguments(files, id, is_stored=False)))
         alone = hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:24]
-        digest = hashlib.sha256(f"{alone} {earlier}".encode()).hexdigest()[:24]
+        identity.insert(3, earlier)  # The histories of unfinished runs have signatures in this form.
+        digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()[:24]
         self._signature_counts[digest] += 1
         call.signature = self._host.choose_signature(f"{digest}-{self._signature_counts[digest]}", alone)
 
