@@ -223,10 +223,10 @@ def _enable_wal(connection: Any) -> None:
 
 def _make_private(connection: Any) -> None:
     """Keep other users out of a new database. Its write-ahead log gets the same mode."""
-    _, _, path = connection.execute("PRAGMA database_list").fetchone()
+    (path,) = connection.execute("SELECT CAST(file AS BLOB) FROM pragma_database_list").fetchone()
     if path:
         with suppress(OSError):  # Some file systems have no permissions.
-            Path(path).chmod(0o600)
+            Path(os.fsdecode(path)).chmod(0o600)
 
 
 def configure_connections(engine: Engine) -> None:
