@@ -17,7 +17,7 @@ from pathlib import Path
 from warrener.core.json_utils import Json
 from warrener.files.manifest import Entry, PathPatterns
 from warrener.files.workspace import iter_project_files
-from warrener.fs.safe_io import open_directory, write_atomically
+from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import STATE_ARGUMENT
@@ -82,10 +82,9 @@ class ProjectWrites:
 
     def _load_left(self, spec: JobSpec) -> dict[str, str]:
         left: dict[str, str] = {}
-        with suppress(FileNotFoundError):
-            record = self._locate_record(spec)
-            left = json.loads(record.read_bytes())
-            record.touch()  # Records that are not used are deleted.
+        with suppress(FileNotFoundError), open_regular_file(self._locate_record(spec)) as file:
+            left = json.load(file)
+            os.utime(file.fileno())  # Records that are not used are deleted.
         return left
 
     def _locate_record(self, spec: JobSpec) -> Path:
