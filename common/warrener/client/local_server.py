@@ -42,14 +42,16 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 from warrener.client import state_directory as states
 from warrener.client.fingerprint import compute_fingerprint
 from warrener.client.state_directory import ControlConnection, ServerRecord, StopCondition
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
-from warrener.runtime.command_context import CommandContext
+
+if TYPE_CHECKING:
+    from warrener.runtime.command_context import CommandContext
 
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
 """With -P, a file of the project, such as `queue.py`, cannot replace a module that the server imports."""
@@ -183,6 +185,8 @@ class LocalServerSession:
 
     def share_env(self) -> str | None:
         """Pass this process's variables, umask and limits to the server, if any. Return their ID for submissions."""
+        from warrener.runtime.command_context import CommandContext
+
         context = CommandContext.read()
         with self._lock:
             if not self.get_gateway() or self._connection is None:
