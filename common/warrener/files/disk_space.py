@@ -32,7 +32,7 @@ _being_filled: set[str] = set()
 def reserve_space(directory: str, files: Sequence[Entry], store: DirectoryStore) -> Iterator[None]:
     """Reserve the space for copying some files into a job's directory, which the block does. This blocks.
 
-    Beside other jobs that take at least as much space, a job also waits for as much room again for its outputs.
+    Beside other jobs that take at least as much space, a job also waits for as much space again for its outputs.
 
     Raises:
         DiskFullError: If the copies will fit only when other jobs have ended.

@@ -131,7 +131,7 @@ class Writes:
         self.by_path = by_path
 
     def without_results_of(self, run: str) -> Writes:
-        """Leave out the files that the calls of a linked run have made anew. Their readers may have to run again."""
+        """Leave out the files that the calls of a linked run have made again. Their readers may have to run again."""
 
         def is_result(write: Write) -> bool:
             return write.attempt.startswith(run) and write.use in (CREATED, REPLACED) and is_file(write.signature)

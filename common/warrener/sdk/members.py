@@ -173,7 +173,7 @@ def _set_function_member(function: Any, key: str, value: Any) -> None:
 
 def _is_cached_constant(function: Any) -> bool:
     inner = get_wrapped(function)
-    if type(function).__name__ != "_lru_cache_wrapper" or not isinstance(inner, FunctionType) or inner.__closure__:
+    if not hasattr(type(function), "cache_info") or not isinstance(inner, FunctionType) or inner.__closure__:
         return False
     code = inner.__code__
     return not (code.co_argcount or code.co_kwonlyargcount or code.co_flags & _VARIADIC_FLAGS)

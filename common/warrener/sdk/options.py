@@ -139,7 +139,7 @@ class TaskOptions(TypedDict, total=False):
     workdir: Literal["project", "private"] | None
     """Where the task works. The default is the workflow's directory for a function, and `private` for a command."""
     input_mode: Literal["copy", "symlink"] | None
-    """How a private directory gets large inputs: as hard links (the default), as copies, or as symbolic links."""
+    """How a private directory gets its inputs: as clones or copies (the default), or as symbolic links."""
     awaits: Condition | Sequence[Condition] | None
     """What to wait for before the task starts: a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping."""
     produces: str | Sequence[str] | None

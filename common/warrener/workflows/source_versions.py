@@ -14,7 +14,7 @@ The workers of a site share a log for each run, in which the first of several ve
 
     ["use", task, path, digests, code]    the fields of a `_Version`; a further task makes it shared
     ["forget", paths]                     these paths have no version any more
-    ["begin", task, is_free]              a job has started in the workflow's directory; a free one may write anything
+    ["begin", task, may_write_anything]   a job has started in the workflow's directory
     ["end", task]                         it has ended
 """
 
@@ -140,7 +140,7 @@ class SourceVersions:
                 advice = "delete it, and run the workflow again" if entry.tag else "run the workflow again"
                 raise TaskFailedError(
                     FailureCause.REJECTED,
-                    f"{entry.path} has changed since a task wrote it; to create it anew, {advice}; "
+                    f"{entry.path} has changed since a task wrote it; to create it again, {advice}; "
                     "if another task changes it, add it to that task's outputs",
                 )
 

@@ -1,8 +1,7 @@
 """The link `latest` in a state directory, which leads to the directory of the newest run.
 
 A command creates it when it shows that run's summary. The local server removes it when it is outdated, so that old
-files are never mistaken for new results. The server creates no run directory by itself, because new hard links disturb
-programs such as `tar` in the jobs that are reading those files.
+files are never mistaken for new results. The server creates no run directory by itself.
 """
 
 from __future__ import annotations

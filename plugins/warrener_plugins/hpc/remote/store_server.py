@@ -74,7 +74,7 @@ class PartialContent:
     def finish(self, mode: int, mtime_ns: int) -> bool:
         """Verify and store the content, and return whether the store has it now.
 
-        It gets the mode and the time of the original, so that a job can have it as a hard link without a second copy.
+        It gets the executable bit and the time of the original.
         """
         with lock(self._path), suppress(FileNotFoundError, DigestMismatchError):
             os.utime(self._path, ns=(mtime_ns, mtime_ns))
