@@ -66,7 +66,9 @@ class CacheHarness(EventsHarness):
     def gateway(self) -> GatewayContext:
         gateway = super().gateway
         gateway.files = FileRequestHandler(self._files.stores)
-        gateway.examine_jobs = lambda _queue, _env_id, request: self._files.examine(request, self.inherited_env)
+        gateway.examine_jobs = lambda _queue, _env_id, request: self._files.examiner.examine(
+            request, self.inherited_env
+        )
         return gateway
 
     def write(self, name: str, text: str) -> None:
@@ -121,7 +123,9 @@ class CacheHarness(EventsHarness):
             if FILES_FIELD not in dispatch.body:
                 return await self._run_job(dispatch) if dispatch.task_kind == "job" else {}
             if (request := FilesRequest.model_validate(dispatch.body[FILES_FIELD])).queries:
-                return {"output": await self._files.answer(dispatch, request.queries, self.inherited_env, print)}
+                return {
+                    "output": await self._files.examiner.answer(dispatch, request.queries, self.inherited_env, print)
+                }
             return {"output": await self._files.open(dispatch).handle(request)}
         except TaskFailedError as error:
             missing = error.tasks if isinstance(error, MissingContentError) else None

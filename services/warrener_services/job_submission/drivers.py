@@ -38,8 +38,9 @@ from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import place_values, select_values, store_values
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.functions import FunctionJobs, fetch_callers_values
-from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
+from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.logs import JobLogFollower
 
 _REPLAY_NOTES: Mapping[ReplayReason, str] = {

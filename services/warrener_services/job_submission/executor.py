@@ -52,10 +52,11 @@ from warrener.workflows.command_words import list_stderr_targets
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.checkpoints import StoredCheckpoints
 from warrener_services.job_submission.drivers import DriverJobs, DriverProcesses, StartedJob
+from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.functions import FunctionJobs
 from warrener_services.job_submission.inherited_env import InheritedEnv
 from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
-from warrener_services.job_submission.job_files import JobFiles, explain_earlier_directory, translate_os_errors
+from warrener_services.job_submission.job_files import JobFiles, explain_earlier_directory
 from warrener_services.job_submission.logs import FullLogStore, JobLogFollower
 from warrener_services.job_submission.outcome import (
     UsedFiles,
@@ -189,7 +190,7 @@ class JobExecutor:
         request = FilesRequest.model_validate(dispatch.body[FILES_FIELD])
         report = assignment.report_wait
         if request.queries:
-            return await self._files.answer(
+            return await self._files.examiner.answer(
                 dispatch, request.queries, await self._inherited_env.get(dispatch, report), report
             )
         with translate_os_errors("cannot work on the run's files"):
@@ -509,7 +510,7 @@ class JobExecutor:
         """Answer a request about jobs that do not exist yet. `env` has the variables of their command, if any."""
         if request.action in ("survey", "clean", "measure"):
             return await collect(request, self._files.stores, self._files.host)
-        return await self._files.examine(request, self._inherited_env.select(env))
+        return await self._files.examiner.examine(request, self._inherited_env.select(env))
 
     async def clean_up(self, ref: AttemptRef) -> None:
         if ref in self._without_files:

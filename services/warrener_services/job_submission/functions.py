@@ -56,7 +56,8 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import fetch_sent_values, select_values
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
+from warrener_services.job_submission.errors import translate_os_errors
+from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.outcome import UsedFiles
 from warrener_services.job_submission.preloading import list_preloaded_modules
 from warrener_services.job_submission.project_writes import get_writer

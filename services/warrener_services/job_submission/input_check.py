@@ -34,7 +34,8 @@ from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.job_files import JobFiles, translate_os_errors
+from warrener_services.job_submission.errors import translate_os_errors
+from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.strace import FileAccess, parse_trace
 
 _SYSTEM_PATTERN = re.compile(

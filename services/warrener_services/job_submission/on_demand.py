@@ -35,9 +35,9 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.worker.functions.call_files import CallFiles
 from warrener.worker.functions.subprocesses import FunctionSubprocess, ProcessDiedError
 from warrener.workflows.spec.task_kinds import FunctionCallSpec
+from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.functions import find_own_interpreter, install_sdk
 from warrener_services.job_submission.inherited_env import InheritedEnv
-from warrener_services.job_submission.job_files import translate_os_errors
 from warrener_services.job_submission.outcome import build_function_error
 from warrener_services.job_submission.project_writes import ProjectWrites, get_writer
 

@@ -327,10 +327,10 @@ async def test_files_that_arguments_name_are_inputs(worker, project: Path, argum
     assignment = make_evaluation(worker, project, "1", type(argument)(str(argument).format(project.parent)))
     query = [InputQuery(n=1, job=assignment.dispatch.body)]
     await run(worker, assignment)
-    (before,) = await worker.files.answer(assignment.dispatch, query, {}, print)
+    (before,) = await worker.files.examiner.answer(assignment.dispatch, query, {}, print)
     assert (assignment.is_uncacheable, assignment.files.input_digest) == (False, before["digest"])
     (project.parent / edited).write_text("new")
-    (after,) = await worker.files.answer(assignment.dispatch, query, {}, print)
+    (after,) = await worker.files.examiner.answer(assignment.dispatch, query, {}, print)
     assert after["digest"] != before["digest"]
 
 
@@ -343,9 +343,9 @@ async def test_rerun_notices_the_edit_of_a_file_that_a_function_has_read(worker,
     query = [InputQuery(n=1, job=assignment.dispatch.body, recorded=assignment.files, time_s=time.time())]
     for name in ("log", "db"):
         (project / name).write_text("written by a later task")
-    assert await worker.files.answer(assignment.dispatch, query, {}, print) == [{"n": 1, "change": ""}]
+    assert await worker.files.examiner.answer(assignment.dispatch, query, {}, print) == [{"n": 1, "change": ""}]
     (project / "products.csv").write_text("new")
-    assert await worker.files.answer(assignment.dispatch, query, {}, print) == [
+    assert await worker.files.examiner.answer(assignment.dispatch, query, {}, print) == [
         {"n": 1, "change": "products.csv changed"}
     ]
 

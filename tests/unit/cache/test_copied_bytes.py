@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.cache_harness import CacheHarness
-from warrener_services.job_submission import job_files
+from warrener_services.job_submission import input_examination
 
 pytestmark = pytest.mark.expensive
 
@@ -17,7 +17,7 @@ ALIGN = {"argv": ["work"], "for_each": ["A", "B", "C"], "inputs": ["ref", "{{ it
 
 @pytest.fixture
 def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CacheHarness:
-    monkeypatch.setattr(job_files, "can_clone", lambda *_: False)
+    monkeypatch.setattr(input_examination, "can_clone", lambda *_: False)
     harness = CacheHarness(tmp_path)
     harness.write("ref", "x" * 1000)
     for name in "ABC":
@@ -64,5 +64,5 @@ def test_dry_run_follows_the_fields_of_a_job(harness: CacheHarness, fields: dict
 
 
 def test_clones_do_not_count(harness: CacheHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(job_files, "can_clone", lambda *_: True)
+    monkeypatch.setattr(input_examination, "can_clone", lambda *_: True)
     assert (predict(harness, {"align": ALIGN}), run(harness, {"align": ALIGN})) == (0, 0)

@@ -27,7 +27,7 @@ from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows import job_inputs
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission import job_files
+from warrener_services.job_submission import input_examination
 from warrener_services.job_submission.job_files import JobFiles
 from warrener_services.job_submission.local_host import LocalJobHost
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
@@ -54,7 +54,9 @@ class Jobs:
     async def ask(self, bodies: Sequence[dict[str, Any]]) -> list[Any]:
         """Return the answers to one batch of queries."""
         queries = [InputQuery(n=0, job={"directory": str(self.project), **body}) for body in bodies]
-        return await self._files.answer(Dispatch.model_construct(), queries, {"PATH": f"{self.project}/bin"}, print)
+        return await self._files.examiner.answer(
+            Dispatch.model_construct(), queries, {"PATH": f"{self.project}/bin"}, print
+        )
 
     async def run(self, script: str, layers: Sequence[Layer] = (), **fields: Any) -> list[Layer]:
         """Run a job, and return the layer with its outputs, if it has any."""
@@ -157,7 +159,7 @@ async def test_undeclared_change_of_a_published_output_fails(jobs: Jobs) -> None
 
 async def test_batch_gives_the_answers_of_single_queries_and_examines_shared_files_once(tmp_path, monkeypatch) -> None:
     for limit in ("_MAX_SELECTION_S", "_MAX_BATCH_S"):
-        monkeypatch.setattr(job_files, limit, float("inf"))
+        monkeypatch.setattr(input_examination, limit, float("inf"))
     jobs = Jobs(tmp_path)
     bash("echo 'cat $FILE' > run.sh", jobs.project)
     files = ["notes", "data/a.txt"] * 5
@@ -165,7 +167,7 @@ async def test_batch_gives_the_answers_of_single_queries_and_examines_shared_fil
     bodies[1:1] = [{"shell": "true", "inputs": ["absent"]}, {"shell": 1}, {"shell": "true", "code": "../x"}]
     singles = [answer for body in bodies for answer in await jobs.ask([body])]
     with (
-        patch.object(job_files, "run_in_thread", wraps=job_files.run_in_thread) as threads,
+        patch.object(input_examination, "run_in_thread", wraps=input_examination.run_in_thread) as threads,
         patch.object(job_inputs, "list_script_words", wraps=job_inputs.list_script_words) as scans,
         patch.object(jobs._files.host, "hash_programs", wraps=jobs._files.host.hash_programs) as searches,
     ):
@@ -242,5 +244,5 @@ def test_source_reader_resolves_paths_as_the_system_does(tmp_path: Path) -> None
 async def test_dry_run_reads_only_the_staging_root_of_its_project(jobs: Jobs, project: str, is_allowed: bool) -> None:
     jobs._files.access = LocalAccess((jobs.project.with_name("{project}"),))
     query = InputQuery(n=0, job={"argv": ["true"], "directory": str(jobs.project), **NOTES})
-    response = await jobs._files.examine(RunFileRequest(project=project, action="inputs", queries=[query]), {})
+    response = await jobs._files.examiner.examine(RunFileRequest(project=project, action="inputs", queries=[query]), {})
     assert bool(response.model_dump()["answers"][0].get("digest")) == is_allowed

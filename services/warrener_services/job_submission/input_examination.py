@@ -1,0 +1,518 @@
+"""Finds out which inputs a job would get, for the result cache, for dry runs, and before the job is staged."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import re
+import time
+from collections import defaultdict, deque
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+
+from pydantic import ValidationError
+
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES
+from warrener.core.trace_ids import TRACEPARENT_VARIABLE
+from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
+from warrener.files.directory_store import DirectoryStore, can_clone
+from warrener.files.manifest import (
+    NO_TASK,
+    PARAM_FILES_DIR,
+    Entry,
+    FileView,
+    Manifest,
+    PathPatterns,
+    describe_file_change,
+    drop_volatile,
+    overlay,
+)
+from warrener.files.run_files import RunFiles, build_view
+from warrener.files.uploads import place_files
+from warrener.files.workspace import iter_project_files
+from warrener.fs.project_roots import current_project
+from warrener.fs.threads import run_in_thread
+from warrener.messages.dispatches import Dispatch, RunSite
+from warrener.messages.files import (
+    MAX_KEY_FILE_NAME_CHARS,
+    MAX_KEY_FILES,
+    MAX_MISSING_TASKS,
+    InputDigests,
+    InputQuery,
+    Layer,
+)
+from warrener.messages.run_files import RunFileRequest, RunFileResponse
+from warrener.sdk.journal import Writes
+from warrener.targets.host_checks import INHERITED_ENV_VARS
+from warrener.targets.shell_setup import wrap_with_setup
+from warrener.workflows.item_sources import (
+    list_remote_glob_items,
+    read_page,
+)
+from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
+from warrener.workflows.planning.map_items import ListingSpec
+from warrener.workflows.source_digests import hash_sources, list_sources
+from warrener.workflows.source_versions import SourceVersions
+from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
+from warrener_services.job_submission.changed_inputs import ChangeFinder
+from warrener_services.job_submission.errors import translate_os_errors
+
+if TYPE_CHECKING:
+    from warrener.targets.sandbox import Sandbox
+    from warrener_services.job_submission.job_files import JobFiles
+
+T = TypeVar("T")
+_MAX_BATCH_S = 2.0
+"""After this time, the answers to a batch of queries are reported, so that their jobs need not wait for the others."""
+_MAX_SELECTION_S = 0.05
+"""How long a thread works ahead on a batch. What no longer fits into the report is wasted."""
+_MAX_NAMES_BYTES = 8_000
+_MAX_PROBLEM_LENGTH = 500
+_VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
+
+
+class SelectedInputs(NamedTuple):
+    """What a job gets from its upstream tasks and from the workflow's directory."""
+
+    spec: JobSpec
+    inputs: JobInputs
+    upstream: FileView
+    project_dir: Path | None
+    project_outputs: str | None
+    program_names: set[str]
+    fix_versions: Callable[..., list[Entry]] | None
+    copied_bytes: int
+
+
+class ResolvedInputs(NamedTuple):
+    """The inputs of a job, with the absolute ones among the `entries`, and the parts of its cache key."""
+
+    selected: SelectedInputs
+    entries: Sequence[Entry]
+    parts: dict[str, str]
+    digest: str
+
+    def to_answer(self, n: int, digest: str | None = None) -> InputDigests:
+        digest = self.digest if digest is None else digest
+        return InputDigests(
+            n=n,
+            digest=digest,
+            parts=_group(self.parts),
+            project_outputs=self.selected.project_outputs,
+            copied_bytes=self.selected.copied_bytes,
+            missing=[],
+        )
+
+
+class _Batch:
+    """What the jobs of one attempt share, so that a script or a program is examined only once."""
+
+    def __init__(self, dispatch: Dispatch, files: RunFiles, reader: SourceReader, env: Mapping[str, str]) -> None:
+        self.dispatch = dispatch
+        self.files = files
+        self.reader = reader
+        self.env = env
+        self.manifests: dict[str, Manifest] = {}
+        self.writes: dict[str, Writes] = {}
+        """The journals that have been read, by the first run of their chains."""
+        self.uploads: dict[str | None, UploadedFiles | Exception | None] = {}
+        self.versions: SourceVersions | None = None
+        """The versions of the run's sources, unless there is no run yet."""
+        self.program_names: set[str] = set()
+        """The possible programs of the jobs that have been selected. The host is asked about them together."""
+        self._programs: dict[tuple[str, ...], dict[str, str]] = {}
+
+    async def load(self, layers: Iterable[Layer], uploads: Iterable[object]) -> None:
+        """Get what `InputExaminer._select` needs from the stores. A failed upload affects only the jobs that use it."""
+        self.manifests |= await self.files.load_manifests({layer.manifest for layer in layers})
+        for digest in {digest for digest in uploads if isinstance(digest, str)} - self.uploads.keys():
+            try:
+                upload = self.uploads[digest] = await self.files.load_upload(digest)
+                await self.files.fetch(upload.manifest.select(PARAM_FILES_DIR) if upload else ())
+            except (OSError, TaskFailedError) as error:
+                self.uploads[digest] = error
+
+    async def hash_programs(
+        self, host: JobHost, spec: JobSpec, names: set[str], sandbox: Sandbox | None
+    ) -> dict[str, str]:
+        """Return the digests of the programs that a job's commands name, and that its host has."""
+        path = spec.env.get("PATH") or self.env.get("PATH", "")
+        setup = wrap_with_setup((), spec.setup.init, spec.setup.modules) if spec.setup else ()
+        known = self._programs.setdefault((path, *setup), {})
+        if not known.keys() >= names:
+            new = sorted(self.program_names.difference(known))
+            if setup and sandbox is not None:  # The job's PATH decides which programs the setup runs.
+                setup = await run_in_thread(sandbox.wrap, setup, PATH=path)
+            known |= dict.fromkeys(new, "") | await host.hash_programs(new, path, setup)
+        return {f"the program {name}": known[name] for name in names if known[name]}
+
+
+class _CopyMeter:
+    """Measures the copies for the jobs of one host. Another host is assumed to have no clones. See `copy_notes`."""
+
+    def __init__(self, host: JobHost) -> None:
+        self._host = host
+        self._clones_by_device: dict[int, bool] = {}
+
+    def measure(self, spec: JobSpec, inputs: Iterable[Entry], store: DirectoryStore) -> int:
+        """Return the bytes that a job with a private directory gets as copies, not as clones or links. This blocks."""
+        outputs = PathPatterns(spec.outputs)
+        by_origin = defaultdict[str, list[Entry]](list)
+        for entry in inputs:
+            is_linked = spec.input_mode == "symlink" and entry.path not in outputs
+            if entry.kind == "file" and not entry.path.startswith("/") and not is_linked:
+                by_origin[entry.source.rpartition("/")[0]].append(entry)
+        copied = (files for files in by_origin.values() if not self._is_cloned(files[0], store))
+        return sum(entry.size_bytes for files in copied for entry in files)
+
+    def _is_cloned(self, entry: Entry, store: DirectoryStore) -> bool:
+        if not self._host.is_local:
+            return False
+        with suppress(OSError):
+            path = entry.source or store.locate(entry.key)
+            device = os.stat(path).st_dev  # noqa: PTH116 - this is done for every job
+            if device not in self._clones_by_device:
+                root = self._host.site.root.absolute()  # A dry run does not create it.
+                existing = next(directory for directory in (root, *root.parents) if directory.is_dir())
+                self._clones_by_device[device] = can_clone(path, existing)
+            return self._clones_by_device[device]
+        return False
+
+
+class InputExaminer:
+    """Examines the inputs of one worker's jobs. The methods raise `TaskFailedError` for any problem with them."""
+
+    def __init__(self, files: JobFiles) -> None:
+        self._files = files
+        self._copies = _CopyMeter(files.host)
+
+    async def resolve(
+        self, dispatch: Dispatch, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter
+    ) -> ResolvedInputs:
+        """Return the inputs of a job that is about to be staged. `env` has the variables that it inherits."""
+        batch = self._start_batch(dispatch, env, report_wait)
+        await batch.load(dispatch.layers, [spec.code])
+        selected = await run_in_thread(self._select, batch, spec, dispatch)
+        return await self._resolve(batch, selected, report_wait)
+
+    async def answer(
+        self, dispatch: Dispatch, queries: Sequence[InputQuery], env: Mapping[str, str], report_wait: WaitReporter
+    ) -> list[Json]:
+        """Return the `InputDigests` for the first few queries. `env` has the variables that the jobs would inherit."""
+        batch = self._start_batch(dispatch, env, report_wait)
+        answers = list[Json]()
+        size_bytes = 2
+        until_s = time.monotonic() + _MAX_BATCH_S
+        with translate_os_errors("cannot read the lists of upstream outputs"):
+            layers = (layer for query in queries for layer in query.layers)
+            await batch.load(layers, (query.job.get("code") for query in filter(_is_new_job, queries)))
+        ahead = deque[SelectedInputs | Exception | None]()
+        for position, query in enumerate(queries):
+            ahead = ahead or await run_in_thread(self._select_some, batch, queries[position:])
+            try:
+                with translate_os_errors("cannot read the job's inputs"):
+                    found = await self._answer(batch, query, _unwrap(ahead.popleft()), report_wait)
+            except MissingContentError as error:
+                found = InputDigests(n=query.n, missing=error.tasks[:MAX_MISSING_TASKS])
+            except (TaskFailedError, ValidationError) as error:
+                found = InputDigests(
+                    n=query.n, problem=str(error)[:_MAX_PROBLEM_LENGTH], is_task_error=_is_task_error(error)
+                )
+            size_bytes += len(found.model_dump_json(exclude_defaults=True).encode()) + 1
+            if size_bytes > MAX_OUTPUT_BYTES:
+                break
+            answers.append(found.model_dump(exclude_defaults=True))
+            if time.monotonic() > until_s:
+                break
+        return answers
+
+    async def examine(self, request: RunFileRequest, env: Mapping[str, str]) -> RunFileResponse:
+        """Answer a gateway's queries as those of a scheduler, or another request of a dry run."""
+        current_project.set(request.project)
+        fields: dict[str, Any] = {"project": request.project, "code_address": request.code_address}
+        fields["run_site"] = RunSite.model_construct(name=request.run_site) if request.run_site else None
+        dispatch = Dispatch.model_construct(**fields)  # Only these fields are needed to find files.
+        try:
+            if request.listing is not None:
+                page = await read_page(
+                    ListingSpec(**request.listing), self._files.open(dispatch), request.layers, self._files.access,
+                    get_object_store=self._files.url_inputs.get_transfer, site=self._files.stores.site,
+                )  # fmt: skip
+                return RunFileResponse(page=page.model_dump())
+            if request.action == "deleted":
+                return RunFileResponse(tasks=await self._files.open(dispatch).list_deleted(request.layers))
+            return RunFileResponse(answers=await self.answer(dispatch, request.queries, env, lambda _: None))
+        except TaskFailedError as error:
+            return RunFileResponse(error=str(error), is_unreachable=not _is_task_error(error))
+
+    def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
+        files = self._files.open(dispatch, report_wait)
+        batch = _Batch(dispatch, files, SourceReader(self._files.access, files.local.digests), env)
+        batch.versions = self._files.open_versions(dispatch) if "run" in dispatch.model_fields_set else None
+        return batch
+
+    def _select_some(self, batch: _Batch, queries: Sequence[InputQuery]) -> deque[SelectedInputs | Exception | None]:
+        """Return the result or the error of `_select` for the first few queries. This blocks."""
+        found = deque[SelectedInputs | Exception | None]()
+        until_s = time.monotonic() + _MAX_SELECTION_S
+        for query in queries:
+            try:
+                is_new = _is_new_job(query) and not query.is_size_only
+                found.append(self._select(batch, JobSpec.model_validate(query.job), query) if is_new else None)
+            except (OSError, TaskFailedError, ValidationError) as error:
+                found.append(error)
+            if time.monotonic() > until_s:
+                break
+        return found
+
+    async def _answer(
+        self, batch: _Batch, query: InputQuery, selected: SelectedInputs | None, report_wait: WaitReporter
+    ) -> InputDigests:
+        if query.is_size_only:
+            return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
+        if selected is not None:
+            now = await self._resolve(batch, selected, report_wait)
+            if query.time_s is None or query.recorded is None:
+                return now.to_answer(query.n)
+            change = await self._find_change(batch, query, query.time_s, now)
+            is_hidden = change and now.digest == query.recorded.input_digest  # The file is not an input.
+            digest = _hash(change) if is_hidden else now.digest if change else query.recorded.input_digest
+            outputs = await self._discount_own_changes(batch, query, selected)
+            fields = {"change": change[:_MAX_PROBLEM_LENGTH], "project_outputs": outputs}
+            return now.to_answer(query.n, digest).model_copy(update=fields)
+        assert query.time_s is not None
+        try:
+            change = await self._find_change(batch, query, query.time_s)
+        except TaskFailedError as error:  # A source is missing or no longer allowed, so a new run would fail too.
+            if error.cause not in (FailureCause.ERROR, FailureCause.REJECTED):
+                raise
+            change = str(error)
+        return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
+
+    def _measure_copies(self, batch: _Batch, query: InputQuery) -> int:
+        """Return the bytes that a job would get copied of those inputs that exist already. This blocks."""
+        spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
+        if self._files.get_project_dir(spec) is not None:
+            return 0
+        upstream = build_view(query.layers, batch.manifests)
+        upload = _unwrap(batch.uploads.get(spec.code))
+        inputs = InputResolver(spec, upstream, SourceReader(self._files.access, None), upload).resolve(missing_ok=True)
+        return self._copies.measure(spec, inputs.entries, batch.files.local)
+
+    async def _discount_own_changes(self, batch: _Batch, query: InputQuery, selected: SelectedInputs) -> str | None:
+        """Return the `project_outputs` of a finished job, as if the later jobs of its chain had not written there."""
+        recorded = query.recorded
+        assert recorded is not None
+        if selected.project_dir is None or recorded.matches_project(selected.project_outputs):
+            return selected.project_outputs
+        writes = await self._load_writes(batch, query)
+        is_intact = await run_in_thread(
+            self._files.writes.has_only_own_changes, selected.spec, selected.project_dir, writes, query.time_s or 0.0
+        )
+        return (recorded.left or recorded.output_digest) if is_intact else selected.project_outputs
+
+    async def _load_writes(self, batch: _Batch, query: InputQuery) -> Writes:
+        if query.chain is None:
+            return Writes({})
+        if query.chain not in batch.writes:
+            writes = await run_in_thread(self._files.writes.open_journal(query.chain).load)
+            batch.writes[query.chain] = writes.without_results_of(batch.dispatch.run) if query.is_linked else writes
+        return batch.writes[query.chain]
+
+    async def _find_change(
+        self, batch: _Batch, query: InputQuery, time_s: float, now: ResolvedInputs | None = None
+    ) -> str:
+        """Say how the inputs of a task have changed, if so. Without `now`, it gets the same upstream outputs."""
+        recorded = query.recorded
+        if recorded is not None and (sources := list_sources(query.job)):
+            list_remote = partial(list_remote_glob_items, site=self._files.stores.site, wait_for_host=False)
+            digest = await hash_sources(query.job, batch.reader, self._files.url_inputs.get_transfer, list_remote)
+            is_glob = "pattern" in query.job.get("source", ())
+            subject = f"the list of the files that match {sources[0]}" if is_glob else " or ".join(sources)
+            return "" if digest == recorded.input_digest else f"{subject} changed"
+        spec = JobSpec.model_validate(query.job)
+        is_in_project = await run_in_thread(self._files.get_project_dir, spec) is not None
+        writes = await self._load_writes(batch, query)
+        changes = ChangeFinder(spec, time_s, writes, is_in_project=is_in_project, is_local=self._files.host.is_local)
+        if recorded is None:
+            upload = None if is_in_project else await batch.files.load_upload(spec.code)
+            return await run_in_thread(changes.find_newer_source, self._files.access, upload)
+        manifests = await batch.files.load_manifests([recorded.inputs] if recorded.inputs else [], are_inputs=True)
+        if recorded.inputs and not manifests:
+            return "" if now and now.digest == recorded.input_digest else "the list of its inputs is no longer stored"
+        entries = [*manifests.get(recorded.inputs, ())]
+        read = [entry for entry in entries if entry.is_observed]
+        if read and (change := await run_in_thread(changes.find_edited_read, read, batch.reader)):
+            return change
+        before = changes.by_name(entry for entry in entries if not entry.is_observed)
+        upstream = Manifest(entry._replace(path=name) for name, entry in before.items() if entry.task != NO_TASK)
+        if now is None:
+            await batch.load((), [spec.code])
+            selected = await run_in_thread(self._select, batch, spec, query, upstream)
+            now = await self._resolve(batch, selected, lambda _: None)
+        old, new = await run_in_thread(changes.compare, before, changes.by_name(now.entries), now.parts)
+        if _hash(sorted(new.items())) == recorded.input_digest:
+            return ""
+        return describe_file_change(old, new) or "a program, a variable or an object that it uses changed"
+
+    def _select(
+        self, batch: _Batch, spec: JobSpec, job: InputQuery | Dispatch, given: Manifest | None = None
+    ) -> SelectedInputs:
+        """Select the inputs of a job. `given` has the upstream outputs that it got, if it has run. This blocks."""
+        spec = self._files.adapt_arguments(spec)
+        upstream = build_view(job.layers, batch.manifests)
+        upload = _unwrap(batch.uploads.get(spec.code))
+        direct = {layer.task for layer in job.layers if layer.is_direct}
+        earlier: list[Entry] = []
+        if given is not None:
+            upstream = FileView([(NO_TASK, given)])
+            direct = {entry.task for entry in given}
+            earlier = [*given]
+        elif not spec.inputs:  # The entries of a merged map have the numbers of its items.
+            manifests = (batch.manifests[layer.manifest] for layer in job.layers if layer.is_direct)
+            direct |= {entry.task for found in manifests for entry in found.entries.values() if entry.tag}
+        project_dir = self._files.get_project_dir(spec)
+        if project_dir and upload and (param_files := [e for e in upload.manifest.select(PARAM_FILES_DIR) if e.digest]):
+            place_files(param_files, project_dir, batch.files.local)
+        resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
+        inputs = resolver.resolve(is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast)
+        fix_versions = None
+        if batch.versions is not None and given is None:
+            is_private = project_dir is None
+            journal = self._files.writes.open_journal(batch.dispatch.chain_id)
+            patterns = [*spec.inputs, *(entry.path for entry in inputs.entries if is_private and entry.task != NO_TASK)]
+            written = [entry for pattern in {*patterns} for entry in upstream.select(pattern) if entry.is_in_project]
+            batch.versions.check_outputs(written, inputs.entries, journal, Path(spec.directory or "/"))
+            fix_versions = partial(batch.versions.fix, job.n, spec, batch.files.local, is_private=is_private)
+            inputs = inputs._replace(entries=fix_versions(inputs.entries, inputs.code))
+        outputs = hash_project_outputs(project_dir, spec, batch.reader) if project_dir and spec.outputs else None
+        if project_dir and spec.function:
+            outputs = self._files.writes.digest_left(spec, outputs or "") or outputs
+        names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
+        batch.program_names |= names
+        is_measured = project_dir is None and isinstance(job, InputQuery)
+        copied_bytes = self._copies.measure(spec, inputs.entries, batch.files.local) if is_measured else 0
+        return SelectedInputs(spec, inputs, upstream, project_dir, outputs, names, fix_versions, copied_bytes)
+
+    async def _resolve(self, batch: _Batch, selected: SelectedInputs, report_wait: WaitReporter) -> ResolvedInputs:
+        """Add what only the job's host and the object stores know about its inputs."""
+        spec = selected.spec
+        inputs = selected.inputs
+        parts = await self._list_other_parts(batch, spec, selected.program_names)
+        if not self._files.host.is_local and (
+            local := [entry.path for entry in inputs.entries if entry.path[0] == "/"]
+        ):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the job uses {local[0]}, but its target {self._files.host.name} gets the files of the "
+                "workflow's directory only by their relative paths; use such a path, or give the task `target: local`",
+            )
+        if inputs.absolute.declared or inputs.absolute.named:
+            try:
+                found = await self._files.host.inspect(batch.dispatch.project, inputs.absolute)
+            except TaskFailedError as error:
+                absent = [name for name in inputs.absolute.declared if f" {name} does not exist" in str(error)]
+                if hint := await run_in_thread(self.explain_absence, absent):
+                    raise TaskFailedError(error.cause, f"the job's input {hint}") from None
+                raise
+            if selected.fix_versions is not None and inputs.absolute.declared:
+                await run_in_thread(selected.fix_versions, found, ())
+            inputs = inputs._replace(entries=[*inputs.entries, *found])
+        relevant = drop_volatile(inputs.entries)
+        parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in relevant}
+        parts |= await self._files.url_inputs.list_versions(spec, report_wait)
+        return ResolvedInputs(selected, inputs.entries, parts, _hash(sorted(parts.items())))
+
+    def explain_absence(self, paths: Sequence[str]) -> str:
+        """Return a hint if one of the absolute paths that a remote host lacks exists on this one. This blocks."""
+        for path in () if self._files.host.is_local else paths:
+            with suppress(TaskFailedError, OSError, ValueError):
+                if self._files.access.resolve(path).exists():
+                    return (
+                        f"{path} exists only on the worker's host, and not on {self._files.host.name}; "
+                        "to send it there, list it in inputs with a path relative to the workflow's directory"
+                    )
+        return ""
+
+    async def _list_other_parts(self, batch: _Batch, spec: JobSpec, names: set[str]) -> dict[str, str]:
+        """Return the inherited variables that a job's commands expand, and the software that no task has built."""
+        text = " ".join([word for command in (spec, spec.before, spec.after) if command for word in command.argv])
+        used = batch.env.keys() & _VARIABLE_PATTERN.findall(text)
+        used.difference_update(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
+        parts = {f"${name}": batch.env[name] for name in used}
+        if spec.environment is None and self._files.default_image:
+            parts["the target's image"] = self._files.default_image
+        elif not spec.is_in_container and spec.function is None:
+            parts |= await batch.hash_programs(self._files.host, spec, names, self._files.sandbox)
+        return parts
+
+
+def _is_new_job(query: InputQuery) -> bool:
+    """Return whether a query is about a job that has yet to run, and not only about changes since an earlier one."""
+    return query.time_s is None or (query.is_linked and query.recorded is not None)
+
+
+def _unwrap(result: T | Exception) -> T:
+    if isinstance(result, Exception):
+        raise result
+    return result
+
+
+def _is_task_error(error: Exception) -> bool:
+    """Return whether an error is the fault of a job, and not of a store or a server."""
+    return not isinstance(error, TaskFailedError) or error.cause in (FailureCause.ERROR, FailureCause.REJECTED)
+
+
+def hash_project_outputs(directory: Path, spec: JobSpec, reader: SourceReader) -> str:
+    """Return the `digest_lasting` that a job would report if it left its outputs in a directory as they are now."""
+    entries = []
+    for name, path, stats in iter_project_files(directory, spec.outputs):
+        if path.is_symlink():
+            entries.append(Entry(name, "link", target=str(path.readlink())))
+        else:
+            entry = Entry(
+                name, "directory" if path.is_dir() else "file", stats.st_mode & 0o777 | 0o400, source=str(path)
+            )
+            entries.append(reader.add_digest(entry))
+    return digest_lasting(overlay([entries]), spec)
+
+
+def digest_lasting(outputs: Manifest, spec: JobSpec) -> str:
+    """Return the `content_digest` of those outputs of a job that are not temporary."""
+    temporary = PathPatterns(spec.temporary)
+    return Manifest(entry for entry in outputs if entry.path not in temporary).content_digest
+
+
+def _group(parts: Mapping[str, str]) -> dict[str, str]:
+    """Return a digest for each part if there are few enough, else for each directory, else for all together."""
+    if _can_list(parts):
+        return {name: _hash_part(name, value) for name, value in parts.items()}
+    by_directory: dict[str, list[tuple[str, str]]] = defaultdict(list)
+    for name, value in sorted(parts.items()):
+        by_directory[f"a file in {name.rpartition('/')[0]}/" if "/" in name else name].append((name, value))
+    combined = dict(
+        (found[0][0], _hash_part(*found[0])) if len(found) == 1 else (label, _hash(found)[:8])
+        for label, found in by_directory.items()
+    )
+    return combined if _can_list(combined) else {"an input file": _hash(sorted(parts.items()))[:8]}
+
+
+def _can_list(names: Collection[str]) -> bool:
+    if len(names) > MAX_KEY_FILES or max(map(len, names), default=0) > MAX_KEY_FILE_NAME_CHARS:
+        return False
+    text = "    ".join(names)
+    return text.isprintable() and len(json.dumps(text)) <= _MAX_NAMES_BYTES
+
+
+def _hash_part(name: str, value: str) -> str:
+    return hashlib.sha256(f"{name}\0{value}".encode(errors="surrogatepass")).hexdigest()[:8]
+
+
+def _hash(value: Json) -> str:
+    return hashlib.sha256(json.dumps(value).encode()).hexdigest()[:32]
