@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, fields
 from typing import NamedTuple
 
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_kinds import RECREATE_SUFFIX
 from warrener.core.task_states import TaskState
 
 
@@ -77,7 +76,7 @@ class TaskSnapshot:
     @property
     def is_internal(self) -> bool:
         """Whether this task reads the item file of a map, or works on the files of other tasks."""
-        return self.name.endswith(("[]", RECREATE_SUFFIX))
+        return self.name.endswith(("[]", "[recreate]"))
 
     @property
     def case(self) -> str | None:

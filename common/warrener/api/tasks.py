@@ -12,7 +12,7 @@ from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.field_types import Int64, LongString, Seconds, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskRole, TaskState
 from warrener.messages.usage_and_progress import ProgressFraction, ProgressSnapshot, RequestedResources, ResourceUsage
 
 TaskSortOrder = Literal["number", "state", "duration"]
@@ -66,6 +66,11 @@ class TaskView(ResponseModel):
     n: Int64
     name: LongString
     kind: LongString
+    role: TaskRole = Field(
+        default=TaskRole.TASK,
+        description="`task` for a task of the workflow, and `item` for an item of a task with `for_each`. "
+        "Warrener has added a task with any other role.",
+    )
     task_queue: LongString
     state: TaskState
     priority: Int64

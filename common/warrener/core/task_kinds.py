@@ -43,23 +43,11 @@ MAX_OUTPUT_BYTES = 64 * 1024
 """The maximum size of a task's output as JSON. Larger data must be staged as files."""
 
 
-RECREATE_SUFFIX = "[recreate]"
-DELETE_SUFFIX = "[delete][]"
-"""What is appended to a task's name for the tasks that create its outputs again, and that delete temporary ones."""
-INPUTS_SUFFIX = "[inputs][]"
-MERGE_SUFFIX = "[merge][]"
-"""What is appended to a task's name for the tasks that examine its inputs, and that combine manifests for it."""
-
 PUBLISH_TASK_NAME = "warrener.publish"
 """The name of the stage task that is added to a workflow with `publish`."""
 
 GENERATED_TASK_PREFIX = "warrener."
 """Starts the names of the tasks that Warrener adds to a workflow."""
-
-
-def is_environment_task(name: str) -> bool:
-    """Return whether a task was added to build the software of jobs."""
-    return name.startswith(GENERATED_TASK_PREFIX) and name != PUBLISH_TASK_NAME
 
 
 def get_map_name(call: str) -> str:

@@ -32,6 +32,33 @@ class TaskState(StrEnum):
     UPSTREAM_FAILED = "upstream_failed"  # One of the task's dependencies did not succeed.
 
 
+class TaskRole(StrEnum):
+    """Why a run has a task. The role never changes. The names in the comments are only labels."""
+
+    TASK = "task"  # The workflow defines the task, or its function has called it. A map has this role too.
+    ITEM = "item"  # `MAP[key]` is one item of a task with `for_each`.
+    READER = "reader"  # `MAP[]` reads the items of a map from files.
+    BUILDER = "builder"  # `warrener.pip-…` or a similar task builds the software of jobs.
+    PUBLISH = "publish"  # `warrener.publish` copies the files that the workflow lists in `publish`.
+    INPUTS = "inputs"  # `TASK[inputs][]` computes the digests of the inputs of cached jobs.
+    MERGE = "merge"  # `TASK[merge][]` combines manifests.
+    DELETE = "delete"  # `TASK[delete][]` deletes temporary outputs.
+    RECREATE = "recreate"  # `TASK[recreate]` runs a job again, because its outputs are no longer stored.
+    REBUILD = "rebuild"  # `BUILDER[recreate]` builds an environment again, because it has disappeared.
+
+
+TOP_LEVEL_ROLES = frozenset({TaskRole.TASK, TaskRole.BUILDER, TaskRole.PUBLISH})
+"""The roles of the tasks that have no parent."""
+BUILD_ROLES = frozenset({TaskRole.BUILDER, TaskRole.REBUILD})
+"""The roles of the tasks that Warrener adds to build the software of jobs."""
+FILE_REQUEST_ROLES = frozenset({TaskRole.INPUTS, TaskRole.MERGE, TaskRole.DELETE})
+"""The roles of the helpers that only work on the files of other tasks."""
+HELPER_ROLES = FILE_REQUEST_ROLES | {TaskRole.RECREATE, TaskRole.REBUILD}
+"""The roles of helpers: tasks without edges that work on the files or the environment of their parent."""
+HIDDEN_ROLES = FILE_REQUEST_ROLES | {TaskRole.READER}
+"""The roles of the tasks that lists leave out. The reader of a map is reported through that map."""
+
+
 class TaskTransition(StrEnum):
     """An event that changes the state of a task."""
 
@@ -69,7 +96,6 @@ class TaskFlag(IntFlag):
     HAS_NOTE = 32  # The task succeeded, but its message is a warning.
     FORCED = 128  # A user has selected the task in a rerun, so it takes no earlier or cached result.
     TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted.
-    HELPER = 2048  # The task only works on the files or the environment of its parent, or of a batch of tasks.
     UNCOUNTED = 4096  # The task executes a workflow function, or only gives it the time, a timer or its state.
     OVERRIDDEN = 8192  # A user has skipped the task, or has marked it as succeeded.
     NOT_REPEATED = 16384  # The task has failed without running, because its linked run does not repeat it.

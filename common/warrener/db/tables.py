@@ -51,7 +51,7 @@ from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import DEFAULT_PROJECT, MAX_SHARDS, RANDOM_PREFIX_LENGTH
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import DeferredWaitType, TaskState
+from warrener.core.task_states import DeferredWaitType, TaskRole, TaskState
 from warrener.core.timezones import MAX_DATETIME, MIN_DATETIME
 from warrener.db.rows import events
 from warrener.db.rows.alerts import EmailAddressRow, NotificationRow
@@ -465,7 +465,7 @@ tasks = Table(
     _build_project_column(),  # Copied from the run.
     Column("join_verdicts", SmallInteger),  # The dependency results that the task's join rule has recorded.
     Column("excused", Boolean),  # Whether the run may succeed although this task failed.
-    Column("parent", Integer),  # The task number of the map, if this task is a map item.
+    Column("parent", Integer),  # The number of the map of an item or a reader, or of the task that a helper serves.
     Column("flags", SmallInteger, nullable=False, server_default=text("0")),  # A combination of `TaskFlag` values.
     Column("wait_type", Text),  # The `DeferredWaitType` of a deferred task.
     Column("wait_state", Text),  # A `TaskWaitState` as JSON, for a task with `awaits`, `cache` or `defer`.
@@ -480,9 +480,11 @@ tasks = Table(
     Column("named_pool", Text),  # The worker pool to which the latest attempt was dispatched. NULL means `default`.
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
+    Column("role", Text, nullable=False, server_default=text("'task'")),  # A `TaskRole`.
     PrimaryKeyConstraint("run", "n"),
     *_build_enum_checks("tasks", "state", TaskState),
     *_build_enum_checks("tasks", "kind", TaskKind),
+    *_build_enum_checks("tasks", "role", TaskRole),
     *_build_enum_checks("tasks", "wait_type", DeferredWaitType),
     _build_range_check("tasks", "shard", maximum=MAX_SHARDS - 1),
     _build_range_check("tasks", "priority", maximum=MAX_PRIORITY),

@@ -27,8 +27,17 @@ from warrener.core.control_characters import strip_control_characters
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, get_function_name, get_map_name, is_environment_task
-from warrener.core.task_states import FINAL_TASK_STATES, MONITORED_STATES, DeferredWaitType, TaskState
+from warrener.core.task_kinds import get_function_name, get_map_name
+from warrener.core.task_states import (
+    BUILD_ROLES,
+    FINAL_TASK_STATES,
+    HIDDEN_ROLES,
+    MONITORED_STATES,
+    TOP_LEVEL_ROLES,
+    DeferredWaitType,
+    TaskRole,
+    TaskState,
+)
 from warrener.files.copy_notes import format_copy_note
 
 T = TypeVar("T")
@@ -107,12 +116,12 @@ ProgressCallback = Callable[[RunProgress], None]
 
 def is_internal(task: TaskView) -> bool:
     """Return whether Warrener added a task, to list the items of a map, to publish results or to run a function."""
-    return task.name.endswith("[]") or task.name == PUBLISH_TASK_NAME or not task.is_counted
+    return task.role in HIDDEN_ROLES or task.role is TaskRole.PUBLISH or not task.is_counted
 
 
 def list_own_tasks(run: RunDetailView) -> list[TaskView]:
     """Return the tasks, maps and calls that the user wrote, in the order of the definition."""
-    own = (task for task in run.tasks if (task.is_call or "[" not in task.name) and not is_internal(task))
+    own = (task for task in run.tasks if task.role in TOP_LEVEL_ROLES and not is_internal(task))
     return sorted(own, key=lambda task: task.n)
 
 
@@ -572,7 +581,7 @@ class _WaitExplainer:
 
 def _is_routine_build(task: TaskView) -> bool:
     """Return whether a task is a generated env task that has neither failed nor taken long, as when it reuses one."""
-    if not is_environment_task(task.name) or task.state in (TaskState.FAILED, TaskState.EXPIRED):
+    if task.role not in BUILD_ROLES or task.state in (TaskState.FAILED, TaskState.EXPIRED):
         return False
     ended_at = task.finished_at or datetime.now(UTC)
     return (ended_at - (task.started_at or ended_at)).total_seconds() < _SLOW_BUILD_S

@@ -18,8 +18,8 @@ from warrener.core.errors import FailureCause, NotFoundError, TaskFailedError
 from warrener.core.redaction import REDACTED, redact_for_sharing, redact_param
 from warrener.core.run_states import RunState
 from warrener.core.shell_and_paths import format_command
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, is_environment_task
-from warrener.core.task_states import TaskState
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import BUILD_ROLES, TaskRole, TaskState
 from warrener.local.published_files import PublishedFiles, list_published_files
 from warrener.local.run_progress import (
     clean_output_line,
@@ -161,7 +161,7 @@ def summarize_run(
     noted: list[TaskView] = []
     counts = _count_tasks(client, detail, noted)
     failure = _read_failure(client, detail)
-    has_publish = any(task.name == PUBLISH_TASK_NAME for task in detail.tasks)
+    has_publish = any(task.role is TaskRole.PUBLISH for task in detail.tasks)
     published = list_published_files(client, detail.id, download and partial(download, detail)) if has_publish else None
     # If not all files are known, their directory stands for them.
     paths = [] if published is None else [published.directory] if published.omitted else published.paths
@@ -192,9 +192,9 @@ def _group_warnings(tasks: Sequence[TaskView]) -> list[str]:
 def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> Counter[str]:
     """Count a run's tasks, and append those that succeeded with a warning to `noted`."""
     counts = Counter[str]()
-    noted[:0] = (task for task in run.tasks if task.name == PUBLISH_TASK_NAME and task.has_note)
+    noted[:0] = (task for task in run.tasks if task.role is TaskRole.PUBLISH and task.has_note)
     for task in list_own_tasks(run):
-        if is_environment_task(task.name):
+        if task.role in BUILD_ROLES:
             continue
         if task.items is None:
             counts += _count_task(task, noted)

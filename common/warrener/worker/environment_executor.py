@@ -13,7 +13,7 @@ from pathlib import Path
 from warrener.core.control_characters import shorten_reason
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError, UnavailableError
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import MAX_OUTPUT_BYTES, RECREATE_SUFFIX, TaskKind
+from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.targets.environments.agent import EnvironmentAgent, SandboxedEnvironmentAgent
 from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
@@ -64,7 +64,7 @@ class EnvironmentTaskExecutor:
     async def _restore(self, assignment: AssignedAttempt, spec: EnvironmentTaskSpec) -> BuiltEnvironment:
         """Provide the software with which the run's earlier results were made, or raise `TaskFailedError`."""
         run = assignment.dispatch.run
-        name = assignment.dispatch.task_name.removesuffix(RECREATE_SUFFIX)
+        name = assignment.dispatch.task_name
         problem = "the software of the run's earlier results cannot be restored"
         advice = f"To repeat those jobs with the current versions: warrener rerun {run} --from {name}"
         try:

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskRole, TaskState
 from warrener.messages.files import Layer, parse_task_files
 from warrener.scheduling.joins import ON_EACH, ON_FINISHED, EdgeCondition
 from warrener.workflows.planning.map_items import MapItem, list_links, parse_item_chunk
@@ -60,6 +59,8 @@ class DependencyGraph:
                 self.needs[n][upstream] = condition in (ON_EACH, ON_FINISHED) and upstream in self.links.get(n, ())
         self.final_tasks = set(final_tasks)
         """The tasks that start after all others."""
+        self.publishers = set[int]()
+        """The task that publishes, if the run has one."""
         self.maps = {n for n, fields in tasks.items() if fields}
         order = sorted(TopologicalSorter(self.needs).static_order(), key=self.final_tasks.__contains__)
         self.positions = {n: position for position, n in enumerate(order)}
@@ -69,9 +70,10 @@ class DependencyGraph:
         """Return the graph of a run's top-level tasks."""
         tasks = {row.n: row.for_each if '"for_each"' in row.spec else {} for row in rows}
         has_driver = any(row.policy.is_driver for row in rows)  # Its calls come after the task that publishes.
-        last = [row.n for row in rows if row.policy.is_finally or (has_driver and row.name == PUBLISH_TASK_NAME)]
+        last = [row.n for row in rows if row.policy.is_finally or (has_driver and row.role is TaskRole.PUBLISH)]
         graph = cls(tasks, edges, last)
         graph.numbers = {row.name: row.n for row in rows}
+        graph.publishers = {row.n for row in rows if row.role is TaskRole.PUBLISH}
         return graph
 
     def list_upstream(self, task: int) -> list[UpstreamTask]:

@@ -42,7 +42,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
-from warrener.core.task_kinds import TaskKind, is_environment_task
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import (
     LOCAL_TARGET,
     get_job_queue,
@@ -51,6 +51,7 @@ from warrener.core.task_queues import (
     is_target_name,
     qualify_with_account,
 )
+from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import (
     MAX_PROBLEMS,
     JsonPath,
@@ -433,7 +434,7 @@ def validate_jobs(definition: WorkflowDefinition, targets_config: TargetsConfig)
 def _validate_env_targets(tasks: Iterable[TaskPlan], targets_config: TargetsConfig) -> Iterator[ValidationProblem]:
     """Check the targets of the env tasks that the user wrote. Those of generated ones are checked with their jobs."""
     for task in tasks:
-        if task.kind is TaskKind.ENV and not is_environment_task(task.name):
+        if task.kind is TaskKind.ENV and task.role is not TaskRole.BUILDER:
             name = task.spec.get("template", task.spec).get("target") or LOCAL_TARGET
             if targets_config.get_target(name) is None:
                 yield _describe_unknown_target(task, name, targets_config)

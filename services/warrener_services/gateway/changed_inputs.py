@@ -19,7 +19,7 @@ from warrener.client.state_directory import find_project_state
 from warrener.core.errors import ConflictError, TaskFailedError
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_job_queue
-from warrener.core.task_states import TaskFlag, TaskState
+from warrener.core.task_states import HELPER_ROLES, TaskRole, TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import WORK_STATES, TaskRow
@@ -144,8 +144,8 @@ def _is_selection(run: RunRow, tx: Transaction) -> bool:
 
 def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
     """Yield the checks for a run."""
-    rows = {row.n: row for row in tx.tasks.list_by_run(run.id) if TaskFlag.HELPER not in row.flags}
-    readers = {row.parent: row for row in rows.values() if row.name.endswith("[]")}  # The latest of each map.
+    rows = {row.n: row for row in tx.tasks.list_by_run(run.id) if row.role not in HELPER_ROLES}
+    readers = {row.parent: row for row in rows.values() if row.role is TaskRole.READER}  # The latest of each map.
     for n in sorted(rows.keys() & tx.tasks.get_all_numbers(run.id).values()):
         row = rows[n]
         name = row.name

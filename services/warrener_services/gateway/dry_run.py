@@ -37,8 +37,8 @@ from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind, is_environment_task
-from warrener.core.task_states import FINAL_TASK_STATES, NO_RESULT_REASON, TaskState
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, NO_RESULT_REASON, TaskRole, TaskState
 from warrener.core.timezones import SECOND
 from warrener.core.validation_messages import has_scheme
 from warrener.db.base import Transaction
@@ -286,11 +286,11 @@ class _RunPredictor:
         for task in (self._plan.tasks[n] for n in self._graph.positions):
             if task.policy.is_finally or not unfinished.keys().isdisjoint(task.needs):
                 await self._finish(unfinished)
-            if task.name == PUBLISH_TASK_NAME:  # Warrener adds this task, and the summary of a run omits it too.
+            if task.role is TaskRole.PUBLISH:  # Warrener adds this task, and the summary of a run omits it too.
                 self._outcomes[task.n] = _TaskOutcome([_Prediction(task.name, "run")])
                 if message := describe_missing_result(task.spec, self._iter_writers):
                     self._add(_predict_failure(task.name, message))
-            elif is_environment_task(task.name):
+            elif task.role is TaskRole.BUILDER:
                 output = await gateway.read(partial(self._find_built_environment, task))
                 built = _Prediction("its environment, which is new", "run", output=output, is_repeatable=True)
                 self._outcomes[task.n] = _TaskOutcome([built])

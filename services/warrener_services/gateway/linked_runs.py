@@ -20,7 +20,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RerunMode, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.task_states import TaskFlag, TaskState
+from warrener.core.task_states import HELPER_ROLES, TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.runs import RunRow
@@ -263,7 +263,7 @@ def _check_selected_names(tx: Transaction, run: RunRow, names: Sequence[str]) ->
     for member in reversed(tx.runs.list_chain(run)) if names else ():
         numbers = tx.tasks.get_numbers_by_name(member.id, unknown)
         for row in tx.tasks.load([TaskRef(member.id, n) for n in numbers.values()]).values():
-            if TaskFlag.HELPER in row.flags:
+            if row.role in HELPER_ROLES:
                 raise ConflictError(f"{row.name} runs only on demand; select the task that it belongs to instead")
         unknown -= numbers.keys()
         if unknown:

@@ -15,7 +15,7 @@ from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_
 from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import new_run_id
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
-from warrener.core.task_states import TaskFlag, TaskState
+from warrener.core.task_states import TaskFlag, TaskRole, TaskState
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import ChangeSet, RunChanges
 from warrener.db.queries import monitoring, runs
@@ -267,9 +267,10 @@ async def test_adjacent_tasks_put_unfinished_ones_first(store: Store) -> None:
 
 async def test_items_steps_and_results_leave_out_helper_tasks(store: Store) -> None:
     run = make_run_row().id
-    names = ["align[A,1]", "align[A,2]", "align[B%,1]", "merge[A]", "merge[C]", "plot", "plot[inputs][]"]
+    names = ["align[A,1]", "align[A,2]", "align[B%,1]", "merge[A]", "merge[C]", "plot"]
     rows = [make_task_row(run, n, name=name, state=SUCCEEDED, output="1") for n, name in enumerate(names)]
-    helper = make_task_row(run, 8, name="merge[A][recreate]", flags=TaskFlag.HELPER)
+    rows.append(make_task_row(run, 6, name="plot[merge][]", role=TaskRole.MERGE, state=SUCCEEDED, output="1"))
+    helper = make_task_row(run, 8, name="merge[A][recreate]", role=TaskRole.RECREATE)
     await insert_tasks(store, *rows, make_task_row(run, 7, name="merge[B%]", state=TaskState.FAILED), helper)
 
     def check(tx: Transaction) -> None:

@@ -9,8 +9,7 @@ from typing import NamedTuple
 from sqlalchemy import JSON, cast, func, select, type_coerce
 
 from warrener.core.ids import RunId
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskRole, TaskState
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.run_commands import has_pending_command
 from warrener.db.rows.runs import RunRow
@@ -84,7 +83,7 @@ class FileReferenceQueries(BaseQueries):
         query = select(tasks.c.run, tasks.c.output).join_from(runs, tasks, tasks.c.run == runs.c.id)
         query = query.where(
             runs.c.project == project,
-            tasks.c.name == PUBLISH_TASK_NAME,
+            tasks.c.role == TaskRole.PUBLISH,
             tasks.c.state == TaskState.SUCCEEDED,
             tasks.c.output.is_not(None),
         )

@@ -5,20 +5,35 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from functools import cache
 
-from sqlalchemy import Executable, Text, and_, bindparam, case, exists, func, literal_column, select
+from sqlalchemy import ColumnElement, Executable, Text, and_, bindparam, case, exists, func, literal_column, select
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
+from warrener.core.task_states import (
+    FILE_REQUEST_ROLES,
+    HELPER_ROLES,
+    HIDDEN_ROLES,
+    DeferredWaitType,
+    TaskFlag,
+    TaskRole,
+    TaskState,
+)
 from warrener.db.queries.base import BaseQueries, SqlRowListParameter, build_task_refs_parameter
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapItemCounts, MapTaskRow
 from warrener.db.tables import IS_OPEN, items, maps, tasks
+
+
+def _has_role(roles: Collection[TaskRole]) -> ColumnElement[bool]:
+    """Return the condition that a task has one of some roles. It has no parameters to expand for each query."""
+    return tasks.c.role.in_([literal_column(f"'{role}'") for role in sorted(roles)])
+
 
 IS_REPLACED = (
     exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, maps.c.first > tasks.c.n).correlate(tasks)
 )
 """The condition that a task is an item from a map's earlier list. Each new list gets higher task numbers."""
-IS_FILE_REQUEST = and_(tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) != 0, tasks.c.name.endswith("[]"))
-"""`TaskRow.is_file_request` in SQL."""
+IS_FILE_REQUEST = _has_role(FILE_REQUEST_ROLES)
+IS_HELPER = _has_role(HELPER_ROLES)
+IS_HIDDEN = _has_role(HIDDEN_ROLES)
 IS_CACHE_HIT = tasks.c.flags.bitwise_and(int(TaskFlag.CACHE_HIT)) != 0
 IS_COUNTED = tasks.c.flags.bitwise_and(int(TaskFlag.UNCOUNTED)) == 0
 VISIBLE_STATE = literal_column(

@@ -45,7 +45,7 @@ from warrener.core.json_utils import parse_json_object
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.queries.base import BaseQueries
-from warrener.db.queries.map_tasks import IS_COUNTED, VISIBLE_STATE
+from warrener.db.queries.map_tasks import IS_COUNTED, IS_HELPER, VISIBLE_STATE
 from warrener.db.queries.monitoring import shorten_message
 from warrener.db.queries.tasks import IS_LISTED, build_group_index, parse_condition
 from warrener.db.rows.run_graphs import (
@@ -99,7 +99,7 @@ def _has_flag(flag: TaskFlag) -> ColumnElement[bool]:
 
 _STARTED_AT = _as_number(tasks.c.started_at)
 _IS_ITEM = tasks.c.name.endswith("]")
-_IS_VISIBLE = IS_LISTED & ~_has_flag(TaskFlag.HELPER)
+_IS_VISIBLE = IS_LISTED & ~IS_HELPER
 _MESSAGE = shorten_message(tasks.c.message)
 _SELECT_MAPS = (
     select(maps.c.n, VISIBLE_STATE, *maps.c["first", "size", "created"])

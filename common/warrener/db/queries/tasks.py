@@ -43,6 +43,7 @@ from warrener.core.task_states import (
     IN_FLIGHT_STATES,
     DeferredWaitType,
     TaskFlag,
+    TaskRole,
     TaskState,
 )
 from warrener.db.queries import ready_queues
@@ -56,7 +57,15 @@ from warrener.db.queries.base import (
     build_text_parameter,
     to_shard_tuple,
 )
-from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_COUNTED, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.map_tasks import (
+    IS_CACHE_HIT,
+    IS_COUNTED,
+    IS_FILE_REQUEST,
+    IS_HELPER,
+    IS_HIDDEN,
+    IS_REPLACED,
+    VISIBLE_STATE,
+)
 from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
     LARGE_COLUMNS,
@@ -133,6 +142,7 @@ _SELECT_ATTEMPTS = (
 )
 _SELECT_BY_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _parse_state = lru_cache(TaskState)  # Calling an enum is slow.
+_parse_role = lru_cache(TaskRole)
 _parse_flags = lru_cache(TaskFlag)
 _MAX_SAMPLED_TASKS = 200
 """The size of a run up to which reading all of its tasks is cheaper than searching the indexes of its shard."""
@@ -158,8 +168,8 @@ _DISPLAY_RANK = case(
     {state.value: n for n, state in enumerate(_DISPLAY_ORDER)}, value=tasks.c.state, else_=len(TaskState)
 )
 _COUNTS_AS_FAILED = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
-IS_LISTED = and_(~IS_REPLACED, ~tasks.c.name.endswith(MAP_GROUP_SUFFIX))
-"""The condition that users see a task. The task that reads the items of a map is reported through that map."""
+IS_LISTED = and_(~IS_REPLACED, ~IS_HIDDEN)
+"""The condition that users see a task."""
 _IS_SPENT = ~IS_COUNTED & (tasks.c.n > 0) & tasks.c.state.in_([TaskState.SUCCEEDED, TaskState.CANCELLED])
 """A workflow function's timers, and its reads of the time and the state, matter only while they wait."""
 _IS_VISIBLE_WHEN_COLLAPSED = or_(
@@ -383,8 +393,8 @@ class TaskQueries(BaseQueries):
             tasks.c.run == run,
             tasks.c.attempt > 0,
             tasks.c.kind != TaskKind.ENV,
-            tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) == 0,
-            ~tasks.c.name.endswith("[]"),
+            ~IS_HELPER,
+            ~IS_HIDDEN,
             func.coalesce(tasks.c.parent, tasks.c.n).not_in(sorted(ignored)),
         )
         return self._connection.scalar(query.limit(1)) is not None
@@ -396,7 +406,7 @@ class TaskQueries(BaseQueries):
         bound = build_text_parameter(self._dialect)
         query = select(tasks.c.run).join(bound.table, tasks.c.run == bound.table.c.text).distinct()
         done = query.where(tasks.c.state == TaskState.SUCCEEDED, tasks.c.kind.in_(sorted(kinds)))
-        done = done.where(tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) == 0)
+        done = done.where(~IS_HELPER)
         return set(self._connection.scalars(done, bound.bind_values(runs)))
 
     def list_run_scheduling_keys(self, run: RunId) -> set[SchedulingKey]:
@@ -505,7 +515,7 @@ class TaskQueries(BaseQueries):
             tasks.c.run == run,
             tasks.c.state == TaskState.SUCCEEDED,
             tasks.c.files.is_not(None),
-            tasks.c.flags.bitwise_and(int(TaskFlag.HELPER)) == 0,
+            ~IS_HELPER,
         )
         return self._connection.execute(query).all()
 
@@ -791,6 +801,7 @@ def _decode_columns(row: TaskRow) -> TaskRow:
     task.scheduling_key = decode_scheduling_key(task.scheduling_key)
     task.policy = parse_policy(task.policy)
     task.state = _parse_state(task.state)
+    task.role = _parse_role(task.role)
     task.flags = _parse_flags(task.flags)
     task.wait_type = None if task.wait_type is None else DeferredWaitType(task.wait_type)
     task.wait_state = INITIAL_WAIT_STATE if task.wait_state is None else parse_wait_state(task.wait_state)

@@ -18,6 +18,7 @@ from warrener.core.task_states import (
     IN_FLIGHT_STATES,
     DeferredWaitType,
     TaskFlag,
+    TaskRole,
     TaskState,
     TaskTransition,
 )
@@ -77,6 +78,7 @@ class TaskRow:
     join_verdicts: int | None = None
     excused: bool | None = None
     parent: int | None = None
+    role: TaskRole = TaskRole.TASK
     owner: str = ""
     flags: TaskFlag = TaskFlag.NONE
     wait_type: DeferredWaitType | None = None
@@ -128,6 +130,11 @@ class TaskRow:
             return get_function_name(self.name)
         return self.name if self.parent is None else self.name.partition("[")[0]
 
+    @property
+    def original_name(self) -> str:
+        """The name of the task, or of the task whose work it repeats."""
+        return self.name.rpartition("[")[0] if self.role in (TaskRole.RECREATE, TaskRole.REBUILD) else self.name
+
     def parse_spec(self) -> dict[str, Any]:
         """Return the task spec, which may be unresolved. It is empty if the column is corrupt."""
         return parse_json_object(self.spec)
@@ -173,11 +180,6 @@ class TaskRow:
     def is_worker_call(self) -> bool:
         """Whether it is a workflow function's call to a worker, whose large values are stored like those of a job."""
         return self.kind == TaskKind.CALL and self.policy.is_call
-
-    @property
-    def is_file_request(self) -> bool:
-        """Whether the task is a helper that only works on the files of other tasks. Users do not see such a task."""
-        return TaskFlag.HELPER in self.flags and self.name.endswith("[]")
 
     @property
     def visible_state(self) -> TaskState:

@@ -587,6 +587,8 @@ def _parse_task(
         spec_json=serialize_spec(spec, task.spec_path, problems),
         explicit_fields=task.explicit_fields,
         templated_limits=task.templated_limits,
+        role=task.role,
+        builder=task.environment,
     )
     # Each item of a chained map reads the result of its own upstream item, and not that of the whole upstream map.
     followed = {graph.workflow.tasks[upstream].name for upstream in graph.files.by_task.get(n, _NO_FILES).followed}

@@ -27,7 +27,8 @@ from typing import Final, NamedTuple
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, normalize_path
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_FINISHED, ON_NOT_FAILED, EdgeCondition, JoinMode
@@ -166,7 +167,7 @@ def infer_file_dependencies(
 def _find_unproduced_results(tasks: Sequence[TaskSpec], matcher: _FileMatcher) -> Iterator[ValidationProblem]:
     """Yield a problem for each entry of `publish` that no task writes in time. The publish task is the last one."""
     is_open = any(task.policy.is_driver for task in tasks)
-    if not tasks or tasks[-1].name != PUBLISH_TASK_NAME or is_open:
+    if not tasks or tasks[-1].role is not TaskRole.PUBLISH or is_open:
         return
     uses = [*matcher.iter_inputs(len(tasks) - 1)]
     for use in () if matcher.parser.needs_params else uses:  # Otherwise this is checked when a run is planned.
@@ -473,7 +474,7 @@ class _EdgeBuilder:
         writer = self._tasks[match.written.n]
         text = match.written.path.text
         is_split = bool(writer.item_rule.wildcards) and "*" in text
-        takes_any_number = self._is_source(match) or self._tasks[match.read.n].name == PUBLISH_TASK_NAME
+        takes_any_number = self._is_source(match) or self._tasks[match.read.n].role is TaskRole.PUBLISH
         return text in writer.spec.get("optional", ()) and not (is_split and takes_any_number)
 
     def _may_be_left_out(self, match: _Match) -> bool:
@@ -524,7 +525,7 @@ class _EdgeBuilder:
         optional = find_downstream({n for n in readers if "optional" in self._tasks[n].spec}, readers.__getitem__)
         for read, written, *_ in matches:
             task = self._tasks[read.n]
-            if task.name == PUBLISH_TASK_NAME and written.n in optional and self._tasks[written.n].when is None:
+            if task.role is TaskRole.PUBLISH and written.n in optional and self._tasks[written.n].when is None:
                 self._results[read.n].may_be_empty += (int(read.path.location[-1]),)
 
     def _mark_optional_gathers(self) -> None:
@@ -534,7 +535,7 @@ class _EdgeBuilder:
 
     def _list_published(self) -> Sequence[_Match]:
         """Return the outputs that the entries of `publish` match. The publish task is the last one."""
-        has_publish = bool(self._tasks) and self._tasks[-1].name == PUBLISH_TASK_NAME
+        has_publish = bool(self._tasks) and self._tasks[-1].role is TaskRole.PUBLISH
         return self._by_reader.get(len(self._tasks) - 1, ()) if has_publish else ()
 
     def _mark_required_results(self) -> None:
@@ -834,7 +835,7 @@ class _EdgeBuilder:
     def _is_optional(self, match: _Match) -> bool:
         """Return whether an input is an output that its job need not write."""
         is_optional = match.written.path.text in self._tasks[match.written.n].spec.get("optional", ())
-        is_input = not match.read.is_listing and self._tasks[match.read.n].name != PUBLISH_TASK_NAME
+        is_input = not match.read.is_listing and self._tasks[match.read.n].role is not TaskRole.PUBLISH
         return is_optional and is_input and (match.overlap >= Overlap.SAME_SHAPE or self._is_source(match))
 
     def _is_source(self, match: _Match) -> bool:
@@ -851,7 +852,7 @@ class _EdgeBuilder:
             if text not in writer.spec.get("temporary", ()):
                 continue
             found.add(match.written.n)
-            if task.name == PUBLISH_TASK_NAME and match.overlap > Overlap.POSSIBLE and "is_requested" not in task.spec:
+            if task.role is TaskRole.PUBLISH and match.overlap > Overlap.POSSIBLE and "is_requested" not in task.spec:
                 message = f"{text[:200]} is published, so it cannot be temporary; remove it from temporary or publish"
                 self._problems.append(ValidationProblem((*writer.spec_path, "temporary"), message))
             elif match.read.is_listing and task.for_each and task.for_each.files and self._is_produced(match):

@@ -12,7 +12,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
 from warrener.scheduling.joins import ON_EACH, JoinMode
 from warrener.workflows.planning.graph import list_free_names
@@ -58,7 +59,7 @@ def infer_item_rules(tasks: Sequence[TaskSpec], problems: list[ValidationProblem
 
 
 def _list_path_variables(task: TaskSpec, field: str) -> dict[DeclaredPath, list[str]]:
-    paths = list_declared_paths(task, field) if task.name != PUBLISH_TASK_NAME else ()
+    paths = list_declared_paths(task, field) if task.role is not TaskRole.PUBLISH else ()
     return {path: names for path in paths if (names := [*list_variables(path.text)])}
 
 

@@ -17,7 +17,8 @@ from typing import NamedTuple
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import TaskKind, is_environment_task
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import MAX_PROBLEMS, JsonPath, ValidationProblem, describe_value, format_problems
 from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse
@@ -110,6 +111,9 @@ class TaskPlan:
     temporary_needs: Mapping[str, bool] = field(default_factory=dict)
     """The tasks whose temporary outputs this task may read, by name. True means that each item reads only those of the
     items that it needs."""
+    role: TaskRole = TaskRole.TASK
+    builder: str = ""
+    """The name of the generated task that builds the job's software."""
 
     @property
     def spec_path(self) -> JsonPath:
@@ -354,7 +358,7 @@ def _build_unresolved_spec(
     # Such a spec stays unresolved, like one that varies by attempt, because the run may be resumed and end differently.
     uses_run_status = plan.policy.is_finally and (references.is_deferred or has_reader(extra.get("for_each", {})))
     # The same holds for a job with an environment, which may be rebuilt in another directory.
-    builder = next(filter(is_environment_task, task.task_numbers), None)
+    builder = plan.builder
     return {
         "template": {**plan.spec, "environment": f"{{{{ tasks['{builder}'].output }}}}"}
         if builder
@@ -362,6 +366,7 @@ def _build_unresolved_spec(
         "task": plan.name,
         "kind": plan.kind.value,
         "task_numbers": dict(task.task_numbers),
+        **({"builder": builder} if builder else {}),
         "known": {
             "params": dict(params)
             if "*" in references.params

@@ -16,6 +16,7 @@ from dataclasses import fields
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskRole
 from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -23,7 +24,7 @@ from warrener.scheduling.task_policy import parse_policy
 from warrener.workflows.planning.plan import ParsedForEach, ParsedTask, TaskPlan
 from warrener.workflows.templates.compiler import NO_REFERENCES, TemplateReferences
 
-PLANNER_VERSION = 13
+PLANNER_VERSION = 14
 """Increase this whenever the stored format changes, or parsing gives a different result for a valid definition."""
 
 _REFERENCE_FIELDS = tuple(field.name for field in fields(TemplateReferences))
@@ -95,6 +96,8 @@ def _dump_shared_fields(task: ParsedTask) -> dict[str, Json]:
     for_each = task.for_each
     return _omit_empty(
         kind=plan.kind,
+        role=plan.role,
+        builder=plan.builder,
         task_queue=plan.scheduling_key.task_queue,
         limits=plan.scheduling_key.limits,
         site=plan.scheduling_key.site,
@@ -119,6 +122,8 @@ def _load_shared_fields(stored: Mapping[str, Json]) -> tuple[dict[str, Json], di
     for_each = stored.get("for_each")
     plan_fields = {
         "kind": TaskKind(stored["kind"]),
+        "role": TaskRole(stored["role"]),
+        "builder": stored.get("builder", ""),
         "scheduling_key": SchedulingKey(stored["task_queue"], limits, stored.get("site", "")),
         "spec": json.loads(stored["spec"]),
         "spec_json": stored["spec"],

@@ -16,8 +16,9 @@ from contextlib import suppress
 from dataclasses import replace
 
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import GENERATED_TASK_PREFIX, PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind
 from warrener.core.task_queues import get_target_queue
+from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -71,7 +72,7 @@ def add_environment_tasks(
         if invalid := [*_validate_templates(request, path)]:
             problems.extend(invalid)
             request.clear()  # Otherwise its templates would be reported again, for using unknown names.
-    end = len(result) - bool(result and result[-1].name == PUBLISH_TASK_NAME)  # That task must remain the last one.
+    end = len(result) - bool(result and result[-1].role is TaskRole.PUBLISH)  # That task must remain the last one.
     requires = defaultdict[str, set[tuple[str, ...]]](set)
     for task in tasks:
         if task.policy.requires and not task.scheduling_key.site:
@@ -153,7 +154,7 @@ def _build_task(
     key = SchedulingKey(get_target_queue(TaskKind.ENV, request.get("target")), site=first.scheduling_key.site)
     return TaskSpec(
         name, TaskKind.ENV, key, request, priority=first.priority, policy=policy, when=_combine_conditions(jobs),
-        explicit_fields=first.explicit_fields, source_path=path,
+        explicit_fields=first.explicit_fields, source_path=path, role=TaskRole.BUILDER,
     )  # fmt: skip
 
 

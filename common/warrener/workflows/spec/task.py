@@ -12,7 +12,8 @@ from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, PlainVa
 
 from warrener.core.ids import is_valid_name
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import TaskRole
 from warrener.core.timezones import validate_wall_time
 from warrener.core.validation_messages import JsonPath, describe_value, format_name
 from warrener.core.yaml_shorthands import (
@@ -324,15 +325,16 @@ class TaskSpec:
     """The name of the generated task that builds the job's software."""
     source_path: JsonPath = ()
     """For such a generated task, where its fields are written."""
+    role: TaskRole = TaskRole.TASK
 
     @property
     def task_path(self) -> JsonPath:
-        return ("publish",) if self.name == PUBLISH_TASK_NAME else self.source_path or ("tasks", self.name)
+        return ("publish",) if self.role is TaskRole.PUBLISH else self.source_path or ("tasks", self.name)
 
     @property
     def spec_path(self) -> JsonPath:
         """The location of the kind-specific fields in the definition as written."""
-        if self.source_path or self.name == PUBLISH_TASK_NAME:
+        if self.source_path or self.role is TaskRole.PUBLISH:
             return self.task_path
         args = self.spec.get("args")
         if isinstance(args, dict) and TOKEN_ARGUMENT in args:

@@ -21,6 +21,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.core.task_kinds import PUBLISH_TASK_NAME, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import TaskQueue
+from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import ValidationProblem, convert_validation_error, format_name
 from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ensure_list
 from warrener.files.local_access import NO_DIRECTORY_MESSAGE
@@ -338,7 +339,7 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
     fields = header.model_dump(include={"directory", "directory_inode"}, exclude_none=True)
     job_fields = dict(fields)
     sources = frozenset(header.source_paths)
-    if publish := next((task.spec["publish"] for task in tasks if task.name == PUBLISH_TASK_NAME), None):
+    if publish := next((task.spec["publish"] for task in tasks if task.role is TaskRole.PUBLISH), None):
         to = normalize_path(to_wildcards(publish.get("to", "results"))).removeprefix(f"{header.directory}/")
         # A name that starts with a template could be any directory, including those with the sources.
         job_fields["results_dir"] = "" if is_external_path(to) or to.startswith("*") else to
@@ -410,12 +411,13 @@ def _build_publish_task(
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
     # The tasks of a driver may produce results too. All other dependencies follow from the files.
     drivers = (task.name for task in tasks if task.policy.is_driver)
-    return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, tuple(map(Dependency, drivers)), policy=policy),)
+    needs = tuple(map(Dependency, drivers))
+    return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, needs, policy=policy, role=TaskRole.PUBLISH),)
 
 
 def _add_workflow_awaits(task: TaskSpec, awaits: list[Json]) -> TaskSpec:
     """Append the workflow's top-level `awaits` conditions to those of a task, unless it depends on other tasks."""
-    if task.needs or task.policy.is_finally or task.name == PUBLISH_TASK_NAME:
+    if task.needs or task.policy.is_finally or task.role is TaskRole.PUBLISH:
         return task
     data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
     return replace(task, spec=dict(task.spec), data=data, policy=task.policy.model_copy(update={"uses_events": True}))

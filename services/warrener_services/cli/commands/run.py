@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.core.task_states import TaskRole
 from warrener.runtime.gc_tuning import pause_collection, skip_collection_at_exit
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
@@ -252,10 +253,8 @@ def _run_to_end(
 
 def _handle_partial_results(done: FinishedRun, *, publish: bool) -> tuple[RunSummary, str]:
     """Publish the finished results of a failed run, or else suggest that. Return its summary and the suggestion."""
-    from warrener.core.task_kinds import PUBLISH_TASK_NAME
-
     summary = done.summary
-    if summary.failure and any(task.name == PUBLISH_TASK_NAME and not task.attempt for task in summary.run.tasks):
+    if summary.failure and any(task.role is TaskRole.PUBLISH and not task.attempt for task in summary.run.tasks):
         import asyncio
 
         from warrener_services.cli.partial_results import PartialResults

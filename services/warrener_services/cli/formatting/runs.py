@@ -20,7 +20,15 @@ from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, NO_RESULT_REASON, DeferredWaitType, TaskState
+from warrener.core.task_states import (
+    HIDDEN_ROLES,
+    IN_FLIGHT_STATES,
+    LEASED_STATES,
+    NO_RESULT_REASON,
+    TOP_LEVEL_ROLES,
+    DeferredWaitType,
+    TaskState,
+)
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
 from warrener.sdk.encoding import VALUES_DIR, get_tag, to_readable
 from warrener_services.cli.formatting.graph import TOO_WIDE, GraphDrawingLine, draw_graph
@@ -164,7 +172,7 @@ def print_graph(run: RunDetailView, needs: list[DependencyView], display_names: 
     print_headline(run, display_names)
     print_line()
     # The items of a map are left out, unless they are calls, which have no task for the whole map.
-    tasks = {task.name: task for task in run.tasks if task.is_counted and (task.is_call or "[" not in task.name)}
+    tasks = {task.name: task for task in run.tasks if task.is_counted and task.role in TOP_LEVEL_ROLES}
     edges = [(need.needs, need.task) for need in needs if need.needs in tasks and need.task in tasks]
     conditions: dict[str, list[str]] = defaultdict(list)
     for need in needs:
@@ -290,7 +298,7 @@ def _suggest_log_command(run: RunDetailView, failed: Sequence[TaskView]) -> str:
     A map, the task that reads its items, and a rejected job have no logs.
     """
     for task in failed:
-        if task.worker and task.cause != FailureCause.REJECTED and not task.name.endswith("[]"):
+        if task.worker and task.cause != FailureCause.REJECTED and task.role not in HIDDEN_ROLES:
             return f"Show the log: warrener logs {run.id} {quote(task.name)}"
     return f"Show details: warrener status {quote(f'{run.id}/{failed[0].name}')}"
 

@@ -15,7 +15,7 @@ from warrener.api.runs import RunPage
 from warrener.api.tasks import PilotView, ReferenceView, RunExplanationView, WaitReasonView
 from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.run_states import RunState
-from warrener.core.task_states import DeferredWaitType, TaskState
+from warrener.core.task_states import FILE_REQUEST_ROLES, DeferredWaitType, TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -46,7 +46,7 @@ def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks:
     sample = tx.tasks.list_active_sample(run, _SAMPLE_SIZE) if run.hidden_tasks and not run.is_finished else ()
     explanation = explain_run_state(
         run,
-        max(1, run.unfinished - sum(task.is_file_request or task.policy.is_driver for task in sample)),
+        max(1, run.unfinished - sum(task.role in FILE_REQUEST_ROLES or task.policy.is_driver for task in sample)),
         explainer.now,
         no_scheduler=no_scheduler,
         others=_list_competing_runs(explainer, run),
@@ -110,9 +110,9 @@ def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonVi
 
 def _load_visible(tx: Transaction, task: TaskRow) -> TaskRow:
     """Return the whole row of a task, or that of a task which waits for it if it is a hidden helper."""
-    if task.is_file_request or task.wait_type in (DeferredWaitType.CACHE, DeferredWaitType.FILES):
+    if task.role in FILE_REQUEST_ROLES or task.wait_type in (DeferredWaitType.CACHE, DeferredWaitType.FILES):
         task = tx.tasks.load([task.ref]).get(task.ref, task)
-    if not task.is_file_request:
+    if task.role not in FILE_REQUEST_ROLES:
         return task
     waiters = tx.tasks.load([TaskRef(task.run, n) for n in task.wait_state.waiters[:_SAMPLE_SIZE]]).values()
     return next((row for row in waiters if row.wait_state.awaited_helper == task.n), task)

@@ -16,9 +16,16 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.pools import DEFAULT_POOL
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind, is_environment_task
+from warrener.core.task_kinds import SERVICE_BY_KIND, SITE_BOUND_KINDS, TaskKind
 from warrener.core.task_queues import ACCOUNT_SEPARATOR, SITE_BOUND_QUEUES, get_queue_target
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState
+from warrener.core.task_states import (
+    BUILD_ROLES,
+    FILE_REQUEST_ROLES,
+    FINAL_TASK_STATES,
+    DeferredWaitType,
+    TaskFlag,
+    TaskState,
+)
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import SCHEDULE_ORIGIN
 from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, list_failed_tries
@@ -170,7 +177,7 @@ def _add_helper_state(
     if task.wait_type is DeferredWaitType.CACHE:
         summary = "Checking the cache"
         text = "It is waiting for a job worker to read its inputs for the result cache."
-    subject = "That request" if helper.is_file_request else helper.name
+    subject = "That request" if helper.role in FILE_REQUEST_ROLES else helper.name
     is_blocked = helper.state is TaskState.READY or state.is_stuck
     return view.model_copy(
         update={
@@ -609,7 +616,7 @@ def _format_ready_since(task: TaskRow, now: datetime) -> str:
 
 def _format_start_deadline(task: TaskRow, now: datetime) -> str:
     has_grace = task.policy.start_timeout_s is not None and not task.attempt
-    has_grace &= not is_environment_task(task.name)  # Its timer also serves its jobs.
+    has_grace &= task.role not in BUILD_ROLES  # Its timer also serves its jobs.
     return f" (it expires at {format_time(task.due_at, now)})" if has_grace and task.due_at else ""
 
 
@@ -644,7 +651,7 @@ def _explain_running(
     held = f"{task.node or task.worker}{job} since {format_since(task.started_at, now)}"
     progress_text = progress.message.rstrip(".") if progress else ""
     reason = progress_text if progress is not None and progress.is_waiting else ""
-    if task.is_file_request:
+    if task.role in FILE_REQUEST_ROLES:
         running_on = f"It has been running on {held}"
         return Explanation("Working on files", f"{running_on}: {reason}." if reason else f"{running_on}.")
     if task.state is TaskState.QUEUED:

@@ -16,8 +16,7 @@ from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundErr
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import TaskState, TaskTransition
+from warrener.core.task_states import TaskRole, TaskState, TaskTransition
 from warrener.db.base import Transaction
 from warrener.db.rows.tasks import (
     TaskFilter,
@@ -119,7 +118,7 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
     attempts = tx.tasks.list_attempts(task.ref)
     later = sum(row.transition == TaskTransition.RETRY and row.attempt >= attempt for row in attempts)
-    if task.name.endswith("[]") and attempt < task.attempt:  # Each attempt reads the next page of a map's items.
+    if task.role is TaskRole.READER and attempt < task.attempt:  # Each attempt reads the next page of a map's items.
         raise NotFoundError(
             f"the task spec of attempt {attempt} can no longer be reconstructed, "
             "because it depended on the previous attempt's output"
@@ -177,7 +176,7 @@ def build_task_inputs(tx: Transaction, task: TaskRow) -> TaskInputsView:
     except TaskFailedError as error:
         raise NotFoundError(f"the task spec of {task.name} cannot be rendered: {error}") from error
     pending = []
-    for row in tx.tasks.list_top_level(task.run) if task.name == PUBLISH_TASK_NAME else ():
+    for row in tx.tasks.list_top_level(task.run) if task.role is TaskRole.PUBLISH else ():
         if row.state not in (TaskState.SUCCEEDED, TaskState.SKIPPED):
             outputs = (parse_unresolved_spec(row).get("template") or row.parse_spec()).get("outputs", ())
             if patterns := [normalize_path(to_wildcards(text)) for text in outputs]:

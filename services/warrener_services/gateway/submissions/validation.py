@@ -18,8 +18,8 @@ from warrener.core.cpu_limit import MAX_PLANNING_S, CpuTimeLimit, get_cpu_limit_
 from warrener.core.errors import ForbiddenError, InvalidWorkflowError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import dump_json
-from warrener.core.task_kinds import is_environment_task
 from warrener.core.task_queues import LOCAL_TARGET
+from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import MAX_PROBLEMS, format_problems
 from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.run_commands import RunAuditEntry
@@ -199,7 +199,7 @@ def _find_unconfinable_tasks(plan: RunPlan) -> list[str]:
         reason = find_host_requirement(task.kind, task.spec.get("template", task.spec))
         if reason and len(problems) <= MAX_PROBLEMS:
             jobs = (job for job in plan.tasks if task.n in job.needs)
-            written = next(jobs, task) if is_environment_task(task.name) else task
+            written = next(jobs, task) if task.role is TaskRole.BUILDER else task
             problems.append(f"tasks.{written.name}: {prefix} {reason}")
     return [*dict.fromkeys(problems)]
 

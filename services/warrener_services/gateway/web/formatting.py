@@ -23,7 +23,7 @@ from warrener.core.control_characters import MAX_REASON_CHARS, strip_control_cha
 from warrener.core.redaction import redact_param, redact_urls
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, DeferredWaitType, TaskState
+from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TOP_LEVEL_ROLES, DeferredWaitType, TaskState
 from warrener.core.timezones import get_timezone
 from warrener.local.run_progress import get_display_state
 from warrener.scheduling.alerts import get_alert_kind_info
@@ -170,7 +170,7 @@ def get_group_state(group: TaskGroupView) -> tuple[str, str]:
 
 def is_tolerated(task: TaskView) -> bool:
     """Return whether a task's failure was allowed or handled. That of a map item is decided by its map instead."""
-    return bool(task.excused) and (task.is_call or "[" not in task.name)
+    return bool(task.excused) and task.role in TOP_LEVEL_ROLES
 
 
 def format_task_note(task: TaskView) -> str:

@@ -18,7 +18,7 @@ from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import qualify_name
 from warrener.core.redaction import SECRET_PREFIX
-from warrener.core.task_kinds import RECREATE_SUFFIX, TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
 from warrener.core.trace_ids import format_traceparent
 from warrener.db.rows.tasks import TaskRow
@@ -38,7 +38,6 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
     build_attempt_spec,
     has_attempt_spec,
 )
-from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.history import serialize_page
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
 from warrener_services.scheduler.lifecycle.upstream_files import list_layers
@@ -158,7 +157,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         raise ValueError(f"the task {row.n} has an invalid spec or name")
     priority = tick.attempts.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(
-        row.name.removesuffix(RECREATE_SUFFIX) if is_helper(row) else row.name,  # A job can read its task's name.
+        row.original_name,  # A job can read its task's name.
         row.workflow,
         row.kind,
         priority,

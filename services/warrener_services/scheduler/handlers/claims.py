@@ -8,7 +8,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import get_run_shard
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import FILE_REQUEST_ROLES, LEASED_STATES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.dispatches import ClaimGrant, ClaimRejection
 from warrener.messages.reports import AttemptClaim, ClaimBatch
@@ -199,7 +199,7 @@ def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) 
         row.ref, None
     )  # Drop the extension that the dispatch got when the state was reloaded.
     tick.state.fleet.mark_responsive(message.worker)
-    outlives = worker.row.detached_jobs and not row.is_file_request
+    outlives = worker.row.detached_jobs and row.role not in FILE_REQUEST_ROLES
     if outlives or row.flags:
         tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=outlives)
     tick.transition(

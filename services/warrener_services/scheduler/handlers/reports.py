@@ -11,7 +11,15 @@ from warrener.core.ids import WorkerName, get_run_shard, qualify_workflow
 from warrener.core.json_utils import Json
 from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
-from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import (
+    FILE_REQUEST_ROLES,
+    IN_FLIGHT_STATES,
+    LEASED_STATES,
+    TaskFlag,
+    TaskRole,
+    TaskState,
+    TaskTransition,
+)
 from warrener.db.rows.logs_and_messages import LogChunkRow, StaleReportRow
 from warrener.db.rows.tasks import AttemptUsageRow, PilotRow, TaskRow
 from warrener.messages.dispatches import ReportReceipt
@@ -36,7 +44,7 @@ from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.deferral import defer_if_requested
 from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
 from warrener_services.scheduler.lifecycle.file_requests import handle_missing_files, set_files
-from warrener_services.scheduler.lifecycle.map_item_readers import is_reader, save_page
+from warrener_services.scheduler.lifecycle.map_item_readers import save_page
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.turns import apply_turn
 from warrener_services.scheduler.state.run_times import (
@@ -194,7 +202,7 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
         set_files(tick, row, report.files.text)
     if report.is_uncacheable and row.wait_state.leader_ticket is not None:
         tick.update_wait_state(row, is_uncacheable=True)
-    if is_reader(row):
+    if row.role is TaskRole.READER:
         save_page(tick, row, output)
         return
     if row.templated and defer_if_requested(tick, row, report.output):
@@ -313,7 +321,7 @@ def _was_applied(row: TaskRow, report: AttemptReport) -> bool:
     if row.attempt != report.attempt:
         return False
     if report.outcome is AttemptOutcome.SUCCEEDED:
-        return row.state is TaskState.SUCCEEDED or row.state is TaskState.DEFERRED or is_reader(row)
+        return row.state is TaskState.SUCCEEDED or row.state is TaskState.DEFERRED or row.role is TaskRole.READER
     return row.state in (TaskState.FAILED, TaskState.CANCELLED, TaskState.WAITING) and row.cause not in (
         None,
         FailureCause.LOST,
@@ -340,7 +348,7 @@ def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporte
     Tasks that declare their expected run time are not added to the history.
     """
     task = qualify_workflow(row.project, row.workflow), row.history_name
-    worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S and not row.is_file_request else None
+    worker = state.fleet.get(reporter) if seconds > MIN_RUN_TIME_S and row.role not in FILE_REQUEST_ROLES else None
     if worker is not None and not worker.row.detached_jobs:
         state.fleet.get_observations(worker.pool).speeds.record(
             row.kind, worker.host, task, seconds, get_expected_s(state.history, row)

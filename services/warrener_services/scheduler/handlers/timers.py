@@ -11,7 +11,7 @@ from datetime import timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import dump_json
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import MONITORED_STATES, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import MONITORED_STATES, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
@@ -22,7 +22,6 @@ from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
 from warrener_services.scheduler.lifecycle.attempt_specs import check_next_spec
 from warrener_services.scheduler.lifecycle.drivers import expire_driver
-from warrener_services.scheduler.lifecycle.environments import is_builder
 from warrener_services.scheduler.lifecycle.requeue import requeue
 from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import (
@@ -88,7 +87,7 @@ def _handle_due_ready(tick: Tick, row: TaskRow) -> None:
         tick.fail(row, FailureCause.REJECTED, fault)
         return
     _enforce_start_timeout(tick, row)
-    if row.state is TaskState.READY and is_builder(row):
+    if row.state is TaskState.READY and row.role is TaskRole.BUILDER:
         _handle_unstarted_build(tick, row)
 
 

@@ -16,8 +16,16 @@ from datetime import timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import GENERATED_TASK_PREFIX, RECREATE_SUFFIX, TaskKind, is_environment_task
-from warrener.core.task_states import FINAL_TASK_STATES, LEASED_STATES, SkipReason, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import (
+    FINAL_TASK_STATES,
+    HELPER_ROLES,
+    LEASED_STATES,
+    SkipReason,
+    TaskRole,
+    TaskState,
+    TaskTransition,
+)
 from warrener.db.rows.tasks import TaskRow
 from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
 from warrener_services.scheduler.lifecycle.helper_tasks import add_helper, can_add_helpers, load_task
@@ -26,20 +34,16 @@ from warrener_services.scheduler.tick.tick import Tick
 _RECHECK_DELAY = timedelta(seconds=1)
 
 
-def is_builder(row: TaskRow) -> bool:
-    """Return whether a task is a generated env task."""
-    return row.kind == TaskKind.ENV and row.parent is None and is_environment_task(row.name)
-
-
 def _get_environment_number(row: TaskRow) -> int | None:
-    if row.kind != TaskKind.JOB or not row.templated or GENERATED_TASK_PREFIX not in row.spec:
+    if row.kind != TaskKind.JOB or not row.templated or '"builder"' not in row.spec:
         return None
-    return next((n for name, n in row.parse_spec().get("task_numbers", {}).items() if is_environment_task(name)), None)
+    spec = row.parse_spec()
+    return spec["task_numbers"][spec["builder"]] if "builder" in spec else None
 
 
 def load_environment_task(tick: Tick, row: TaskRow) -> TaskRow | None:
     """Return the task that builds a job's environment, if it has one."""
-    if row.kind == TaskKind.JOB and TaskFlag.HELPER in row.flags:
+    if row.kind == TaskKind.JOB and row.role in HELPER_ROLES:
         row = load_task(tick, row.run, row.parent) or row
     return load_task(tick, row.run, _get_environment_number(row))
 
@@ -111,7 +115,7 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
         policy = builder.policy.model_copy(update={"is_finally": False, "survives_cancel": builder.policy.is_teardown})
         spec = _build_spec(builder, is_pinned=True)
         key = builder.scheduling_key.planned
-        helper = add_helper(tick, builder, RECREATE_SUFFIX, spec, policy, key=key)
+        helper = add_helper(tick, builder, TaskRole.REBUILD, spec, policy, key=key)
         helper.kind = TaskKind.ENV
         tick.update_wait_state(builder, helper=helper.n)
         tick.make_ready(helper, TaskTransition.NEEDS_MET)

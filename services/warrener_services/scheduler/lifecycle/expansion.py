@@ -213,6 +213,7 @@ def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now:
         level=get_initial_level(task.priority),
         minus_path_s=-path_s,
         project=run.project,
+        role=task.role,
         owner=run.owner,
         flags=TaskFlag.UNCOUNTED if task.policy.is_driver else TaskFlag.NONE,
     )

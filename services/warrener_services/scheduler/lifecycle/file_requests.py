@@ -24,8 +24,8 @@ from pydantic import TypeAdapter, ValidationError
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import COUNTS_AS_FAILED
-from warrener.core.task_kinds import INPUTS_SUFFIX, MERGE_SUFFIX, RECREATE_SUFFIX, TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.files.manifest import NO_TASK
@@ -44,7 +44,6 @@ from warrener_services.scheduler.lifecycle.helper_tasks import (
     add_helper,
     build_file_helper_policy,
     can_add_helpers,
-    is_helper,
     load_task,
     load_tasks,
 )
@@ -109,7 +108,7 @@ def _provide_layers(tick: Tick, row: TaskRow) -> list[Layer] | None:
 
 def check_helper_environment(tick: Tick, row: TaskRow) -> bool:
     """Make a recreating helper wait while its environment is rebuilt, and return whether a task may proceed."""
-    is_recreating = is_helper(row) and not row.is_file_request
+    is_recreating = row.role is TaskRole.RECREATE
     if not row.tries or not is_recreating or (builder := load_environment_task(tick, row)) is None:
         return True
     if not check_environment(tick, row):
@@ -150,11 +149,11 @@ def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
             tick.transition(row, TaskTransition.EXPIRE, message=helper.message)
     waiters = [row for row in waiters if row.state is TaskState.WAITING]
     tick.tasks.ancestors.clear()
-    if helper.name.endswith(INPUTS_SUFFIX):
+    if helper.role is TaskRole.INPUTS:
         _apply_answers(tick, helper, waiters)
-    elif helper.name.endswith(MERGE_SUFFIX):
+    elif helper.role is TaskRole.MERGE:
         _apply_merge(tick, helper, waiters)
-    elif helper.kind == TaskKind.JOB and helper.name.endswith(RECREATE_SUFFIX) and helper.state is TaskState.SUCCEEDED:
+    elif helper.role is TaskRole.RECREATE and helper.state is TaskState.SUCCEEDED:
         _apply_recreation(tick, helper)
     return [row for row in waiters if row.state is TaskState.WAITING]
 
@@ -212,7 +211,7 @@ def send_input_queries(tick: Tick) -> None:
         ):
             # The first task that uses files decides the run's site, so this one must go where the jobs can.
             spec = ({"code": code} if code else {}) | ({"resources": {"gpus": gpus}} if gpus else {})
-            helper = add_file_helper(tick, batch[0][0], INPUTS_SUFFIX, spec | {FILES_FIELD: {"queries": []}})
+            helper = add_file_helper(tick, batch[0][0], TaskRole.INPUTS, spec | {FILES_FIELD: {"queries": []}})
             helper.spec = helper.spec.removesuffix("]}}") + ",".join(query for _, query in batch) + "]}}"
             tick.update_wait_state(helper, waiters=tuple(row.n for row, _ in batch))
             for row, _ in batch:
@@ -260,7 +259,7 @@ def _start_merge(tick: Tick, row: TaskRow, merge: PendingMerge) -> TaskRow:
     helper = load_task(tick, row.run, merged.helper)
     if helper is None or helper.state in FINAL_TASK_STATES:
         spec = {FILES_FIELD: {"merge": {"layers": merge.layers}}, "result": [owner.n, merge.field, merge.end]}
-        helper = add_file_helper(tick, row, MERGE_SUFFIX, spec)
+        helper = add_file_helper(tick, row, TaskRole.MERGE, spec)
         tick.update_wait_state(owner, **{merge.field: MergedManifest(merged.count, merged.manifest, helper.n)})
     return helper
 
@@ -378,7 +377,7 @@ def _select_one_project_step(absent: Sequence[TaskRow], busy: Sequence[TaskRow])
 
 def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow | None, missing: MissingFiles) -> bool:
     """Return whether a producer's outputs are still missing. `helper` is its latest helper, which has finished."""
-    if helper is not None and helper.name.endswith(RECREATE_SUFFIX):
+    if helper is not None and helper.role is TaskRole.RECREATE:
         if helper.state in COUNTS_AS_FAILED:
             message = f"the output of {producer.name} could not be created again; {helper.name} failed"
             raise TaskFailedError(FailureCause.ERROR, f"{message}: {helper.message}")
@@ -417,11 +416,11 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
         results = tick.get_upstream_results(producer.run, spec)
         with tick.cpu.step(producer):
             spec = resolve_spec(spec, results, attempt=max(1, producer.attempt))
-    helper = add_helper(tick, producer, RECREATE_SUFFIX, spec or producer.parse_spec(), policy, key=key)
+    helper = add_helper(tick, producer, TaskRole.RECREATE, spec or producer.parse_spec(), policy, key=key)
     helper.kind = TaskKind.JOB
     helper.slots = producer.slots
     helper.due_at = tick.now
-    helper.cache_miss = f"{reader.name.removesuffix(RECREATE_SUFFIX)} needs its output, which is no longer stored"
+    helper.cache_miss = f"{reader.original_name} needs its output, which is no longer stored"
     tick.update_wait_state(producer, helper=helper.n, recreations=producer.wait_state.recreations + 1)
     tick.state.schedule_poll(tick.now)
     return helper

@@ -10,7 +10,7 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import FILE_REQUEST_ROLES, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
@@ -20,11 +20,14 @@ _INHERITED_FIELDS = (
     "requires", "on_site_lost", "run_site", "allows_cross_site", "is_confinable", "task_class",
     "start_timeout_s", "start_timeout_from",
 )  # fmt: skip
-
-
-def is_helper(row: TaskRow) -> bool:
-    """Return whether a task is a helper."""
-    return TaskFlag.HELPER in row.flags and row.parent is not None
+_LABELS = {
+    TaskRole.INPUTS: "[inputs][]",
+    TaskRole.MERGE: "[merge][]",
+    TaskRole.DELETE: "[delete][]",
+    TaskRole.RECREATE: "[recreate]",
+    TaskRole.REBUILD: "[recreate]",
+}
+"""What the name of a helper adds to the name of its parent."""
 
 
 def load_tasks(tick: Tick, run: RunId, numbers: Iterable[int]) -> list[TaskRow]:
@@ -53,35 +56,34 @@ def build_file_helper_policy(parent: TaskPolicy) -> TaskPolicy:
     )
 
 
-def add_file_helper(tick: Tick, parent: TaskRow, suffix: str, spec: Mapping[str, Json], **changes: Any) -> TaskRow:
+def add_file_helper(tick: Tick, parent: TaskRow, role: TaskRole, spec: Mapping[str, Json], **changes: Any) -> TaskRow:
     """Add a ready task with a `FilesRequest`, for a worker that could also run `parent`. `changes` amend its policy."""
     policy = build_file_helper_policy(parent.policy).model_copy(update=changes)
-    helper = add_helper(tick, parent, suffix, spec, policy, key=SchedulingKey(parent.task_queue, site=parent.site))
+    helper = add_helper(tick, parent, role, spec, policy, key=SchedulingKey(parent.task_queue, site=parent.site))
     helper.kind = parent.kind
     tick.make_ready(helper, TaskTransition.NEEDS_MET)
     return helper
 
 
 def add_helper(
-    tick: Tick, producer: TaskRow, suffix: str, spec: Mapping[str, Json], policy: TaskPolicy, *, key: SchedulingKey
+    tick: Tick, producer: TaskRow, role: TaskRole, spec: Mapping[str, Json], policy: TaskPolicy, *, key: SchedulingKey
 ) -> TaskRow:
     """Add a waiting stage task to the run, with `producer` as its parent."""
     run = tick.runs.get_for_update(producer.run)
     assert run is not None
     n = tick.get_last_task_number(run.id) + 1
-    helper = build_child_row(producer, n, suffix, dump_json(dict(spec)), policy, key=key)
-    helper.flags = TaskFlag.HELPER
+    helper = build_child_row(producer, n, _LABELS[role], dump_json(dict(spec)), policy, role=role, key=key)
     tick.tasks.insert(helper)
     tick.tasks.new_helpers.setdefault(run.id, []).append(helper)
     run.tasks += 1
-    if helper.is_file_request:
+    if helper.role in FILE_REQUEST_ROLES:
         run.hidden_tasks = (run.hidden_tasks or 0) + 1
     run.unfinished += 1
     return helper
 
 
 def build_child_row(
-    parent: TaskRow, n: int, suffix: str, spec: str, policy: TaskPolicy, *, key: SchedulingKey
+    parent: TaskRow, n: int, suffix: str, spec: str, policy: TaskPolicy, *, role: TaskRole, key: SchedulingKey
 ) -> TaskRow:
     """Build a waiting stage task that is named after `parent`, and is as urgent as it."""
     return TaskRow(
@@ -105,5 +107,6 @@ def build_child_row(
         minus_path_s=parent.minus_path_s,
         project=parent.project,
         parent=parent.n,
+        role=role,
         owner=parent.owner,
     )

@@ -12,8 +12,7 @@ from datetime import timedelta
 from typing import Any
 
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.drivers import HistoryEntryRow, WorkflowStateRow
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL, CommandAction
 from warrener.db.rows.tasks import TaskRow
@@ -160,7 +159,7 @@ def _mark_state_holder(tick: Tick, row: TaskRow) -> None:
 
 def commit_state(tick: Tick, row: TaskRow) -> None:
     """Save the state that a workflow function has left, if this task is the last that its run needs to succeed."""
-    is_last = row.name == PUBLISH_TASK_NAME or (row.policy.is_driver and not row.fanout)
+    is_last = row.role is TaskRole.PUBLISH or (row.policy.is_driver and not row.fanout)
     driver = load_task(tick, row.run, 0) if is_last and row.state is TaskState.SUCCEEDED else None
     if driver is not None and (value := get_driver_state(driver).state) is not None:
         tick.changes.drivers.saved_states.append(WorkflowStateRow(row.project, row.workflow, row.run, value))

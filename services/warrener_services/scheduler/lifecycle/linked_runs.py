@@ -37,8 +37,8 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RerunMode, RunState
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
-from warrener.core.task_states import SkipReason, TaskFlag, TaskState, TaskTransition
+from warrener.core.task_kinds import TaskKind
+from warrener.core.task_states import HELPER_ROLES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
@@ -51,10 +51,9 @@ from warrener.workflows.source_digests import list_sources
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
-from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task, load_tasks
+from warrener_services.scheduler.lifecycle.helper_tasks import load_task, load_tasks
 from warrener_services.scheduler.lifecycle.history import get_driver_state
 from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
-from warrener_services.scheduler.lifecycle.map_item_readers import is_reader
 from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
 from warrener_services.scheduler.lifecycle.waits import get_pickle_scope, get_result_ticket
@@ -380,7 +379,7 @@ def _resolve_failure_alert(tick: Tick, history: _History) -> None:
 
 def _is_reusable(row: TaskRow) -> bool:
     """Return whether an earlier result can stand for a task. The others are cheap, or belong to each run."""
-    is_per_run = row.policy.is_finally or row.policy.is_driver or row.name == PUBLISH_TASK_NAME
+    is_per_run = row.policy.is_finally or row.policy.is_driver or row.role is TaskRole.PUBLISH
     return row.kind not in (TaskKind.ENV, TaskKind.SWITCH) and not is_per_run
 
 
@@ -399,7 +398,7 @@ def _has_run_regular_task(tick: Tick, run: RunId) -> bool:
     known = tick.tasks.has_run_regular_task
     if run not in known:
         graph = get_dependency_graph(tick, run)
-        ignored = {*graph.final_tasks, *(n for name, n in graph.numbers.items() if name == PUBLISH_TASK_NAME)}
+        ignored = {*graph.final_tasks, *graph.publishers}
         known[run] = tick.tx.tasks.has_attempts(run, ignored)
     return known[run]
 
@@ -418,7 +417,7 @@ def _is_final_failure(tick: Tick, row: TaskRow) -> bool:
 def _find_history(tick: Tick, row: TaskRow) -> _History | None:
     """Return the history of an unstarted task of a linked run, or None for any other task."""
     run = tick.runs.read(row.run)
-    if run.continues is None or row.attempt or is_helper(row) or is_reader(row):
+    if run.continues is None or row.attempt or row.role in HELPER_ROLES or row.role is TaskRole.READER:
         return None
     selected_by = run if _is_selected(run, row) else None
     call = row.wait_state.call

@@ -18,7 +18,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskState, TaskTransition
+from warrener.core.task_states import TaskRole, TaskState, TaskTransition
 from warrener.core.validation_messages import format_name
 from warrener.db.rows.map_tasks import MapItemChunkRow
 from warrener.db.rows.tasks import TaskRow
@@ -42,14 +42,6 @@ _MIN_PAGE_BYTES = 8_192
 """The minimum size charged for a page, because each page costs an attempt and a query when the list is built."""
 
 
-def is_reader(row: TaskRow) -> bool:
-    """Return whether a task is the helper task that reads a map's items from a file.
-
-    That task is named `MAP[]`, whereas an item always has a non-empty key.
-    """
-    return row.parent is not None and row.name.partition("[")[2] == "]"
-
-
 def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
     """Create the helper task that reads a map's items from a file, with task number `n`.
 
@@ -67,7 +59,7 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
         is_confinable=item_policy.is_confinable or map_task.run in tick.state.runs.sites,
     )
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
-    row = build_child_row(map_task, n, "[]", dump_json(request.to_payload()), policy, key=key)
+    row = build_child_row(map_task, n, "[]", dump_json(request.to_payload()), policy, role=TaskRole.READER, key=key)
     tick.tasks.insert(row)
     tick.make_ready(row, TaskTransition.NEEDS_MET)
 

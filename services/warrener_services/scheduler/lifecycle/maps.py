@@ -21,7 +21,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
-from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskState, TaskTransition
+from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -433,7 +433,10 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapI
     """Build the task row for a map's next item."""
     map_task = template.task
     n = active_map.row.first + active_map.row.created
-    row = build_child_row(map_task, n, f"[{item.key}]", EMPTY_SPEC, template.policy, key=map_task.scheduling_key)
+    suffix = f"[{item.key}]"
+    row = build_child_row(
+        map_task, n, suffix, EMPTY_SPEC, template.policy, role=TaskRole.ITEM, key=map_task.scheduling_key
+    )
     row.kind = map_task.kind
     row.slots = map_task.slots
     row.fanout = template.followers

@@ -19,7 +19,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import SITE_BOUND_KINDS
 from warrener.core.task_queues import SITE_BOUND_QUEUES, TaskQueue
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
+from warrener.core.task_states import FILE_REQUEST_ROLES, IN_FLIGHT_STATES, TaskState
 from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -106,7 +106,11 @@ def unpin_lost_runs(tick: Tick) -> None:
 
 
 def _has_files_at_site(row: TaskRow) -> bool:
-    return row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES) and uses_run_directory(row) and not row.is_file_request
+    return (
+        row.state in (TaskState.SUCCEEDED, *IN_FLIGHT_STATES)
+        and uses_run_directory(row)
+        and row.role not in FILE_REQUEST_ROLES
+    )
 
 
 def uses_run_directory(row: TaskRow) -> bool:

@@ -10,12 +10,14 @@ from typing import Any
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import dump_json
-from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
+    HELPER_ROLES,
     DeferredWaitType,
     SkipReason,
     TaskFlag,
+    TaskRole,
     TaskState,
     TaskTransition,
 )
@@ -47,7 +49,6 @@ from warrener_services.scheduler.lifecycle.file_requests import (
     send_input_queries,
     set_files,
 )
-from warrener_services.scheduler.lifecycle.helper_tasks import is_helper
 from warrener_services.scheduler.lifecycle.history import commit_state, end_history, finish_wait, record_call_end
 from warrener_services.scheduler.lifecycle.linked_items import check_required_results, gather_inputs
 from warrener_services.scheduler.lifecycle.linked_runs import (
@@ -218,7 +219,7 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
     if row.policy.is_driver:
         end_history(tick, row)
     commit_state(tick, row)
-    if is_helper(row) and row.state in FINAL_TASK_STATES:
+    if row.role in HELPER_ROLES and row.state in FINAL_TASK_STATES:
         for waiter in iter_with_lookups(tick, apply_helper_result(tick, row)):
             start_task(tick, waiter)
 
@@ -261,7 +262,7 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
 
 
 def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None, *, is_batched: bool = False) -> None:
-    may_publish = row.name == PUBLISH_TASK_NAME and decision in (JoinDecision.RUN, JoinDecision.SKIP)
+    may_publish = row.role is TaskRole.PUBLISH and decision in (JoinDecision.RUN, JoinDecision.SKIP)
     if may_publish and not (apply_selection(tick, row) and check_required_results(tick, row)):
         return
     if decision is JoinDecision.RUN:

@@ -12,14 +12,13 @@ from collections.abc import Iterator, Sequence
 from warrener.core.cpu_limit import MAX_LONG_STEP_S
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.task_kinds import DELETE_SUFFIX, RECREATE_SUFFIX
-from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES, HELPER_ROLES, TaskFlag, TaskRole, TaskState
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import FILES_FIELD, parse_task_files
 from warrener.workflows.planning.run_admission import get_run_context
-from warrener_services.scheduler.lifecycle.helper_tasks import add_file_helper, can_add_helpers, is_helper, load_tasks
+from warrener_services.scheduler.lifecycle.helper_tasks import add_file_helper, can_add_helpers, load_tasks
 from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
 from warrener_services.scheduler.state.runs import TemporaryFileGraph
@@ -35,7 +34,7 @@ def delete_temporary_outputs(tick: Tick, finished: Sequence[TaskRow]) -> None:
     runs: dict[RunId, _RunFiles] = {}
     for row in finished:
         is_relevant = (
-            row.policy.has_temporary_outputs or row.policy.reads_temporary_files or row.name.endswith(RECREATE_SUFFIX)
+            row.policy.has_temporary_outputs or row.policy.reads_temporary_files or row.role is TaskRole.RECREATE
         )
         if not is_relevant or row.state not in _DONE_STATES or not can_add_helpers(tick, row.run):
             continue
@@ -55,7 +54,7 @@ def delete_temporary_outputs(tick: Tick, finished: Sequence[TaskRow]) -> None:
 def _start_deleting(tick: Tick, producer: TaskRow, manifest: str) -> None:
     has_worker = tick.state.fleet.list_available_for(producer.project, producer.task_queue, tick.now)
     helper = add_file_helper(
-        tick, producer, DELETE_SUFFIX, {FILES_FIELD: {"delete_temporary": manifest}}, survives_cancel=True,
+        tick, producer, TaskRole.DELETE, {FILES_FIELD: {"delete_temporary": manifest}}, survives_cancel=True,
         start_timeout_s=None if has_worker else _WAIT_FOR_WORKER_S, start_timeout_from="ready",
     )  # fmt: skip
     tick.update_wait_state(producer, helper=helper.n)
@@ -91,7 +90,7 @@ class _RunFiles:
 
     def _locate(self, row: TaskRow) -> tuple[str, int | None]:
         """Return the name of a row's task in the definition, and its index if it is an item or the helper of one."""
-        if is_helper(row) and (producer := self.get(row.parent)) is not None:
+        if row.role in HELPER_ROLES and (producer := self.get(row.parent)) is not None:
             row = producer
         items = None if row.parent is None else self._tick.maps.get_row(TaskRef(row.run, row.parent))
         return row.name.partition("[")[0], None if items is None else row.n - items.first
@@ -158,7 +157,7 @@ class _RunFiles:
         """Return whether the temporary outputs of a producer may still be read, or are being worked on."""
         helper = self.get_helper(producer)
         if helper is not None and helper.state not in FINAL_TASK_STATES:
-            return not helper.name.endswith(DELETE_SUFFIX)
+            return helper.role is not TaskRole.DELETE
         if helper is not None and any(map(self._may_row_run, self.load(helper.wait_state.waiters))):
             return True  # They were created again for a job that only names them, and is not among the readers.
         name, index = self._locate(producer)
@@ -183,9 +182,7 @@ class _RunFiles:
 
     def _may_row_run(self, row: TaskRow) -> bool:
         helper = self.get_helper(row)
-        is_recreated = (
-            helper is not None and helper.name.endswith(RECREATE_SUFFIX) and helper.state not in FINAL_TASK_STATES
-        )
+        is_recreated = helper is not None and helper.role is TaskRole.RECREATE and helper.state not in FINAL_TASK_STATES
         return row.state not in _DONE_STATES or is_recreated
 
 

@@ -14,14 +14,14 @@ from typing import Literal, NamedTuple
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES
+from warrener.core.task_states import FILE_REQUEST_ROLES, FINAL_TASK_STATES, HELPER_ROLES
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.files.manifest import NO_TASK
 from warrener.messages.files import MAX_LAYERS, UNKNOWN_MANIFEST, Layer, parse_task_files
 from warrener.scheduling.wait_state import MergedManifest
 from warrener.workflows.layers import DependencyGraph
-from warrener_services.scheduler.lifecycle.helper_tasks import is_helper, load_task
+from warrener_services.scheduler.lifecycle.helper_tasks import load_task
 from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -50,14 +50,14 @@ class _Ancestors(NamedTuple):
 
 def reads_upstream_files(row: TaskRow) -> bool:
     """Return whether a task can get the outputs of its upstream tasks."""
-    return (row.kind in (TaskKind.JOB, TaskKind.STAGE) and not row.is_file_request) or row.is_worker_call
+    return (row.kind in (TaskKind.JOB, TaskKind.STAGE) and row.role not in FILE_REQUEST_ROLES) or row.is_worker_call
 
 
 def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerge]]:
     """Return the layers of a task, and the merges that are missing for them. Each of those is an unknown manifest."""
     if not reads_upstream_files(row):
         return [], []
-    task = (load_task(tick, row.run, row.parent) if is_helper(row) else None) or row
+    task = (load_task(tick, row.run, row.parent) if row.role in HELPER_ROLES else None) or row
     if task.policy.is_call or task.policy.is_driver:  # A driver selects the files of its calls itself.
         call = task.wait_state.call
         return [Layer(NO_TASK, call.manifest, is_direct=True)] if call and call.manifest else [], []

@@ -14,7 +14,7 @@ from enum import StrEnum
 
 from warrener.core.errors import FailureCause
 from warrener.core.run_states import RunState
-from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import FILE_REQUEST_ROLES, TaskFlag, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 
@@ -66,7 +66,7 @@ class TickActivity:
 
         Work on files is left out, and so are the turns of a workflow function other than its last.
         """
-        if row.is_file_request or (row.policy.is_driver and transition is TaskTransition.DEFER):
+        if row.role in FILE_REQUEST_ROLES or (row.policy.is_driver and transition is TaskTransition.DEFER):
             return
         ending = _SUCCEEDED
         if transition != "succeed":

@@ -23,7 +23,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import DEFAULT_PROJECT, InstanceId, RunId, TaskRef, WorkerName, get_run_shard, new_token
 from warrener.core.pools import get_worker_pool, qualify_name
-from warrener.core.task_states import SkipReason, TaskState, TaskTransition
+from warrener.core.task_states import FILE_REQUEST_ROLES, SkipReason, TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.base import MAX_REPLY_ITEMS, AttemptScopedModel, MessageBody, encode
@@ -203,7 +203,7 @@ class TickOutbox:
         self._extra_fields[row.ref] = f',"{field}":{value}'
 
     def add_task_event(self, row: TaskRow) -> None:
-        if row.is_file_request:
+        if row.role in FILE_REQUEST_ROLES:
             return
         extra_fields = f',"message":{json.dumps(row.message[:200])}' if row.message else ""
         if row.cause and row.cause in _EVENT_CAUSES.get(row.state, ()):

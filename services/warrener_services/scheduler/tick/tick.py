@@ -18,8 +18,8 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, WorkerName, get_run_shard
 from warrener.core.json_utils import dump_json
 from warrener.core.pools import DEFAULT_POOL, get_pool_queue
-from warrener.core.task_kinds import TaskKind, is_environment_task
 from warrener.core.task_states import (
+    BUILD_ROLES,
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
     TaskFlag,
@@ -201,7 +201,7 @@ class Tick:
             self.transition(row, TaskTransition.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
             self.tasks.overdue[row.ref] = row, None
-        elif row.kind == TaskKind.ENV and is_environment_task(row.name):
+        elif row.role in BUILD_ROLES:
             row.due_at = self.now + BUILD_REVIEW_DELAY
             self.state.schedule_poll(row.due_at)
 

@@ -213,6 +213,24 @@ CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS 
 CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
 CREATE INDEX run_commands_shard ON run_commands (shard, id);
 
+-- A task's role is a column. It used to follow from the task's name and from the flag 2048, which marked helpers.
+ALTER TABLE tasks ADD COLUMN role TEXT DEFAULT 'task' NOT NULL;
+UPDATE tasks SET flags = flags & ~2048, role = CASE
+    WHEN flags & 2048 <> 0 AND name LIKE '%[inputs][]' THEN 'inputs'
+    WHEN flags & 2048 <> 0 AND name LIKE '%[merge][]' THEN 'merge'
+    WHEN flags & 2048 <> 0 AND name LIKE '%[delete][]' THEN 'delete'
+    WHEN flags & 2048 <> 0 AND kind = 'env' THEN 'rebuild'
+    WHEN flags & 2048 <> 0 THEN 'recreate'
+    WHEN parent IS NOT NULL AND strpos(name, '[') = length(name) - 1 THEN 'reader'
+    WHEN parent IS NOT NULL THEN 'item'
+    WHEN name = 'warrener.publish' THEN 'publish'
+    ELSE 'builder'
+END
+WHERE parent IS NOT NULL OR substr(name, 1, 9) = 'warrener.';
+-- A job's spec names the task that builds its environment. JSONB would reorder the keys of the spec.
+UPDATE tasks SET spec = regexp_replace(spec, '"task_numbers":\{[^}]*("warrener\.[^"]*")', '"builder":\1,\&')
+WHERE kind = 'job' AND templated AND spec LIKE '%"warrener.%';
+
 -- Constraints reject invalid states, kinds and numbers in runs and tasks, which are no longer quarantined.
 -- The tasks that have started sub-workflows are kept as tasks that have waited.
 UPDATE alerts SET kind = 'processing-error', incident = 'processing-error' || substr(incident, 16)
@@ -232,6 +250,7 @@ ALTER TABLE runs
 ALTER TABLE tasks
     ADD CONSTRAINT tasks_state_check CHECK (state = ANY('{waiting,ready,dispatched,queued,running,suspended,unreachable,cancelling,deferred,succeeded,failed,cancelled,expired,skipped,upstream_failed}')),
     ADD CONSTRAINT tasks_kind_check CHECK (kind = ANY('{env,stage,job,call,switch,approve,wait,driver}')),
+    ADD CONSTRAINT tasks_role_check CHECK (role = ANY('{task,item,reader,builder,publish,inputs,merge,delete,recreate,rebuild}')),
     ADD CONSTRAINT tasks_wait_type_check CHECK (wait_type = ANY('{awaits,approval,cache,files,callback,calls,driver}')),
     ADD CONSTRAINT tasks_shard_check CHECK (shard BETWEEN 0 AND 1023),
     ADD CONSTRAINT tasks_priority_check CHECK (priority BETWEEN 0 AND 9),

@@ -221,6 +221,27 @@ CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS 
 CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
 CREATE INDEX run_commands_shard ON run_commands (shard, id);
 
+-- A task's role is a column. It used to follow from the task's name and from the flag 2048, which marked helpers.
+ALTER TABLE tasks ADD COLUMN role TEXT DEFAULT 'task' NOT NULL;
+UPDATE tasks SET flags = flags & ~2048, role = CASE
+    WHEN flags & 2048 <> 0 AND name LIKE '%[inputs][]' THEN 'inputs'
+    WHEN flags & 2048 <> 0 AND name LIKE '%[merge][]' THEN 'merge'
+    WHEN flags & 2048 <> 0 AND name LIKE '%[delete][]' THEN 'delete'
+    WHEN flags & 2048 <> 0 AND kind = 'env' THEN 'rebuild'
+    WHEN flags & 2048 <> 0 THEN 'recreate'
+    WHEN parent IS NOT NULL AND instr(name, '[') = length(name) - 1 THEN 'reader'
+    WHEN parent IS NOT NULL THEN 'item'
+    WHEN name = 'warrener.publish' THEN 'publish'
+    ELSE 'builder'
+END
+WHERE parent IS NOT NULL OR substr(name, 1, 9) = 'warrener.';
+-- A job's spec names the task that builds its environment.
+UPDATE tasks SET spec = json_set(spec, '$.builder', (
+    SELECT key FROM json_each(spec, '$.task_numbers') WHERE substr(key, 1, 9) = 'warrener.'
+))
+WHERE kind = 'job' AND templated AND spec LIKE '%"warrener.%' AND json_valid(spec)
+    AND EXISTS (SELECT 1 FROM json_each(spec, '$.task_numbers') WHERE substr(key, 1, 9) = 'warrener.');
+
 -- Constraints reject invalid states, kinds and numbers in runs and tasks, which are no longer quarantined.
 -- The tasks that have started sub-workflows are kept as tasks that have waited.
 UPDATE alerts SET kind = 'processing-error', incident = 'processing-error' || substr(incident, 16)
@@ -399,9 +420,11 @@ CREATE TABLE tasks (
     named_pool TEXT,
     changed BIGINT,
     owner TEXT NOT NULL,
+    role TEXT DEFAULT 'task' NOT NULL,
     PRIMARY KEY (run, n),
     CONSTRAINT tasks_state_check CHECK (state = 'waiting' OR state = 'ready' OR state = 'dispatched' OR state = 'queued' OR state = 'running' OR state = 'suspended' OR state = 'unreachable' OR state = 'cancelling' OR state = 'deferred' OR state = 'succeeded' OR state = 'failed' OR state = 'cancelled' OR state = 'expired' OR state = 'skipped' OR state = 'upstream_failed'),
     CONSTRAINT tasks_kind_check CHECK (kind = 'env' OR kind = 'stage' OR kind = 'job' OR kind = 'call' OR kind = 'switch' OR kind = 'approve' OR kind = 'wait' OR kind = 'driver'),
+    CONSTRAINT tasks_role_check CHECK (role = 'task' OR role = 'item' OR role = 'reader' OR role = 'builder' OR role = 'publish' OR role = 'inputs' OR role = 'merge' OR role = 'delete' OR role = 'recreate' OR role = 'rebuild'),
     CONSTRAINT tasks_wait_type_check CHECK (wait_type = 'awaits' OR wait_type = 'approval' OR wait_type = 'cache' OR wait_type = 'files' OR wait_type = 'callback' OR wait_type = 'calls' OR wait_type = 'driver'),
     CONSTRAINT tasks_shard_check CHECK (shard BETWEEN 0 AND 1023),
     CONSTRAINT tasks_priority_check CHECK (priority BETWEEN 0 AND 9),
@@ -420,14 +443,14 @@ INSERT INTO tasks (
     deadline_at, fanout, state, unmet_needs, level, minus_path_s, ready_at, queued_at, due_at, attempt, tries,
     requeues, worker, instance_id, dispatched_at, started_at, finished_at, cause, message, exit_code, output,
     project, join_verdicts, excused, parent, flags, wait_type, wait_state, files, cache_miss, partial_output_dir,
-    partial_output_host, job_id, node, in_pilot, auto_memory_bytes, named_pool, changed, owner
+    partial_output_host, job_id, node, in_pilot, auto_memory_bytes, named_pool, changed, owner, role
 )
 SELECT
     run, n, shard, name, kind, scheduling_key, workflow, spec, templated, policy, groups, priority, slots,
     deadline_at, fanout, state, unmet_needs, level, minus_path_s, ready_at, queued_at, due_at, attempt, tries,
     requeues, worker, instance_id, dispatched_at, started_at, finished_at, cause, message, exit_code, output,
     project, join_verdicts, excused, parent, flags, wait_type, wait_state, files, cache_miss, partial_output_dir,
-    partial_output_host, job_id, node, in_pilot, auto_memory_bytes, named_pool, changed, owner
+    partial_output_host, job_id, node, in_pilot, auto_memory_bytes, named_pool, changed, owner, role
 FROM old_tasks;
 DROP TABLE old_tasks;
 CREATE INDEX tasks_ageing ON tasks ((ready_at - CAST(priority + level AS BIGINT) * 600000000)) WHERE state = 'ready' AND level > 0 AND priority + level > 7;
