@@ -26,11 +26,13 @@ from warrener.workflows.spec.task_kinds import EnvironmentTaskOutput, JobSpec
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE, get_checkpoint_dir
 
 
-def build_sandbox(sandbox: Sandbox, site: SiteLayout, dispatch: Dispatch, spec: JobSpec, sdk_dir: Path) -> list[str]:
-    """Return the `sandbox` of a job whose inputs have been staged. This blocks."""
+def build_sandbox(
+    sandbox: Sandbox, site: SiteLayout, dispatch: Dispatch, spec: JobSpec, code_dirs: Sequence[Path]
+) -> list[str]:
+    """Return the `sandbox` of a job whose inputs have been staged, and which also reads `code_dirs`. This blocks."""
     work_dir = site.get_attempt_work_dir(dispatch.ref)
     project = dispatch.project
-    readable = [work_dir / "support", site.code_dir / project, sdk_dir] if spec.function else []
+    readable = [*code_dirs]
     readable += [site.get_store_dir(project)] if spec.input_mode == "symlink" else []
     if spec.environment is not None:  # A submitter can forge its path. The job reports an environment that it lacks.
         directory = site.environments_dir / Path(spec.environment.path).name

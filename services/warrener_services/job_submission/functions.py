@@ -30,7 +30,7 @@ from cachetools import LRUCache
 
 from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
-from warrener.core.json_utils import dump_json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import is_url
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
@@ -51,14 +51,20 @@ from warrener.sdk.encoding import (
 )
 from warrener.sdk.job import BOOTSTRAP, CALL_ENV_PREFIX, is_executor_call
 from warrener.sdk.storage import ValueStore
-from warrener.targets.base import ContainerMount, Job
+from warrener.targets.base import ContainerMount, Job, JobFinished, JobLost, JobOutputReader
+from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.stored_values import fetch_sent_values, select_values
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.job_files import JobFiles
-from warrener_services.job_submission.outcome import UsedFiles
+from warrener_services.job_submission.outcome import (
+    UsedFiles,
+    get_function_result,
+    get_used_files,
+    raise_function_error,
+)
 from warrener_services.job_submission.preloading import list_preloaded_modules
 from warrener_services.job_submission.project_writes import get_writer
 from warrener_services.job_submission.url_inputs import replace_url_arguments
@@ -73,7 +79,7 @@ _ENV_VALUE_CHARS = 100_000
 
 
 class FunctionJobs:
-    """Prepares function jobs. `remote_python` is the interpreter on a host with its own file system."""
+    """Implements `JobKind` for functions. `remote_python` is the interpreter on a host with its own file system."""
 
     def __init__(self, job_files: JobFiles, remote_python: str = "python3") -> None:
         self._files = job_files
@@ -143,7 +149,7 @@ class FunctionJobs:
 
     async def list_preloaded(self, dispatch: Dispatch, spec: JobSpec, job: Job) -> Sequence[str] | None:
         """Return the `preload` of a job with installed code, or None if it needs a new interpreter."""
-        is_special = job.secrets or job.container or job.before or job.after or spec.setup or spec.modules
+        is_special = job.secrets or job.before or job.after or spec.setup or spec.modules
         has_relative_path = any(path[:1] != "/" for path in job.env.get("PYTHONPATH", "/").split(":"))
         if spec.function is None or not self._files.host.is_local or is_special or has_relative_path:
             return None
@@ -154,10 +160,12 @@ class FunctionJobs:
             modules = self._preloaded[key] = await run_in_thread(list_preloaded_modules, code_dir, spec.function)
         return modules
 
+    def list_readable_dirs(self, dispatch: Dispatch, spec: JobSpec) -> list[Path]:
+        sdk_dir = self.get_code_dirs(dispatch, spec)["sdk"]
+        return [self.get_support_dir(dispatch), self._site.code_dir / dispatch.project, sdk_dir]
+
     def list_mounts(self, dispatch: Dispatch, spec: JobSpec) -> list[ContainerMount]:
-        """Return the mounts for the paths that `build_command` gives to a job. A command needs none."""
-        if spec.function is None:
-            return []
+        """Return the mounts for the paths that `build_command` gives to a job."""
         code_dirs = self.get_code_dirs(dispatch, spec).values() if self._files.host.is_local else ()
         results = str(self.get_values_dir(dispatch).parent)
         readable = (ContainerMount(path, path) for path in map(str, (self.get_support_dir(dispatch), *code_dirs)))
@@ -229,7 +237,29 @@ class FunctionJobs:
                 raise TaskFailedError(FailureCause.REJECTED, message) from None
         return entry._replace(size_bytes=(await run_in_thread(store.get_path(digest).stat)).st_size)
 
-    async def check_used_files(
+    def raise_recorded_error(
+        self, ended: JobFinished | JobLost, reader: JobOutputReader, redactor: SecretRedactor
+    ) -> None:
+        raise_function_error(ended, reader, redactor)
+
+    def parse_output(self, output: Json, *, has_run: bool) -> tuple[Json, UsedFiles]:
+        result = get_function_result(output) if has_run else None
+        return result, get_used_files(output)
+
+    def get_error_text(self, error: TaskFailedError, stderr_tail: str, written: Sequence[str]) -> str | None:
+        if error.cause is FailureCause.ERROR:
+            return "\n".join([str(error), *written])  # A missing database is created, and not named.
+        return stderr_tail if error.cause is FailureCause.EXIT else None
+
+    async def record_used_files(
+        self, assignment: AssignedAttempt, spec: JobSpec, job: Job, used: UsedFiles, written: Mapping[str, str]
+    ) -> list[str]:
+        warnings = await self._check_used_files(assignment, spec, job, used)
+        if assignment.dispatch.is_cached:
+            await self._files.record_left(assignment, spec, written)
+        return warnings
+
+    async def _check_used_files(
         self, assignment: AssignedAttempt, spec: JobSpec, job: Job, used: UsedFiles
     ) -> list[str]:
         """Record what a finished function has used besides its inputs, and return warnings for the user.

@@ -99,7 +99,7 @@ async def test_stop_cancels_recovered_unsubmitted_attempt_while_slurm_is_full(tm
     assignment = worker.make_assignment()
     job = Job(["true"], worker.job_dir)
     target._starter.create_attempt_dir(
-        target.get_attempt_dir(assignment.ref), job, worker.executor._encode_metadata(assignment)
+        target.get_attempt_dir(assignment.ref), job, worker.executor._launcher.encode_metadata(assignment)
     )
     (left,) = await worker.executor.recover()
     joining = asyncio.create_task(worker.executor.execute(left))

@@ -19,7 +19,7 @@ from warrener.targets.base import (
     JobStatusUnknown,
     PilotUsage,
 )
-from warrener_services.job_submission import executor
+from warrener_services.job_submission import cancellation, launcher
 from warrener_services.job_submission.progress import report_job
 
 
@@ -51,7 +51,7 @@ class QueueingTarget:
 async def test_starts_are_limited_and_job_cancelled_while_waiting_is_never_submitted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(executor, "MAX_CONCURRENT_STARTS", 2)
+    monkeypatch.setattr(launcher, "MAX_CONCURRENT_STARTS", 2)
     queue = QueueingTarget()
     worker = JobExecutorHarness(tmp_path, target=queue)
     assignments = {n: worker.make_assignment(attempt=n) for n in range(1, 5)}
@@ -88,7 +88,7 @@ async def test_output_of_cancelled_job_is_read_only_if_job_started(end: JobLost,
 
 
 async def test_phase_id_and_node_follow_the_target(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(executor, "_SLOW_START_S", 0)
+    monkeypatch.setattr(launcher, "_SLOW_START_S", 0)
     worker = JobExecutorHarness(tmp_path, target=(queue := QueueingTarget()))
     task = asyncio.create_task(worker.executor.execute(assignment := worker.make_assignment()))
     await wait_until(lambda: assignment.progress and "has not answered" in assignment.progress.message)
@@ -121,7 +121,9 @@ def test_pilot_usage_causes_no_heartbeat_and_is_ignored_if_invalid(tmp_path: Pat
 async def test_job_that_was_lost_without_a_worker_is_reported_with_its_id(tmp_path: Path) -> None:
     worker = JobExecutorHarness(tmp_path, target=(queue := QueueingTarget()))
     earlier = worker.make_assignment()
-    queue.list_jobs = AsyncMock(return_value=[JobHandle(earlier.ref, worker.executor._encode_metadata(earlier))])
+    queue.list_jobs = AsyncMock(
+        return_value=[JobHandle(earlier.ref, worker.executor._launcher.encode_metadata(earlier))]
+    )
     queue.states[earlier.ref] = JobLost("its node has failed", job_id="7", node="n1")
     (assignment,) = await worker.executor.recover()
     assert (await worker.expect_failure(assignment)).cause == "lost"
@@ -132,7 +134,7 @@ async def test_job_that_was_lost_without_a_worker_is_reported_with_its_id(tmp_pa
 async def test_cancel_does_not_wait_for_the_unreachable_files_of_a_finished_job(
     has_ended: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(executor, "_STOPPED_COLLECTION_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(cancellation, "STOPPED_COLLECTION_TIMEOUT_S", 0.01)
     queue = QueueingTarget(JobFinished(0, 1.0))
     queue.takes.set()
     worker, outage = JobExecutorHarness(tmp_path, target=queue), asyncio.Event()

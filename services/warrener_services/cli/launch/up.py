@@ -210,7 +210,7 @@ async def _stop_local_jobs(settings: Settings) -> None:
     from warrener.targets.local import stop_all_jobs
     from warrener.worker.startup import get_site, get_worker_name
     from warrener.worker.targets import get_served_targets
-    from warrener_services.job_submission.executor import is_owned_by
+    from warrener_services.job_submission.launcher import is_owned_by
 
     worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
     await stop_all_jobs(get_site(settings).attempts_dir, partial(is_owned_by, worker))
