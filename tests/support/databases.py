@@ -26,6 +26,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import EMPTY_SPEC
 from warrener.scheduling.task_policy import parse_policy
 
 StoreFactory = Callable[[], Store]
@@ -66,8 +67,8 @@ def make_task_row(run: RunId, n: int = 0, **more: Any) -> TaskRow:
     fields: dict[str, Any] = {
         "run": run, "n": n, "shard": 1, "name": f"t{n}", "kind": "job", "workflow": "w",
         "scheduling_key": SchedulingKey(TaskQueue("job")),
-        "spec": "{}", "templated": False, "policy": parse_policy("{}"), "priority": 4, "slots": 1, "deadline_at": NEVER,
-        "fanout": 0, "state": TaskState.READY, "unmet_needs": 0, "level": 5, "ready_at": NOW,
+        "spec": EMPTY_SPEC, "templated": False, "policy": parse_policy("{}"), "priority": 4, "slots": 1,
+        "deadline_at": NEVER, "fanout": 0, "state": TaskState.READY, "unmet_needs": 0, "level": 5, "ready_at": NOW,
     }  # fmt: skip
     return TaskRow(**{**fields, "queued_at": more.get("ready_at", NOW), **more})
 

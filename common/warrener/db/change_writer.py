@@ -331,6 +331,7 @@ _SPEC_COLUMNS = (
 )  # fmt: skip
 """Columns that are written only when a task's spec or its whole definition has changed."""
 _TASK_ATTRIBUTES = {
+    "spec": "spec.text",
     "policy": "policy.text",
     "groups": "policy.groups_text",
     "wait_state": "wait_state.text",

@@ -169,9 +169,8 @@ def find_missing_inputs(
     if definition.directory is not None and not Path(definition.directory).is_dir():
         return []  # The workflow names a directory on the workers.
     tasks = definition.task_templates
-    has_maps = '"for_each"' in dump_json(definition.definition)
     is_large = len(tasks) > _MAX_ALWAYS_PLANNED_TASKS
-    if is_large and not has_maps and not any(task.spec.get("inputs") for task in tasks):
+    if is_large and not definition.has_maps and not any(task.spec.get("inputs") for task in tasks):
         return []  # Planning a large workflow takes seconds.
     problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
     run = KnownRun(definition, params)

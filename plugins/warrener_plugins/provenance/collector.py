@@ -232,8 +232,7 @@ class RunProvenance:
         for start in range(0, len(listed), _BATCH_SIZE):  # Load in batches, because specs and outputs can be large.
             for _, row in sorted(tasks.load([item.ref for item in listed[start : start + _BATCH_SIZE]]).items()):
                 step = names.get(row.parent, row.name)
-                spec = json.loads(row.spec)
-                spec = spec.get("template", {}) if row.templated else spec  # The other fields contain tokens.
+                spec = dict(row.spec.body)  # The other fields contain tokens.
                 spec_text = self._format_spec(row, spec)
                 if row.kind == TaskKind.ENV and isinstance(output := json.loads(row.output or "null"), dict):
                     built[row.name] = str(output.get("digest"))

@@ -25,7 +25,6 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import WORK_STATES, TaskRow
 from warrener.messages.files import InputQuery, parse_task_files
 from warrener.workflows.embedded_files import check_embedded_files, suggest_linked_run
-from warrener.workflows.planning.unresolved_spec import has_fast_inputs
 from warrener.workflows.source_digests import get_local_path
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
 from warrener_services.gateway.context import GatewayContext
@@ -166,7 +165,7 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
             query = InputQuery(
                 n=n,
                 job=render_task_spec(tx, row),
-                is_fast=has_fast_inputs(row),
+                is_fast=row.spec.has_fast_inputs,
                 time_s=time.timestamp(),
                 recorded=recorded,
             )
@@ -175,14 +174,14 @@ def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:
 
 def _build_sensor_queries(n: int, users: Sequence[TaskRow]) -> Iterator[InputQuery]:
     """Yield a query for new matches of the file sensors of a job or a map, which `users` has with its items."""
-    spec = users[0].parse_spec()
+    spec = users[0].spec
     values = json.loads(users[0].wait_state.awaited or "[]")
     urls = (
         value["url"]
-        for condition, value in zip(spec.get("data", {}).get("awaits", ()), values, strict=False)
+        for condition, value in zip(spec.awaits, values, strict=False)
         if "file" in condition and isinstance(value, dict) and "files" in value
     )
     patterns = [get_local_path(url) for url in urls if url.startswith("file:")]
     if patterns and (times := [time for row in users if (time := row.dispatched_at or row.finished_at)]):
-        directory = {name: value for name, value in spec["template"].items() if name in DIRECTORY_FIELDS}
+        directory = {name: value for name, value in spec.body.items() if name in DIRECTORY_FIELDS}
         yield InputQuery(n=n, job={"argv": ["true"], "inputs": patterns, **directory}, time_s=min(times).timestamp())

@@ -167,7 +167,7 @@ def _load_roots(
         files = parse_task_files(text)
         roots.manifests.update((files.outputs, files.inputs))
         roots.outputs.add(files.outputs)
-        if wait_state and '"manifest"' in wait_state:
+        if wait_state:
             state = parse_wait_state(wait_state)
             owners = (state.merged_inputs, state.merged_outputs, state.call)
             roots.manifests.update(one.manifest for one in owners if one and one.manifest)

@@ -389,7 +389,7 @@ class _RunPredictor:
         for run in tx.runs.search(RunFilter(workflow=self._plan.name, with_continued=True))[0]:
             numbers = tx.tasks.get_numbers_by_name(run.id, [task.name]).values()
             for row in tx.tasks.load([TaskRef(run.id, n) for n in numbers]).values():
-                spec = {name: value for name, value in row.parse_spec().items() if not name.startswith("pinned")}
+                spec = {name: value for name, value in row.spec.fields.items() if not name.startswith("pinned")}
                 if row.state is not TaskState.SUCCEEDED or run.project != self._run.project or spec != task.spec:
                     continue
                 if row.task_queue == queue:

@@ -247,7 +247,7 @@ def _describe_finally_tasks(tx: Transaction, run: RunRow) -> str:
     if not cleanups:
         return ""
     succeeded = [row for row in commands if row.state is TaskState.SUCCEEDED and not row.policy.is_finally]
-    reused = [row.name for row in succeeded if "cache" not in row.parse_spec().get("data", ())]
+    reused = [row.name for row in succeeded if row.spec.cache is None]
     if not reused:
         return ""
     first = shlex.quote(reused[0]) if len(reused) == 1 else "TASK"

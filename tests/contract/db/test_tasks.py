@@ -19,6 +19,7 @@ from warrener.db.rows.tasks import AttemptUsageRow, ConditionalTaskUpdate, Ended
 from warrener.scheduling.joins import ON_FAILED, EdgeCondition
 from warrener.scheduling.ordering import NEVER, get_aged_level, get_initial_level
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import parse_policy
 
 
@@ -55,14 +56,14 @@ async def test_task_round_trips(store: Store) -> None:
     assert {name: getattr(found, name) for name in TaskRow.__slots__} == {
         name: getattr(row, name) for name in TaskRow.__slots__
     }
-    row.spec = '{"x":1}'
+    row.spec = StoredSpec('{"x":1}')
     await store.transact(
         lambda tx: tx.write(
             ChangeSet(tasks=TaskChanges(updated=[ConditionalTaskUpdate(row, TaskState.FAILED, 3, spec_changed=True)]))
         )
     )
     found = (await store.read(lambda tx: tx.tasks.load([row.ref])))[row.ref]
-    assert (found.spec, found.templated) == ('{"x":1}', False)
+    assert (found.spec.text, found.templated) == ('{"x":1}', False)
 
 
 async def test_latest_usage_of_each_attempt_is_stored(store: Store) -> None:

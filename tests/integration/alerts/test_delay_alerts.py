@@ -23,6 +23,7 @@ from warrener.db.store import SqlStore, open_store
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import EMPTY_SPEC
 from warrener.scheduling.task_policy import parse_policy
 from warrener_services.alerts.delay_alerts import DelayAlertThresholds, RunDelayMonitor
 
@@ -50,7 +51,7 @@ async def add(store: SqlStore, number: int, **task: Any) -> RunId:
                 "kind": "job",
                 "workflow": "w",
                 "scheduling_key": SchedulingKey(TaskQueue("job")),
-                "spec": "{}",
+                "spec": EMPTY_SPEC,
                 "templated": False,
                 "policy": parse_policy("{}"),
                 "priority": 4,

@@ -20,6 +20,7 @@ from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges, TaskChang
 from warrener.db.queries import tasks as queries
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener_services.cli.__main__ import app
 
 
@@ -104,7 +105,7 @@ async def test_skipping_approval_validates_output_against_its_fields(
     client: AsyncClient, store: Store, run: RunId, output: Any
 ) -> None:
     spec = '{"fields": {"n": {"type": "integer", "min": 1}}}'
-    query = make_task_row(run, 5, name="ask", kind="approve", spec=spec, state=TaskState.DEFERRED)
+    query = make_task_row(run, 5, name="ask", kind="approve", spec=StoredSpec(spec), state=TaskState.DEFERRED)
     await store.transact(lambda tx: tx.write(ChangeSet(tasks=TaskChanges(new=[query]))))
     with pytest.raises(InvalidWorkflowError, match="output"):
         await client.skip(run, "ask", succeeded=True, output=output)

@@ -18,7 +18,7 @@ from typing import Any, Literal
 from warrener.core.ids import InstanceId, RunId, WorkerName
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import RunState
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState, TaskTransition
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import AttemptChanges, ChangeSet, MapTaskChanges, RunChanges, TaskChanges
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
@@ -28,6 +28,7 @@ from warrener.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow
 from warrener.messages.files import TaskFiles
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.maps import MIN_ACTIVE_ITEMS
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.workflows.planning.definition import WorkflowDefinition, _compute_digest
 from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
 from warrener_services.scheduler.lifecycle.expansion import RunExpansionInput, plan_in_chunks
@@ -330,8 +331,8 @@ def _build_items(task: TaskRow, first: int, chunks: Sequence[MapItemChunkRow]) -
     for n, item in enumerate(items, start=first):
         spec: Mapping[str, Any] = {"argv": [task.name, item], "target": "hpc"}
         yield replace(
-            task, n=n, name=f"{task.name}[{item}]", spec=dump_json(spec), templated=False, policy=policy, fanout=0,
-            unmet_needs=0, parent=task.n,
+            task, n=n, name=f"{task.name}[{item}]", spec=StoredSpec.from_fields(spec), templated=False, policy=policy,
+            fanout=0, unmet_needs=0, parent=task.n, role=TaskRole.ITEM, flags=TaskFlag.NONE,
         )  # fmt: skip
 
 

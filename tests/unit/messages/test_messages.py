@@ -324,7 +324,7 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
     expected = [
         Dispatch(
             run=row.run, n=row.n, attempt=1, task_name=row.name, workflow="w", task_kind=row.kind,
-            body=json.loads(row.spec), priority=row.priority, slots=row.slots,
+            body=json.loads(row.spec.text), priority=row.priority, slots=row.slots,
             timeout_s=90.0 if row.name == "full" else None, lease_s=120.0 if row.name == "full" else 30.0,
             on_lost="hold" if row.name == "full" else "retry", project=row.project,
             retried_causes=[FailureCause.STAGE, FailureCause.TIMEOUT] if row.name == "full" else [],

@@ -41,7 +41,6 @@ from sqlalchemy import (
 )
 
 from warrener.core.ids import RunId
-from warrener.core.json_utils import parse_json_object
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
 from warrener.db.queries.base import BaseQueries
@@ -124,8 +123,7 @@ class RunGraphQueries(BaseQueries):
 
     def list_groupable_tasks(self, run: RunId) -> list[GroupableTask]:
         """Return a run's tasks other than map items and helpers, with their dependencies, sorted by number."""
-        map_spec = case((and_(tasks.c.templated, tasks.c.spec.contains('"for_each"')), tasks.c.spec))
-        query = select(tasks.c.n, tasks.c.name, tasks.c.kind, tasks.c.policy, map_spec)
+        query = select(tasks.c.n, tasks.c.name, tasks.c.kind, tasks.c.policy, tasks.c.flags)
         query = query.where(tasks.c.run == run, tasks.c.parent.is_(None), IS_COUNTED).order_by(tasks.c.n)
         rows = self._connection.execute(query).all()
         edges = select(*needs.c["upstream", "n", "condition", "cases"])
@@ -142,11 +140,11 @@ class RunGraphQueries(BaseQueries):
                 str(name),
                 str(kind),
                 parse_policy(policy),
-                spec is not None and "for_each" in parse_json_object(spec),
+                bool(flags & TaskFlag.MAP),
                 upstreams.get(n, ()),
                 conditions.get(n, {}),
             )
-            for n, name, kind, policy, spec in rows
+            for n, name, kind, policy, flags in rows
         ]
 
     def list_packed_needs(self, run: RunId, upstreams: range) -> Sequence[int]:

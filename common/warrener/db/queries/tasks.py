@@ -107,6 +107,7 @@ from warrener.scheduling.resource_suggestions import (
     HISTORY_DAYS,
 )
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import parse_policy
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, parse_wait_state
 
@@ -799,6 +800,7 @@ def _decode_columns(row: TaskRow) -> TaskRow:
     """
     task: Any = row
     task.scheduling_key = decode_scheduling_key(task.scheduling_key)
+    task.spec = StoredSpec(task.spec)
     task.policy = parse_policy(task.policy)
     task.state = _parse_state(task.state)
     task.role = _parse_role(task.role)

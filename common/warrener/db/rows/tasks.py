@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef, InstanceId, RunId, TaskRef, WorkerName, get_creation_key
-from warrener.core.json_utils import parse_json_object
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import TaskKind, get_function_name
@@ -27,6 +26,7 @@ from warrener.scheduling.limits import LimitUse
 from warrener.scheduling.ordering import TaskSortKey
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.scheduling.wait_state import INITIAL_WAIT_STATE, TaskWaitState
 
@@ -50,7 +50,7 @@ class TaskRow:
     kind: str
     scheduling_key: SchedulingKey
     workflow: str
-    spec: str
+    spec: StoredSpec
     templated: bool
     policy: TaskPolicy
     priority: int
@@ -135,14 +135,10 @@ class TaskRow:
         """The name of the task, or of the task whose work it repeats."""
         return self.name.rpartition("[")[0] if self.role in (TaskRole.RECREATE, TaskRole.REBUILD) else self.name
 
-    def parse_spec(self) -> dict[str, Any]:
-        """Return the task spec, which may be unresolved. It is empty if the column is corrupt."""
-        return parse_json_object(self.spec)
-
     @property
     def for_each(self) -> Mapping[str, Any]:
         """The `for_each` fields of a map. They are empty for any other task."""
-        return self.parse_spec().get("for_each", {}) if self.templated and self.parent is None else {}
+        return self.spec.for_each if TaskFlag.MAP in self.flags else {}
 
     @property
     def sort_key(self) -> TaskSortKey:

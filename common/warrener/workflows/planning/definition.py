@@ -238,6 +238,11 @@ class WorkflowDefinition:
         return [task.plan for task in self._tasks]
 
     @property
+    def has_maps(self) -> bool:
+        """Whether any task has items."""
+        return any(task.for_each is not None for task in self._tasks)
+
+    @property
     def directory(self) -> str | None:
         """The absolute path of the workflow's directory, if it has one."""
         directory: str | None = self.definition.get("directory")

@@ -116,6 +116,11 @@ class TaskPlan:
     """The name of the generated task that builds the job's software."""
 
     @property
+    def is_map(self) -> bool:
+        """Whether the task has items."""
+        return self.is_unresolved and "for_each" in self.spec
+
+    @property
     def spec_path(self) -> JsonPath:
         """The location of the kind-specific fields in the definition as written."""
         return get_spec_path(self.name, self.kind)
@@ -365,8 +370,8 @@ def _build_unresolved_spec(
         else dict(plan.spec),
         "task": plan.name,
         "kind": plan.kind.value,
-        "task_numbers": dict(task.task_numbers),
         **({"builder": builder} if builder else {}),
+        "task_numbers": dict(task.task_numbers),
         "known": {
             "params": dict(params)
             if "*" in references.params

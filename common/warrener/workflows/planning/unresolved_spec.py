@@ -15,7 +15,6 @@ that the scheduler dispatched.
 from __future__ import annotations
 
 import hashlib
-import json
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
@@ -40,6 +39,7 @@ from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY,
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, get_spec_path
+from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition, render_value
 from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget, to_text
 
@@ -54,21 +54,39 @@ _ENTRY_OVERHEAD_CHARS = 500
 _resolved_specs = TextCache[str](40_000_000)
 
 
-def parse_unresolved_spec(row: TaskRow) -> dict[str, Json]:
+def get_unresolved_spec(row: TaskRow) -> Mapping[str, Json]:
     """Return the unrendered spec of a task row, with the results of its `awaits` added to the template values.
 
-    The result is empty if the task's spec is already resolved.
+    The result is empty if the task's spec is already resolved. Its values are shared, and must not be modified.
+
+    Raises:
+        ValueError: If the stored spec is corrupt.
     """
-    unresolved_spec: dict[str, Json] = json.loads(row.spec) if row.templated else {}
-    if unresolved_spec and (values := row.wait_state.template_values):
-        unresolved_spec["known"] |= values
-    return unresolved_spec
+    if not row.templated:
+        return _EMPTY
+    fields = row.spec.fields
+    if not fields:
+        raise ValueError(f"the task {row.n} has an invalid spec")
+    values = row.wait_state.template_values
+    return {**fields, "known": fields["known"] | values} if values else fields
 
 
-def has_fast_inputs(row: TaskRow) -> bool:
-    """Return whether size and time stand for the content of the large files that a job reads in place."""
-    cache = row.parse_spec().get("data", {}).get("cache") if row.templated and '"cache"' in row.spec else None
-    return cache is None or cache["inputs"] == "fast"
+def has_templates(unresolved_spec: Mapping[str, Json]) -> bool:
+    """Return whether rendering would evaluate a template in the fields of a task's kind, or apply target settings."""
+    return "target_settings" in unresolved_spec or _contains(unresolved_spec["template"], TEMPLATE_OPEN)
+
+
+def may_read_tasks(value: Json) -> bool:
+    """Return whether a template or an expression within a value may use the variable `tasks`."""
+    return _contains(value, "tasks")
+
+
+def _contains(value: Json, part: str) -> bool:
+    """Return whether any string within a value contains `part`."""
+    if isinstance(value, str):
+        return part in value
+    children = value.values() if isinstance(value, dict) else value if isinstance(value, (list, tuple)) else ()
+    return any(_contains(child, part) for child in children)
 
 
 def build_item_spec(
@@ -100,8 +118,7 @@ def get_approval_fields(row: TaskRow) -> dict[str, Json]:
     """Return the values that a task asks a person for, which is nothing for most. Its spec may still be unresolved."""
     if row.kind not in (TaskKind.APPROVE, TaskKind.WAIT):
         return {}
-    parsed = row.parse_spec()
-    fields: dict[str, Json] = parsed.get("template", parsed).get("fields", {})
+    fields: dict[str, Json] = row.spec.body.get("fields", {})
     return fields
 
 
@@ -207,18 +224,14 @@ def resolve_spec_once(
     same task in a dry run or a later run therefore share one rendering.
     """
     source = dump_json([*map(unresolved_spec.get, ("kind", "template", "target_settings"))])
-    context = {"defer_token": "", **build_context(unresolved_spec, results if "tasks" in source else _EMPTY)}
+    used_results = results if results and may_read_tasks(unresolved_spec["template"]) else _EMPTY
+    context = {"defer_token": "", **build_context(unresolved_spec, used_results)}
     key = hashlib.sha256((source + dump_json([context, attempt, granted])).encode()).hexdigest()
     if (known := _resolved_specs.get(key)) is not None:
         return known
     text = dump_json(resolve_spec(unresolved_spec, results, attempt=attempt, granted=granted))
     _resolved_specs.put(key, text, min_chars=len(text) + _ENTRY_OVERHEAD_CHARS)
     return text
-
-
-def reads_resources(row: TaskRow) -> bool:
-    """Return whether a job's commands must be rendered again once the resources of an attempt are known."""
-    return row.templated and '"reads_resources"' in row.spec and "reads_resources" in row.parse_spec()
 
 
 def build_context(

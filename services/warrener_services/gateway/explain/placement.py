@@ -126,8 +126,7 @@ def _summarize_no_match(candidate: PlacementCandidate, nodes: Sequence[Placement
 def _explain_unconfinable(task: TaskRow) -> str:
     reason = None
     with suppress(ValueError, TypeError, AttributeError):  # The row may be corrupt.
-        spec = task.parse_spec()
-        reason = find_host_requirement(task.kind, spec.get("template", spec))
+        reason = find_host_requirement(task.kind, task.spec.body)
     return reason or "its run has a target, or other tasks that need the host; move those to another workflow"
 
 

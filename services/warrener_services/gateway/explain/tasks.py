@@ -602,8 +602,7 @@ def _suggest_worker_start(task: TaskRow, pools: Sequence[str]) -> str:
     if app and task.kind == TaskKind.JOB:
         settings = f"WARRENER_TARGET_NAME={app.replace(ACCOUNT_SEPARATOR, ' WARRENER_ACCOUNT=', 1)}"
         return f"start `warrener serve {SERVICE_BY_KIND[task.kind]}`, or `warrener up`, with {settings}"
-    spec = task.parse_spec()
-    if app and spec.get("template", spec).get("function") == f"{app}.{LAUNCH_FUNCTION}":
+    if app and task.spec.function == f"{app}.{LAUNCH_FUNCTION}":
         return f"add {app} to the WARRENER_EXTERNAL_SYSTEMS file of `warrener serve external` or `warrener up`"
     if app:
         return f"pass the module with `@task(worker={app!r})` to `warrener serve app` or `warrener up --app`"

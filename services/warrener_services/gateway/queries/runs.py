@@ -512,9 +512,8 @@ def _build_suggested_resources(tx: Transaction, row: TaskRow) -> SuggestedResour
 
 def _build_requested_resources(row: TaskRow) -> RequestedResources:
     """Return the `resources` of a task, except for those that are given by templates which are still unrendered."""
-    spec = row.parse_spec()
     try:
-        given = spec.get("template", spec).get("resources") or {}
+        given = row.spec.resources
         amounts = {name: given.get(name.removesuffix("_bytes")) for name in RequestedResources.model_fields}
         if row.policy.auto_memory is not None:
             amounts["memory_bytes"] = row.auto_memory_bytes

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import re
 from collections.abc import Sequence
 from dataclasses import replace
@@ -30,8 +29,7 @@ from warrener.workflows.layers import list_run_layers
 from warrener.workflows.planning.task_results import format_output_page, load_task_results
 from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
-    parse_unresolved_spec,
-    reads_resources,
+    get_unresolved_spec,
     replace_memory,
     resolve_spec,
 )
@@ -125,7 +123,7 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         )
     failed = list_failed_tries(task, attempts)
     failed = failed[: max(0, len(failed) - later)]
-    spec = parse_unresolved_spec(task) or json.loads(task.spec)
+    spec = get_unresolved_spec(task) or task.spec.fields
     retry = task.policy.retries
 
     def render(granted: dict[str, Json] | None = None) -> dict[str, Json]:
@@ -138,10 +136,10 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
                 f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"
             ) from error
 
-    body = render() if task.templated else spec
+    body = render() if task.templated else dict(spec)
     is_auto = task.policy.auto_memory is not None
     body = _apply_auto_memory(tx, task, attempt, body) if is_auto else apply_memory_growth(body, retry, failed)
-    return render(body.get("resources", {})) if reads_resources(task) else body
+    return render(body.get("resources", {})) if task.spec.reads_resources else body
 
 
 def _apply_auto_memory(tx: Transaction, task: TaskRow, attempt: int, spec: dict[str, Json]) -> dict[str, Json]:
@@ -154,8 +152,8 @@ def _apply_auto_memory(tx: Transaction, task: TaskRow, attempt: int, spec: dict[
 
 def render_task_spec(tx: Transaction, task: TaskRow) -> dict[str, Json]:
     """Return a task's spec with its templates rendered. Raise `TaskFailedError` if that is impossible."""
-    if not (spec := parse_unresolved_spec(task)):
-        return task.parse_spec()
+    if not (spec := get_unresolved_spec(task)):
+        return dict(task.spec.fields)
     results = load_task_results(tx, task.run, spec)
     with CpuTimeLimit(get_thread_cpu_s):
         return resolve_spec(spec, results, attempt=max(1, task.attempt))
@@ -177,10 +175,9 @@ def build_task_inputs(tx: Transaction, task: TaskRow) -> TaskInputsView:
         raise NotFoundError(f"the task spec of {task.name} cannot be rendered: {error}") from error
     pending = []
     for row in tx.tasks.list_top_level(task.run) if task.role is TaskRole.PUBLISH else ():
-        if row.state not in (TaskState.SUCCEEDED, TaskState.SKIPPED):
-            outputs = (parse_unresolved_spec(row).get("template") or row.parse_spec()).get("outputs", ())
-            if patterns := [normalize_path(to_wildcards(text)) for text in outputs]:
-                pending.append((patterns, [layer.task for layer in list_run_layers(tx, task.run, row)]))
+        if row.state not in (TaskState.SUCCEEDED, TaskState.SKIPPED) and row.spec.outputs:
+            patterns = [normalize_path(to_wildcards(text)) for text in row.spec.outputs]
+            pending.append((patterns, [layer.task for layer in list_run_layers(tx, task.run, row)]))
     layers = list_task_layers(tx, task)
     return TaskInputsView(spec=spec, task_queue=task.task_queue, layers=[*layers], pending_writes=pending)
 

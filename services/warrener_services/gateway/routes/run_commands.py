@@ -177,7 +177,7 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
         InvalidWorkflowError: If the task is an approval task and the output does not match its fields.
     """
     row = get_task(tx, run, request.task)
-    if row.kind == TaskKind.SWITCH and request.output not in (cases := list_switch_cases(row.parse_spec())):
+    if row.kind == TaskKind.SWITCH and request.output not in (cases := list_switch_cases(row.spec.fields)):
         raise ConflictError(f"{row.name} is a switch, so its output must be one of its cases: {dump_json(cases[:20])}")
     if not get_approval_fields(row):
         return request.output

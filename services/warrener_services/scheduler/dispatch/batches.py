@@ -32,7 +32,6 @@ from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batc
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
-from warrener.workflows.planning.unresolved_spec import has_fast_inputs
 from warrener_services.scheduler.lifecycle.attempt_specs import (
     build_attempt_policy,
     build_attempt_spec,
@@ -105,7 +104,7 @@ def _split_into_batches(
 ) -> Iterator[list[TaskRow]]:
     mean = timedelta(seconds=state.attempts.queue_loads[batchable[0].pool_queue].mean_s)
     size = compute_batch_size(dispatches=len(batchable), workers=workers, mean=mean, has_history=has_history)
-    return split_into_batches(batchable, lambda row: len(row.spec), max_items=size, max_size=MAX_BATCH_BYTES)
+    return split_into_batches(batchable, lambda row: len(row.spec.text), max_items=size, max_size=MAX_BATCH_BYTES)
 
 
 def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, ttl: timedelta | None = None) -> None:
@@ -148,12 +147,13 @@ def serialize_dispatches(
 
 def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
     policy = row.policy
-    spec = row.spec
+    spec = row.spec.text
     if has_attempt_spec(tick, row):
         policy = build_attempt_policy(tick, row)
         spec = build_attempt_spec(tick, row, row.attempt)
     # A worker rejects an invalid message as a whole, together with the tasks of other runs.
-    if not isinstance(from_json(spec), dict) or max(len(row.name), len(row.workflow)) > MAX_SHORT_STRING_LENGTH:
+    body = from_json(spec)
+    if not isinstance(body, dict) or max(len(row.name), len(row.workflow)) > MAX_SHORT_STRING_LENGTH:
         raise ValueError(f"the task {row.n} has an invalid spec or name")
     priority = tick.attempts.boosted_priorities.get(row.ref, row.priority)
     shared_fields = _serialize_shared_fields(
@@ -179,16 +179,16 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     own_fields += _serialize_chain(tick, row) + _serialize_call_signature(row)
     if claim and (layers := list_layers(tick, row)[0]):
         own_fields += f',"layers":{dump_json(layers)}'
-    if claim and (row.kind in (TaskKind.JOB, TaskKind.STAGE) or row.is_worker_call) and '"code"' in spec:
-        own_fields += _serialize_upload_address(tick, row, json.loads(spec))
+    if claim and (row.kind in (TaskKind.JOB, TaskKind.STAGE) or row.is_worker_call):
+        own_fields += _serialize_upload_address(tick, row, body)
     if row.kind in (TaskKind.JOB, TaskKind.STAGE) and row.tries < policy.retries.count:
         causes = [cause for cause in (FailureCause.STAGE, FailureCause.TIMEOUT) if policy.retries.should_retry(cause)]
         own_fields += f',"retried_causes":{dump_json(causes)}'
     if policy.is_driver:
         own_fields += f',"history":{serialize_page(tick, row)}'
     if claim and row.kind == TaskKind.JOB:
-        own_fields += _serialize_secrets(tick, row, spec) if SECRET_PREFIX in spec else ""
-        if not has_fast_inputs(row):
+        own_fields += _serialize_secrets(tick, row, body)
+        if not row.spec.has_fast_inputs:
             own_fields += ',"is_fast":false'
         own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""
         own_fields += ',"check_inputs":true' if tick.runs.read_many({row.run})[row.run].check_inputs else ""
@@ -210,9 +210,11 @@ def _serialize_chain(tick: Tick, row: TaskRow) -> str:
     return f',"first_run":"{first_run}","checkpoint_owner":{dump_json(row.wait_state.checkpoint_owner)}'
 
 
-def _serialize_secrets(tick: Tick, row: TaskRow, spec: str) -> str:
+def _serialize_secrets(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
     """Serialize the `secrets` field, which holds the secrets that a job names, encrypted for its pool."""
-    references = json.loads(spec).get("secrets", {}).values()
+    references = body.get("secrets", {}).values()
+    if not any(reference.startswith(SECRET_PREFIX) for reference in references):
+        return ""
     keys = tick.config.keys.claims
     found = {}
     for secret in tick.tx.secrets.list_all(row.project):

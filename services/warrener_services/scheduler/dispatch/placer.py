@@ -7,7 +7,6 @@ may find a cheaper assignment for the same tasks.
 
 from __future__ import annotations
 
-import json
 import math
 from collections import Counter, defaultdict
 from collections.abc import Sequence
@@ -319,7 +318,7 @@ class TaskPlacer:
         """Return the inputs of a task that at least one site has cached, each with its fetch time in milliseconds."""
         if not self._cached or row.templated:
             return ()
-        keys = get_cache_keys(row.kind, json.loads(row.spec))
+        keys = get_cache_keys(row.kind, row.spec.fields)
         return tuple((key, self._cached[key]) for key in keys if key in self._cached)
 
     def _should_wait_for_locality(self, row: TaskRow, extra_cost_ms: int) -> bool:

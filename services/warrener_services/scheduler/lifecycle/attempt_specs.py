@@ -36,14 +36,14 @@ from warrener.scheduling.retries import (
     GrowableResource,
     get_failure_names,
 )
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.plan import get_spec_size_error
 from warrener.workflows.planning.target_settings import reduce_resources
 from warrener.workflows.planning.unresolved_spec import (
     apply_memory_growth,
     get_memory_bytes,
-    parse_unresolved_spec,
-    reads_resources,
+    get_unresolved_spec,
     replace_memory,
     resolve_spec_once,
 )
@@ -60,19 +60,19 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Js
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
-    unresolved_spec = parse_unresolved_spec(row)
+    unresolved_spec = get_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
     text = resolve_spec_once(unresolved_spec, results, attempt=attempt, granted=granted)
     return _check_size(row, text)
 
 
-def serialize_spec(row: TaskRow, body: dict[str, Json]) -> str:
+def serialize_spec(row: TaskRow, body: dict[str, Json]) -> StoredSpec:
     """Serialize a rendered spec to JSON.
 
     Raises:
         TaskFailedError: If the spec is too large for a dispatch message.
     """
-    return _check_size(row, dump_json(body))
+    return StoredSpec(_check_size(row, dump_json(body)))
 
 
 def _check_size(row: TaskRow, spec: str) -> str:
@@ -89,9 +89,7 @@ def has_attempt_spec(tick: Tick, row: TaskRow) -> bool:
 
 def _get_local_capacity(tick: Tick, row: TaskRow) -> Mapping[str, int]:
     """Return the resources of the user's own machine, if a task is a job that runs there."""
-    if row.task_queue != _LOCAL_JOB_QUEUE or not (
-        row.policy.auto_memory or "resources" in row.spec or "target_settings" in row.spec
-    ):
+    if row.task_queue != _LOCAL_JOB_QUEUE or not (row.policy.auto_memory or row.spec.may_request_resources):
         return {}
     if tick.state.local_capacity is None:
         tick.state.local_capacity = dict(tick.tx.targets.get_default().get("local_capacity", {}))
@@ -108,7 +106,7 @@ def build_attempt_spec(tick: Tick, row: TaskRow, attempt: int) -> str:
     # The run may have been planned in a larger allocation than the one in which it is resumed or rerun.
     capacity = _get_local_capacity(tick, row)
     spec = dump_json(reduce_resources(json.loads(spec), capacity)) if capacity else spec
-    if not reads_resources(row):
+    if not row.spec.reads_resources:
         return spec
     body = json.loads(spec)
     with tick.cpu.step(row):
@@ -148,7 +146,7 @@ def check_next_spec(tick: Tick, row: TaskRow) -> str | None:
     """Return the error from rendering the spec of a ready task's next attempt, or None if it renders."""
     try:
         render_next_spec(tick, row)
-        if reads_resources(row):
+        if row.spec.reads_resources:
             build_attempt_spec(tick, row, tick.config.get_next_attempt(row))
     except TaskFailedError as error:
         return str(error)
@@ -246,7 +244,7 @@ def _get_largest_worker_bytes(tick: Tick, row: TaskRow) -> int:
 def _render_cached(tick: Tick, row: TaskRow, attempt: int) -> str:
     """Return the spec of an attempt, rendering its templates at most once per tick."""
     if not row.templated:
-        return row.spec
+        return row.spec.text
     key = (row.ref, attempt)
     if key not in tick.attempts.rendered_specs:
         with tick.cpu.step(row):

@@ -20,7 +20,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key, split_data_path
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
-from warrener.workflows.planning.unresolved_spec import build_context, parse_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import build_context, get_unresolved_spec
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line
@@ -36,12 +36,9 @@ def announce_expected_datasets(tick: Tick, row: TaskRow) -> None:
     """
     if not row.policy.uses_events or row.parent is not None or row.state in FINAL_TASK_STATES:
         return
-    unresolved_spec = parse_unresolved_spec(row)
+    unresolved_spec = get_unresolved_spec(row)
     partitions = []
-    for product in (
-        *unresolved_spec.get("data", {}).get("produces", ()),
-        *unresolved_spec.get("item_data", {}).get("produces", ()),
-    ):
+    for product in row.spec.produces:
         # Use a wildcard if the path depends on an output, or if the CPU budget does not allow rendering it.
         path = f"{product['dataset'].partition('/')[0]}/{ANY_KEY}"
         if tick.cpu.allows(row):
@@ -64,10 +61,10 @@ def succeed_task(
     """
     if row.policy.uses_events and not is_announced:
         try:
-            unresolved_spec = parse_unresolved_spec(row)
+            unresolved_spec = get_unresolved_spec(row)
             with tick.cpu.step(row):
                 _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
-            if "defer" in unresolved_spec.get("data", ()) and transition is TaskTransition.SUCCEED:
+            if row.spec.defer is not None and transition is TaskTransition.SUCCEED:
                 fields["message"] = (
                     "note: the task has `defer`, but finished without deferring (see `warrener tasks defer`)"
                 )

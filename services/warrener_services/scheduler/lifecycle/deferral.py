@@ -14,7 +14,6 @@ from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import compute_short_digest, format_task_key
 from warrener.events.wait_conditions import CallbackCondition, ExternalJob
-from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec
 from warrener.workflows.spec.external_jobs import TOKEN_ARGUMENT
 from warrener_services.scheduler.lifecycle.waits import start_wait
 from warrener_services.scheduler.tick.tick import Tick
@@ -31,8 +30,8 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
     """
     if not isinstance(output, dict) or output.get("deferred") is not True:
         return False
-    unresolved_spec = parse_unresolved_spec(row)
-    if (fields := unresolved_spec.get("data", {}).get("defer")) is None:
+    fields = row.spec.defer
+    if fields is None:
         return False
     condition = CallbackCondition(
         key=compute_short_digest(row.wait_state.defer_tokens[-1]),
@@ -45,7 +44,7 @@ def defer_if_requested(tick: Tick, row: TaskRow, output: Json) -> bool:
     if (
         row.kind == TaskKind.CALL
         and (system := get_queue_app(row.task_queue)) is not None
-        and TOKEN_ARGUMENT in unresolved_spec["template"].get("args", ())
+        and TOKEN_ARGUMENT in row.spec.body.get("args", ())
         and "job" in output
         and isinstance(job, str)
         and job.isprintable()

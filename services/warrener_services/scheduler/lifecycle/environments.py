@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from copy import deepcopy
 from datetime import timedelta
 
 from warrener.core.errors import FailureCause
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
@@ -27,6 +28,7 @@ from warrener.core.task_states import (
     TaskTransition,
 )
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
 from warrener_services.scheduler.lifecycle.helper_tasks import add_helper, can_add_helpers, load_task
 from warrener_services.scheduler.tick.tick import Tick
@@ -35,10 +37,7 @@ _RECHECK_DELAY = timedelta(seconds=1)
 
 
 def _get_environment_number(row: TaskRow) -> int | None:
-    if row.kind != TaskKind.JOB or not row.templated or '"builder"' not in row.spec:
-        return None
-    spec = row.parse_spec()
-    return spec["task_numbers"][spec["builder"]] if "builder" in spec else None
+    return row.spec.builder if row.kind == TaskKind.JOB and row.templated else None
 
 
 def load_environment_task(tick: Tick, row: TaskRow) -> TaskRow | None:
@@ -127,19 +126,18 @@ def pin_environment(tick: Tick, row: TaskRow, earlier: TaskRow) -> None:
     selected = tick.runs.read(row.run).selected_names
     jobs = (job for _, _, job in tick.tx.tasks.list_successors([earlier.ref]) if job.name not in selected)
     is_unchanged = not row.templated and _build_spec(row, is_pinned=False) == _build_spec(earlier, is_pinned=False)
-    was_pinned = "pinned_digest" in earlier.parse_spec()
-    if is_unchanged and any(was_pinned or _may_have_work(job) for job in jobs):
-        tick.tasks.replace_spec(row, dump_json(_build_spec(earlier, is_pinned=True)), templated=False)
+    if is_unchanged and any(earlier.spec.is_pinned or _may_have_work(job) for job in jobs):
+        tick.tasks.replace_spec(row, StoredSpec.from_fields(_build_spec(earlier, is_pinned=True)), templated=False)
 
 
 def _may_have_work(job: TaskRow) -> bool:
     """Return whether a job may have a result or a checkpoint that a linked run takes over."""
-    return job.state is TaskState.SUCCEEDED or bool(job.for_each) or (job.attempt > 0 and '"checkpoint"' in job.spec)
+    return job.state is TaskState.SUCCEEDED or bool(job.for_each) or (job.attempt > 0 and job.spec.has_checkpoint)
 
 
 def _build_spec(builder: TaskRow, *, is_pinned: bool) -> dict[str, Json]:
     """Return the spec with which an env task runs again. If it is pinned, it must reproduce its last result."""
-    spec = builder.parse_spec()
+    spec = deepcopy(dict(builder.spec.fields))
     spec.pop("when", None)  # It does not cover the jobs that have been added since.
     fields = spec["template"] if builder.templated else spec
     if not is_pinned:

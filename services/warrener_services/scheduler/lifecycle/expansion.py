@@ -28,6 +28,7 @@ from warrener.scheduling.critical_paths import (
     iter_reverse_topological,
 )
 from warrener.scheduling.ordering import NEVER, get_initial_level
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_groups import GroupableTask, group_tasks
 from warrener.scheduling.task_policy import parse_policy
 from warrener.workflows.planning.definition import WorkflowDefinition
@@ -170,7 +171,7 @@ def _build_grouping_row(run: RunRow, plan: RunPlan) -> TaskGroupingRow:
             task.name,
             task.kind.value,
             task.policy,
-            task.is_unresolved and "for_each" in task.spec,
+            task.is_map,
             task.needs,
             task.conditions,
         )
@@ -193,6 +194,9 @@ def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now:
     # Give all tasks the same path length. With `lifo`, a later run gets a slightly longer one, so it sorts first.
     if task.policy.queue_order != "path":
         path_s = DEFAULT_DURATION_S + (task.policy.queue_order == "lifo") * run.accepted_at.timestamp() * 1e-11
+    flags = TaskFlag.MAP if task.is_map else TaskFlag.NONE
+    if task.policy.is_driver:
+        flags |= TaskFlag.UNCOUNTED
     return TaskRow(
         run=run.id,
         n=task.n,
@@ -201,7 +205,7 @@ def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now:
         kind=task.kind.value,
         scheduling_key=task.scheduling_key,
         workflow=run.workflow,
-        spec=task.spec_json,
+        spec=StoredSpec(task.spec_json),
         templated=task.is_unresolved,
         policy=parse_policy(task.policy.text),  # Share one object with the rows that are read later.
         priority=task.priority,
@@ -215,7 +219,7 @@ def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now:
         project=run.project,
         role=task.role,
         owner=run.owner,
-        flags=TaskFlag.UNCOUNTED if task.policy.is_driver else TaskFlag.NONE,
+        flags=flags,
     )
 
 

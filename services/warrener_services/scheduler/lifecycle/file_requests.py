@@ -34,8 +34,9 @@ from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, MAX_QUERIES,
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.wait_state import CHECKING_CACHE, MergedManifest, MissingFiles
-from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec, reads_resources, resolve_spec
+from warrener.workflows.planning.unresolved_spec import get_unresolved_spec, resolve_spec
 from warrener.workflows.spec.task_kinds import prefers_project_dir
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec
 from warrener_services.scheduler.lifecycle.environments import check_environment, load_environment_task
@@ -55,6 +56,7 @@ _MAX_RECREATIONS = 5
 """How often a task's outputs are created again before its readers fail, in case something keeps deleting them."""
 _MAX_MISSING_ROUNDS = 100
 _MAX_REASON_LENGTH = 500
+_ENDED_REQUEST = StoredSpec.from_fields({FILES_FIELD: {}})
 _RECHECK_DELAY = timedelta(seconds=1)
 _RECREATE_POLICY = {
     "allow_failure": True, "has_temporary_outputs": False, "uses_events": False, "handles_failure": False,
@@ -113,8 +115,8 @@ def check_helper_environment(tick: Tick, row: TaskRow) -> bool:
         return True
     if not check_environment(tick, row):
         return False
-    spec = row.parse_spec() | {"environment": json.loads(builder.output or "null")}  # Its path may have changed.
-    tick.tasks.replace_spec(row, dump_json(spec), templated=False)
+    spec = row.spec.replace(environment=json.loads(builder.output or "null"))  # Its path may have changed.
+    tick.tasks.replace_spec(row, spec, templated=False)
     return True
 
 
@@ -211,8 +213,8 @@ def send_input_queries(tick: Tick) -> None:
         ):
             # The first task that uses files decides the run's site, so this one must go where the jobs can.
             spec = ({"code": code} if code else {}) | ({"resources": {"gpus": gpus}} if gpus else {})
-            helper = add_file_helper(tick, batch[0][0], TaskRole.INPUTS, spec | {FILES_FIELD: {"queries": []}})
-            helper.spec = helper.spec.removesuffix("]}}") + ",".join(query for _, query in batch) + "]}}"
+            spec[FILES_FIELD] = {"queries": [json.loads(query) for _, query in batch]}
+            helper = add_file_helper(tick, batch[0][0], TaskRole.INPUTS, spec)
             tick.update_wait_state(helper, waiters=tuple(row.n for row, _ in batch))
             for row, _ in batch:
                 tick.update_wait_state(row, awaited_helper=helper.n)
@@ -229,7 +231,7 @@ def _apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> N
             answers = {}
         problem = None if answers.keys() & {*helper.wait_state.waiters} else "its inputs could not be examined"
         helper.output = "null"
-    tick.tasks.replace_spec(helper, dump_json({FILES_FIELD: {}}), templated=False)  # It is large, and of no more use.
+    tick.tasks.replace_spec(helper, _ENDED_REQUEST, templated=False)  # It is large, and of no more use.
     for row in waiters:
         answer = answers.get(row.n)
         if answer is not None and (answer.digest or answer.change is not None):
@@ -265,10 +267,10 @@ def _start_merge(tick: Tick, row: TaskRow, merge: PendingMerge) -> TaskRow:
 
 
 def _apply_merge(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> None:
-    n, field, end = helper.parse_spec().get("result", (None, "", 0))
+    n, field, end = helper.spec.fields.get("result", (None, "", 0))
     owner = load_task(tick, helper.run, n)
     output = json.loads(helper.output or "null")
-    tick.tasks.replace_spec(helper, dump_json({FILES_FIELD: {}}), templated=False)
+    tick.tasks.replace_spec(helper, _ENDED_REQUEST, templated=False)
     if isinstance(output, str) and re.fullmatch(r"[0-9a-f]{64}", output):
         if owner is not None and (getattr(owner.wait_state, field) or MergedManifest()).helper == helper.n:
             tick.update_wait_state(owner, **{field: MergedManifest(end, output)})
@@ -367,9 +369,7 @@ def _select_one_project_step(absent: Sequence[TaskRow], busy: Sequence[TaskRow])
     """
     steps = {}
     for producer in (*busy, *absent):
-        spec = producer.parse_spec()
-        spec = spec.get("template", spec)
-        if prefers_project_dir(spec.get("workdir"), spec.get("function")):
+        if prefers_project_dir(producer.spec.workdir, producer.spec.function):
             steps[producer.n] = producer.history_name
     first = next(iter(steps.values()), None)
     return [producer for producer in absent if steps.get(producer.n, first) == first]
@@ -386,7 +386,7 @@ def _must_recreate(tick: Tick, row: TaskRow, producer: TaskRow, helper: TaskRow 
         if helper.state is TaskState.SUCCEEDED and _get_output_digest(helper) != _get_output_digest(producer):
             problem = "came out differently when it was created again, so all tasks that use it must run again"
             raise _build_lost_error(row, producer, missing, problem)
-    is_cacheable = "cache" in producer.parse_spec().get("data", ()) or producer.policy.has_temporary_outputs
+    is_cacheable = producer.spec.cache is not None or producer.policy.has_temporary_outputs
     if producer.kind != TaskKind.JOB or not is_cacheable:
         raise _build_lost_error(row, producer, missing, "is missing or damaged, and that task is not cached")
     if producer.wait_state.recreations >= _MAX_RECREATIONS:
@@ -408,15 +408,15 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
     key = producer.scheduling_key.planned
     key = key._replace(limits=tuple(use for use in key.limits if use.keep == KEEP_FOR_ATTEMPT))
     policy = producer.policy.model_copy(update=_RECREATE_POLICY | {"survives_cancel": reader.policy.is_teardown})
-    spec = parse_unresolved_spec(producer)
-    if reads_resources(producer):  # The helper's command is fixed, so its memory must be too.
+    spec = get_unresolved_spec(producer)
+    if producer.spec.reads_resources:  # The helper's command is fixed, so its memory must be too.
         spec = json.loads(build_attempt_spec(tick, producer, max(1, producer.attempt)))
         policy = policy.model_copy(update={"auto_memory": None})
     elif producer.templated:
         results = tick.get_upstream_results(producer.run, spec)
         with tick.cpu.step(producer):
             spec = resolve_spec(spec, results, attempt=max(1, producer.attempt))
-    helper = add_helper(tick, producer, TaskRole.RECREATE, spec or producer.parse_spec(), policy, key=key)
+    helper = add_helper(tick, producer, TaskRole.RECREATE, spec or producer.spec.fields, policy, key=key)
     helper.kind = TaskKind.JOB
     helper.slots = producer.slots
     helper.due_at = tick.now

@@ -7,12 +7,13 @@ from functools import lru_cache
 from typing import Any
 
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FILE_REQUEST_ROLES, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -72,7 +73,7 @@ def add_helper(
     run = tick.runs.get_for_update(producer.run)
     assert run is not None
     n = tick.get_last_task_number(run.id) + 1
-    helper = build_child_row(producer, n, _LABELS[role], dump_json(dict(spec)), policy, role=role, key=key)
+    helper = build_child_row(producer, n, _LABELS[role], StoredSpec.from_fields(spec), policy, role=role, key=key)
     tick.tasks.insert(helper)
     tick.tasks.new_helpers.setdefault(run.id, []).append(helper)
     run.tasks += 1
@@ -83,7 +84,7 @@ def add_helper(
 
 
 def build_child_row(
-    parent: TaskRow, n: int, suffix: str, spec: str, policy: TaskPolicy, *, role: TaskRole, key: SchedulingKey
+    parent: TaskRow, n: int, suffix: str, spec: StoredSpec, policy: TaskPolicy, *, role: TaskRole, key: SchedulingKey
 ) -> TaskRow:
     """Build a waiting stage task that is named after `parent`, and is as urgent as it."""
     return TaskRow(

@@ -116,8 +116,7 @@ def end_history(tick: Tick, driver: TaskRow) -> None:
 def finish_wait(tick: Tick, row: TaskRow) -> None:
     """Let a `wait` task succeed. One that reads its workflow's state first waits until no other run is using that."""
     output = {"time": tick.now.timestamp(), **row.wait_state.template_values}
-    spec = row.parse_spec()
-    if row.policy.is_call and spec.get("template", spec).get("state"):
+    if row.policy.is_call and row.spec.body.get("state"):
         if (state := _acquire_state(tick, row)) is None:
             return
         output = {"state": json.loads(state)}

@@ -9,7 +9,6 @@ from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import dump_json
 from warrener.core.task_states import SkipReason, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
@@ -17,7 +16,7 @@ from warrener.workflows.planning.gathered_inputs import select_inputs
 from warrener.workflows.planning.item_builder import ItemResult, LinkedItems, build_items, finish
 from warrener.workflows.planning.map_items import ItemLink, MapItem, list_links
 from warrener.workflows.planning.required_results import describe_missing_result, is_writer
-from warrener.workflows.planning.unresolved_spec import evaluate_when
+from warrener.workflows.planning.unresolved_spec import evaluate_when, get_unresolved_spec
 from warrener.workflows.templates.filters import TemplateError
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -53,12 +52,13 @@ def _load_results(tick: Tick, run: RunId, link: ItemLink, indexes: Iterable[int]
     return [ItemResult(states.get(ref), parse_task_files(files.get(ref.n)).found_paths) for ref in refs]
 
 
-def gather_inputs(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]) -> bool:
+def gather_inputs(tick: Tick, row: TaskRow) -> bool:
     """Add the files that a task gathers to its spec, and return True, or skip it because an input was not written.
 
     Raises:
         TaskFailedError: With cause `TEMPLATE`, if its variables have no values, or if skips have emptied a gather.
     """
+    unresolved_spec = get_unresolved_spec(row)
     fields = unresolved_spec["gather"]
     try:
         if "files" in fields:
@@ -73,8 +73,8 @@ def gather_inputs(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]) -> 
         return False
     changes = {"gathered": selected.gathered, "item": {**unresolved_spec.get("item", {}), **item.variables}}
     if any(unresolved_spec.get(name, {}) != value for name, value in changes.items()):
-        unresolved_spec |= changes
-        tick.tasks.replace_spec(row, dump_json(row.parse_spec() | changes), templated=True)
+        tick.tasks.replace_spec(row, row.spec.replace(**changes), templated=True)
+        unresolved_spec = get_unresolved_spec(row)
     if selected.error and evaluate_when(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)):
         raise TaskFailedError(FailureCause.TEMPLATE, selected.error)
     return True
@@ -82,7 +82,7 @@ def gather_inputs(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any]) -> 
 
 def check_required_results(tick: Tick, row: TaskRow) -> bool:
     """Return whether the publish task may go on. It fails instead if skips have left out a required result."""
-    message = describe_missing_result(row.parse_spec(), partial(_iter_writers, tick, row.run))
+    message = describe_missing_result(row.spec.fields, partial(_iter_writers, tick, row.run))
     if message is None:
         return True
     tasks = map(tick.tasks.get_current, tick.tx.tasks.list_top_level(row.run))

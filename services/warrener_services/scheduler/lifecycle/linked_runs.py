@@ -25,7 +25,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -46,7 +46,7 @@ from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import is_pickled_output
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
-from warrener.workflows.planning.unresolved_spec import has_fast_inputs, parse_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener.workflows.source_digests import list_sources
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
@@ -257,7 +257,7 @@ def _find_source_change(tick: Tick, row: TaskRow, earlier: TaskRow, since: datet
         return "its source files may have changed" if list_sources(body) else ""
     if earlier.attempt:  # The check of the inputs would otherwise pin the run to any site.
         pin_like_run(tick, row, tick.runs.read(earlier.run))
-    request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), changed_since=since)
+    request_input_digests(tick, row, body, is_fast=row.spec.has_fast_inputs, changed_since=since)
     return None
 
 
@@ -271,12 +271,12 @@ def inherit_awaited_values(tick: Tick, row: TaskRow) -> None:
 
     Files are checked again unless the task has succeeded, because it may have consumed them in that case.
     """
-    if '"awaits"' not in row.spec or row.wait_state.last_await or TaskFlag.FORCED in row.flags:
+    conditions = row.spec.awaits
+    if not conditions or row.wait_state.last_await or TaskFlag.FORCED in row.flags:
         return
     history = _find_history(tick, row)
-    conditions = row.parse_spec().get("data", {}).get("awaits", ())
     awaits_files = any("file" in condition for condition in conditions)
-    for earlier in history.rows if history and conditions else ():
+    for earlier in history.rows if history else ():
         state = earlier.wait_state
         if state.last_await and state.last_await.is_met and (earlier.state is TaskState.SUCCEEDED or not awaits_files):
             tick.update_wait_state(row, last_await=state.last_await, awaited=state.awaited)
@@ -331,7 +331,7 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
         _record_difference(tick, row, reason)
         return True
     if is_checked and row.wait_state.input_digest is None and parse_task_files(earlier.files).input_digest:
-        request_input_digests(tick, row, body, is_fast=has_fast_inputs(row), earlier=earlier)
+        request_input_digests(tick, row, body, is_fast=row.spec.has_fast_inputs, earlier=earlier)
     elif (call := row.wait_state.call) is not None and call.lost_file and row.kind != TaskKind.WAIT:
         tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
         _record_difference(tick, row, f"{call.lost_file} was changed or deleted")
@@ -516,16 +516,16 @@ def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
     return "" if is_unexamined or recorded.matches_project(state.project_outputs) else CHANGED_OUTPUTS_REASON
 
 
-def _render(tick: Tick, row: TaskRow) -> dict[str, Json]:
-    if not (spec := parse_unresolved_spec(row)):
-        return row.parse_spec()
+def _render(tick: Tick, row: TaskRow) -> Mapping[str, Json]:
+    if not (spec := get_unresolved_spec(row)):
+        return row.spec.fields
     with tick.cpu.step(row):
         return render_cached_spec(spec, tick.get_upstream_results(row.run, spec))
 
 
 def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | None = None) -> CacheKey:
     """Return the key that a task would have if it were cached. `until` is that of `_list_upstream`."""
-    spec = parse_unresolved_spec(row) or {"task": row.name, "kind": row.kind, "known": {}}
+    spec = get_unresolved_spec(row) or {"task": row.name, "kind": row.kind, "known": {}}
     own = spec.get("data", {}).get("cache", {})
     cache = {"key": own.get("key", "auto"), "version": own.get("version", 1), "scope": "project"}
     return compute_cache_key(
@@ -610,7 +610,7 @@ def _get_ticket(row: TaskRow) -> str:
         return f"overridden with {row.output}"
     if row.for_each or row.state is TaskState.UPSTREAM_FAILED:
         return row.state
-    if row.kind == TaskKind.STAGE and row.files and is_incoming_stage(row.parse_spec()):
+    if row.kind == TaskKind.STAGE and row.files and is_incoming_stage(row.spec.fields):
         return parse_task_files(row.files).output_digest
     hit = row.wait_state.cache_hit
     return get_result_ticket(row) if hit is None else hit.ticket

@@ -23,6 +23,7 @@ from warrener.core.validation_messages import format_name
 from warrener.db.rows.map_tasks import MapItemChunkRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.map_items import (
     MAX_ITEM_FILE_BYTES,
@@ -59,7 +60,8 @@ def start_reader(tick: Tick, template: MapItemTemplate, n: int) -> None:
         is_confinable=item_policy.is_confinable or map_task.run in tick.state.runs.sites,
     )
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
-    row = build_child_row(map_task, n, "[]", dump_json(request.to_payload()), policy, role=TaskRole.READER, key=key)
+    spec = StoredSpec.from_fields(request.to_payload())
+    row = build_child_row(map_task, n, "[]", spec, policy, role=TaskRole.READER, key=key)
     tick.tasks.insert(row)
     tick.make_ready(row, TaskTransition.NEEDS_MET)
 
@@ -69,7 +71,7 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     if row.state is TaskState.CANCELLING:
         tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
         return
-    before = ListingSpec.model_validate_json(row.spec)
+    before = ListingSpec.model_validate_json(row.spec.text)
     try:
         after, items = _advance_request(before, output)
     except ValueError as error:
@@ -82,7 +84,7 @@ def save_page(tick: Tick, row: TaskRow, output: str) -> None:
     else:
         tick.record_attempt(row, TaskTransition.REPEAT, None, "it has read one page")
         tick.transition(row, TaskTransition.REPEAT, due_at=None, cause=None, message=None)
-    tick.tasks.replace_spec(row, dump_json(after.to_payload()), templated=False)
+    tick.tasks.replace_spec(row, StoredSpec.from_fields(after.to_payload()), templated=False)
     if not after.is_complete:
         tick.make_ready(row, TaskTransition.NEEDS_MET)
 
@@ -136,7 +138,7 @@ def join_pages(tick: Tick, reader: TaskRow) -> Sequence[Json]:
     Raises:
         TaskFailedError: If the task did not read the whole file.
     """
-    request = ListingSpec.model_validate_json(reader.spec)
+    request = ListingSpec.model_validate_json(reader.spec.text)
     if not request.is_complete:
         reason = reader.message or f"{reader.name} was stopped"
         raise TaskFailedError(FailureCause.ERROR, reason)

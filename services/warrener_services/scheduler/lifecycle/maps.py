@@ -13,13 +13,13 @@ does their whole map unless the upstream map succeeds.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
@@ -33,6 +33,7 @@ from warrener.scheduling.maps import (
     is_tolerated,
     parse_map_policy,
 )
+from warrener.scheduling.stored_spec import EMPTY_SPEC, StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.item_builder import Steps, build_items
 from warrener.workflows.planning.map_items import (
@@ -49,7 +50,8 @@ from warrener.workflows.planning.unresolved_spec import (
     build_context,
     build_item_spec,
     evaluate_when,
-    parse_unresolved_spec,
+    get_unresolved_spec,
+    may_read_tasks,
     resolve_spec,
 )
 from warrener.workflows.templates.filters import TemplateError
@@ -68,7 +70,6 @@ _EXPANSION_WAIT = timedelta(seconds=1)
 
 Until then, the database has neither the run's task numbers nor the map's successors.
 """
-EMPTY_SPEC = "{}"
 """The spec of an item that finished as soon as it was created.
 
 Storing the templates and their parameters for each of many skipped items would fill the database.
@@ -83,7 +84,7 @@ _CANCEL_BATCH_SIZE = 2_000
 _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
 
 
-def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> None:
+def open_map(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], results: TaskResults) -> None:
     """Start a map (a `for_each` task) whose dependencies are met, and compute its items.
 
     Raises:
@@ -104,7 +105,7 @@ def open_map(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results:
 
 
 def _build_and_open(
-    tick: Tick, row: TaskRow, active_map: ActiveMap, unresolved_spec: dict[str, Any], results: TaskResults
+    tick: Tick, row: TaskRow, active_map: ActiveMap, unresolved_spec: Mapping[str, Any], results: TaskResults
 ) -> bool:
     """Build as much of a map's list as this tick has time for. If it is complete, start the map and return True."""
     fields = unresolved_spec["for_each"]
@@ -450,13 +451,15 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
     task = next(map(tick.tasks.get_current, stored), None)
     if task is None or task.state in FINAL_TASK_STATES or task.state is TaskState.WAITING:
         return None
-    unresolved_spec = parse_unresolved_spec(task)
+    unresolved_spec = get_unresolved_spec(task)
     active_map.policy = parse_map_policy(unresolved_spec["for_each"])
     active_map.is_cancelling = task.cause == FailureCause.CANCELLED
     results = tick.get_upstream_results(task.run, unresolved_spec)
     successors = tick.tx.tasks.list_successors([task.ref]) if task.fanout else ()
     followers = sum(condition == ON_EACH for _, condition, _ in successors)
-    active_map.template = MapItemTemplate(task, get_item_policy(task), unresolved_spec, results, followers)
+    active_map.template = MapItemTemplate(
+        task, get_item_policy(task), unresolved_spec, results, followers, may_read_tasks(unresolved_spec)
+    )
     return active_map.template
 
 
@@ -500,7 +503,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             tick.maps.unstarted_items.append(row)
             return
         row.spec = serialize_spec(row, resolve_spec(unresolved_spec, template.upstream_results, named))
-        tick.maps.spec_bytes += len(row.spec)
+        tick.maps.spec_bytes += len(row.spec.text)
         if unresolved_spec.get("attempt"):  # The spec is rendered again for each attempt.
             _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
     except (TaskFailedError, TemplateError) as error:
@@ -516,9 +519,9 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
 
 def _set_unresolved_spec(tick: Tick, row: TaskRow, spec: dict[str, Json]) -> None:
     """Give a new map item a spec with unrendered templates."""
-    row.spec = dump_json(spec)
+    row.spec = StoredSpec.from_fields(spec)
     row.templated = True
-    tick.maps.spec_bytes += len(row.spec)
+    tick.maps.spec_bytes += len(row.spec.text)
 
 
 def _finish_map(tick: Tick, active_map: ActiveMap, template: MapItemTemplate) -> None:

@@ -20,7 +20,7 @@ from warrener.events.topics import compute_short_digest, format_task_key
 from warrener.events.wait_conditions import CacheCondition
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.wait_state import CacheHit
-from warrener.workflows.planning.unresolved_spec import parse_unresolved_spec
+from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
 from warrener_services.scheduler.lifecycle.waits import compute_task_key, get_pickle_scope, is_forced, start_wait
@@ -39,22 +39,21 @@ def iter_with_lookups(tick: Tick, rows: Sequence[TaskRow]) -> Iterator[TaskRow]:
         for row in batch:
             if row.wait_state.input_digest and tick.cpu.allows(row):
                 with suppress(TaskFailedError):  # `check_cache` reports it.
-                    spec = _parse_cached_spec(row)
+                    spec = _get_cached_spec(row)
                     if spec and (found := compute_task_key(tick, row, spec))[1]:
                         keys[row] = found[0], found[1]
         entries = tick.tx.events.results.get(key.digest for _, key in keys.values())
-        lookups |= {(row.ref, row.spec): (body, key, entries.get(key.digest)) for row, (body, key) in keys.items()}
+        lookups |= {(row.ref, row.spec.text): (body, key, entries.get(key.digest)) for row, (body, key) in keys.items()}
         yield from batch
         lookups.clear()
 
 
-def _parse_cached_spec(row: TaskRow) -> dict[str, Json] | None:
+def _get_cached_spec(row: TaskRow) -> Mapping[str, Json] | None:
     """Return the unresolved spec of a task that still has to look up its result."""
     state = row.wait_state
-    if not row.policy.uses_events or state.leader_ticket or state.is_uncacheable or '"cache"' not in row.spec:
+    if not row.policy.uses_events or state.leader_ticket or state.is_uncacheable or row.spec.cache is None:
         return None
-    spec = parse_unresolved_spec(row)
-    return spec if spec.get("data", {}).get("cache") is not None else None
+    return get_unresolved_spec(row)
 
 
 def _look_up(tick: Tick, row: TaskRow, spec: Mapping[str, Json]) -> CacheLookup:
@@ -67,12 +66,12 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
 
     If not, the task has succeeded with that result, is waiting, or has failed because its key cannot be computed.
     """
-    if (unresolved_spec := _parse_cached_spec(row)) is None:
+    if (unresolved_spec := _get_cached_spec(row)) is None:
         return True
     state = row.wait_state
     cache = unresolved_spec["data"]["cache"]
     try:
-        body, key, entry = tick.tasks.lookups.get((row.ref, row.spec)) or _look_up(tick, row, unresolved_spec)
+        body, key, entry = tick.tasks.lookups.get((row.ref, row.spec.text)) or _look_up(tick, row, unresolved_spec)
     except TaskFailedError as error:
         tick.fail(row, FailureCause.TEMPLATE, str(error))
         return False

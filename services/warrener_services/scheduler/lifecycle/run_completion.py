@@ -7,10 +7,7 @@ the other `finally` tasks end.
 
 from __future__ import annotations
 
-import json
-
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import dump_json
 from warrener.core.run_states import RunResultBeforeFinally, compute_interim_result
 from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
@@ -27,15 +24,13 @@ from warrener_services.scheduler.tick.tick import Tick
 
 def reads_run_outcome(row: TaskRow) -> bool:
     """Return whether a task is a `finally` task that reads its run's outcome or the results of other tasks."""
-    return row.templated and row.policy.is_finally and "run_status" in json.loads(row.spec)
+    return row.templated and row.policy.is_finally and row.spec.reads_run_status
 
 
 def store_run_outcome(tick: Tick, row: TaskRow, outcome: RunResultBeforeFinally) -> None:
     """Write the run's outcome so far into the spec of a `finally` task, if the task reads it."""
     if reads_run_outcome(row):
-        tick.tasks.replace_spec(
-            row, dump_json({**json.loads(row.spec), "run_status": outcome._asdict()}), templated=True
-        )
+        tick.tasks.replace_spec(row, row.spec.replace(run_status=outcome._asdict()), templated=True)
 
 
 _MAX_FAILURES_CHECKED = 1_000

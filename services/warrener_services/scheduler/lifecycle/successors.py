@@ -36,10 +36,10 @@ from warrener.workflows.planning.unresolved_spec import (
     TaskResults,
     evaluate_switch,
     evaluate_when,
-    parse_unresolved_spec,
+    get_unresolved_spec,
+    has_templates,
     resolve_spec,
 )
-from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
 from warrener_services.scheduler.lifecycle.environments import check_environment, list_unfinished_builders, skip_build
 from warrener_services.scheduler.lifecycle.file_requests import (
@@ -138,7 +138,7 @@ def _release_if_unneeded(tick: Tick, row: TaskRow) -> None:
         return
     seen = DependencyVerdict(row.join_verdicts or 0)
     decision, _ = evaluate_join(row.policy.join, seen, DependencyVerdict.NEUTRAL, 0)
-    if (decision is JoinDecision.RUN and '"when"' not in row.spec) or not list_unfinished_builders(tick, [row]):
+    if (decision is JoinDecision.RUN and row.spec.when is None) or not list_unfinished_builders(tick, [row]):
         return
     if decision is not JoinDecision.RUN or not _is_known_to_run(tick, row):
         tick.tasks.mark_dirty(row)
@@ -152,9 +152,9 @@ def _is_known_to_run(tick: Tick, row: TaskRow) -> bool:
         return False
     with tick.cpu.step(row):
         try:
-            spec = parse_unresolved_spec(row)
+            spec = get_unresolved_spec(row)
             results = tick.get_upstream_results(row.run, spec)
-            return "gather" in spec or evaluate_when(spec, results)
+            return row.spec.gathers_files or evaluate_when(spec, results)
         except TaskFailedError:
             return False
 
@@ -253,7 +253,7 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
     if verdict in (DependencyVerdict.VOID, DependencyVerdict.NOT_PRODUCED, DependencyVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
     # Items end one at a time, and a lookup of its own would cost each of their successors more than a short job does.
-    is_batched = need.attempt > 0 and '"cache"' in row.spec and tick.state.maps.has_backlog(row)
+    is_batched = need.attempt > 0 and tick.state.maps.has_backlog(row) and row.spec.cache is not None
     _apply_join_decision(tick, row, decision, is_batched=is_batched)
     if decision is None:
         _release_if_unneeded(tick, row)
@@ -376,13 +376,12 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         TaskFailedError: With cause `TEMPLATE`, if a template cannot be rendered.
     """
     inherit_awaited_values(tick, row)
-    unresolved_spec = parse_unresolved_spec(row)
-    if "gather" in unresolved_spec and not gather_inputs(tick, row, unresolved_spec):
+    if row.spec.gathers_files and not gather_inputs(tick, row):
         return False
-    data = unresolved_spec.get("data", ())
+    unresolved_spec = get_unresolved_spec(row)
     # The cache lookup, which comes next, renders the spec and reports its errors.
-    is_rendered_later = "cache" in data and not row.policy.has_start_gate
-    needs_results = not is_rendered_later or "awaits" in data or unresolved_spec.keys() & {"when", "for_each"}
+    is_rendered_later = row.spec.cache is not None and not row.policy.has_start_gate
+    needs_results = not is_rendered_later or row.spec.awaits or row.spec.when is not None or row.for_each
     results = tick.get_upstream_results(row.run, unresolved_spec) if needs_results else {}
     if not evaluate_when(unresolved_spec, results):
         tick.transition(
@@ -396,12 +395,11 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         check_selected(tick, row) and check_environment(tick, row) and check_awaits(tick, row, unresolved_spec, results)
     ):
         return False
-    if "for_each" in unresolved_spec or row.kind == TaskKind.SWITCH:
+    if row.for_each or row.kind == TaskKind.SWITCH:
         if check_delay_and_approval(tick, row) and check_upstream_files(tick, row):
             _start_workerless_task(tick, row, unresolved_spec, results)
         return False
-    has_no_templates = TEMPLATE_OPEN not in row.spec and "target_settings" not in unresolved_spec
-    if is_rendered_later or (unresolved_spec.get("attempt") and has_no_templates):
+    if is_rendered_later or (unresolved_spec.get("attempt") and not has_templates(unresolved_spec)):
         return True  # The spec is built later, and rendering it now would find no further errors.
     spec = serialize_spec(
         row,
@@ -416,7 +414,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
     return True
 
 
-def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> None:
+def _start_workerless_task(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], results: TaskResults) -> None:
     """Start a switch or a map, which the scheduler runs without a worker.
 
     Raises:
@@ -462,12 +460,12 @@ def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:
         return False
     if policy.approve is not None:
         timeout = policy.approve.timeout
-        spec = row.parse_spec() if row.kind == TaskKind.WAIT else {}
+        question = row.spec.body.get("question") if row.kind == TaskKind.WAIT else None
         tick.transition(
             row,
             TaskTransition.DEFER,
             wait_type=DeferredWaitType.APPROVAL,
-            message=spec.get("template", spec).get("question") or "it is waiting for approval: warrener tasks approve",
+            message=question or "it is waiting for approval: warrener tasks approve",
             due_at=None if timeout is None else tick.now + timeout,
         )
         return False

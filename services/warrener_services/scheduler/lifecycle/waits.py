@@ -65,7 +65,7 @@ def start_wait(
     tick.add_inbox_item(EventProcessorInboxType.WAIT, format_wait_name(row.ref, wait_type), dump_json(fields))
 
 
-def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: dict[str, Any], results: TaskResults) -> bool:
+def check_awaits(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], results: TaskResults) -> bool:
     """Return whether a task's `awaits` conditions are met, and defer the task if they are not.
 
     Raises:
@@ -98,15 +98,10 @@ def assign_defer_token(tick: Tick, row: TaskRow) -> None:
     Each try gets its own token. An attempt that replaces a lost one reuses the token.
     """
     state = row.wait_state
-    if row.policy.uses_events and state.token_tries != row.tries and _has_data_field(row, "defer"):
+    if row.policy.uses_events and state.token_tries != row.tries and row.spec.defer is not None:
         token = f"{row.run}.{row.n}.{tick.config.rng.getrandbits(128):032x}"
         tokens = (*state.defer_tokens, token)[-_MAX_DEFER_TOKENS:]
         tick.update_wait_state(row, token_tries=row.tries, defer_tokens=tokens)
-
-
-def _has_data_field(row: TaskRow, name: str) -> bool:
-    """Return whether a task has a field such as `defer`. The text search saves most tasks the parsing of their spec."""
-    return f'"{name}"' in row.spec and name in row.parse_spec().get("data", ())
 
 
 def is_forced(tick: Tick, row: TaskRow) -> bool:

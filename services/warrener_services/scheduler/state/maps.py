@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -23,10 +23,12 @@ class MapItemTemplate:
 
     task: TaskRow
     policy: TaskPolicy
-    unresolved_spec: dict[str, Any]
+    unresolved_spec: Mapping[str, Any]
     upstream_results: TaskResults
     followers: int = 0
     """The number of maps that follow this map item by item."""
+    may_read_tasks: bool = True
+    """Whether a template or an expression of the map may use the results of tasks."""
 
     @property
     def is_cached(self) -> bool:
@@ -37,7 +39,7 @@ class MapItemTemplate:
         """Return whether the templates or the cache key of an item may use the result of the item that it follows."""
         return (
             not self.is_cached
-            or "tasks" in self.task.spec
+            or self.may_read_tasks
             or followed in self.unresolved_spec["item_data"]["cache"].get("after", ())
         )
 

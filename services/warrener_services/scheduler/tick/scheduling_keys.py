@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 from functools import lru_cache
 
 from warrener.core.task_kinds import TaskKind
@@ -14,6 +13,7 @@ from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.placement.resources import ResourceVector, get_required_resources
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
@@ -27,8 +27,9 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     ):
         return key
     is_site_bound = key.task_queue in SITE_BOUND_QUEUES or key.allows_cross_site
+    stored = StoredSpec(spec) if spec else row.spec
     key = key._replace(
-        need=get_required_resources(row.slots, json.loads(spec or row.spec)) if row.kind == TaskKind.JOB else key.need,
+        need=get_required_resources(row.slots, stored.fields) if row.kind == TaskKind.JOB else key.need,
         run_location=state.runs.sites.get(row.run) if is_site_bound else None,
         run=key.run and row.run,
         owner=row.owner if "owner" in state.ready_queues.partition_keys or ("owner", row.owner) in pauses else "",

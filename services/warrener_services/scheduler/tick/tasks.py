@@ -20,6 +20,7 @@ from warrener.db.changes import TaskChanges
 from warrener.db.rows.events import ResultCacheEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.wait_state import LastAwaitRecord
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
@@ -146,7 +147,7 @@ class TickTasks:
         if (change := self.changed.get(row.ref)) is not None:
             change.key_changed = True
 
-    def replace_spec(self, row: TaskRow, spec: str, *, templated: bool) -> None:
+    def replace_spec(self, row: TaskRow, spec: StoredSpec, *, templated: bool) -> None:
         """Replace a task's spec. `templated` says whether the new spec still has unrendered templates."""
         row.spec = spec
         row.templated = templated

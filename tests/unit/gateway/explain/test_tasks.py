@@ -17,6 +17,7 @@ from warrener.db.rows.tasks import EndedAttemptRow, TaskRow
 from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import EMPTY_SPEC, StoredSpec
 from warrener.scheduling.task_policy import parse_policy
 from warrener_services.gateway.explain.blocked_tasks import RunExplanationContext
 from warrener_services.gateway.explain.tasks import explain_run_state, explain_task_state
@@ -37,7 +38,8 @@ def task(name: str = "plot", **fields: Any) -> TaskRow:
     defaults = {
         "run": RUN_ID, "n": 0, "shard": 1, "name": name, "kind": "job", "workflow": "plots",
         "scheduling_key": SchedulingKey(TaskQueue("job")),
-        "spec": "{}", "templated": False, "policy": parse_policy("{}"), "priority": 4, "slots": 1, "deadline_at": NOW,
+        "spec": EMPTY_SPEC, "templated": False, "policy": parse_policy("{}"), "priority": 4, "slots": 1,
+        "deadline_at": NOW,
         "fanout": 0, "state": TaskState.WAITING, "unmet_needs": 0, "level": 5,
     }  # fmt: skip
     return TaskRow(**(defaults | fields))
@@ -93,8 +95,11 @@ def test_long_dependency_list_is_truncated() -> None:
     ("fields", "description"),
     [
         ({}, "It is waiting for its items"),
-        ({"kind": "approve", "spec": '{"fields":{"limit":1}}'}, "/plot -a limit=…`"),
-        ({"kind": "approve", "spec": '{"template":{"fields":{"limit":1}},"attempt":true}'}, "/plot -a limit=…`"),
+        ({"kind": "approve", "spec": StoredSpec('{"fields":{"limit":1}}')}, "/plot -a limit=…`"),
+        (
+            {"kind": "approve", "spec": StoredSpec('{"template":{"fields":{"limit":1}},"attempt":true}')},
+            "/plot -a limit=…`",
+        ),
         (
             {"policy": parse_policy('{"approve":{}}'), "wait_type": DeferredWaitType.APPROVAL},
             f"`warrener tasks approve {RUN_ID}/plot`",

@@ -296,7 +296,7 @@ def test_queued_run_can_be_changed_and_its_priority_affects_queue_order() -> Non
     assert "position in the queue is 1." in why(events_harness, third)
     assert_one_at_a_time(events_harness, [first, third, second, retried])
     assert (events_harness.get_task(third).priority, events_harness.get_task(retried).priority) == (9, 1)
-    assert '"p":1' in events_harness.get_task(third).spec
+    assert '"p":1' in events_harness.get_task(third).spec.text
 
 
 @pytest.mark.slow

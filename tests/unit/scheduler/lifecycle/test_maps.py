@@ -45,7 +45,7 @@ def test_map_runs_task_for_each_item_and_outputs_list(harness: SchedulerHarness,
     assert harness.get_states(run) == {
         "each": TaskState.DEFERRED, "all": TaskState.WAITING, **{f"each[{n}]": TaskState.DISPATCHED for n in range(3)},
     }  # fmt: skip
-    assert harness.get_task(run, 3).spec == '{"function":"demo.f","args":{"x":6}}'
+    assert harness.get_task(run, 3).spec.text == '{"function":"demo.f","args":{"x":6}}'
     for n in (2, 0, 1):
         finish_task(harness, call_worker, f"each[{n}]", output=n * 10)
     assert harness.last_dispatch("all").body["args"] == {"them": [0, 10, 20]}
@@ -345,7 +345,7 @@ def test_items_that_finish_on_creation_store_no_copy_of_parameters(
     harness.advance(seconds=1)
     items = harness.transact(lambda tx: tx.tasks.list_by_run(run))[2:]
     assert len(items) == 20
-    assert sum(len(item.spec) for item in items) < len(LONG["long"])
+    assert sum(len(item.spec.text) for item in items) < len(LONG["long"])
 
 
 @pytest.mark.slow

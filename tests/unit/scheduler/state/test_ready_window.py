@@ -15,6 +15,7 @@ from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import EMPTY_SPEC
 from warrener.scheduling.task_policy import parse_policy
 from warrener_services.scheduler.state.priority_bands import InMemoryReadyTasks
 
@@ -31,7 +32,7 @@ def ready(n: int, level: int = 5, age: int = 0) -> TaskRow:
         kind="job",
         scheduling_key=SchedulingKey("job"),
         workflow="w",
-        spec="{}",
+        spec=EMPTY_SPEC,
         templated=False,
         policy=parse_policy("{}"),
         priority=4,

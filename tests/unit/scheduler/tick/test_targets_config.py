@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
@@ -28,7 +27,7 @@ def apply(harness: SchedulerHarness, version: int, **file: Any) -> None:
 
 
 def memory(harness: SchedulerHarness, run: RunId, n: int = 0) -> Json:
-    return json.loads(harness.get_task(run, n).spec)["resources"]["memory"]
+    return harness.get_task(run, n).spec.fields["resources"]["memory"]
 
 
 def complete_job(harness: SchedulerHarness, worker: FakeWorker, name: str, output: Any = None) -> None:
@@ -64,7 +63,7 @@ def test_run_accepted_by_gateway_is_planned_with_current_targets_file(harness: S
     run = insert_run(harness, {f"t{n}": request for n in range(tasks)})
     harness.advance(seconds=1)
     harness.advance(seconds=1)
-    assert json.loads(harness.get_task(run).spec)["argv"] == ["/opt/sim"]
+    assert harness.get_task(run).spec.fields["argv"] == ["/opt/sim"]
     assert memory(harness, run) == GIB
 
 

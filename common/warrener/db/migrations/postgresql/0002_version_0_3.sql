@@ -227,9 +227,12 @@ UPDATE tasks SET flags = flags & ~2048, role = CASE
     ELSE 'builder'
 END
 WHERE parent IS NOT NULL OR substr(name, 1, 9) = 'warrener.';
--- A job's spec names the task that builds its environment. JSONB would reorder the keys of the spec.
+-- A job's spec names the task that builds its environment, at the place at which the planner writes it.
 UPDATE tasks SET spec = regexp_replace(spec, '"task_numbers":\{[^}]*("warrener\.[^"]*")', '"builder":\1,\&')
 WHERE kind = 'job' AND templated AND spec LIKE '%"warrener.%';
+UPDATE tasks SET flags = flags | 2048  -- TaskFlag.MAP
+WHERE role = 'task' AND templated
+    AND CASE WHEN spec LIKE '%"for_each"%' THEN CAST(spec AS JSON) -> 'for_each' IS NOT NULL ELSE FALSE END;
 
 -- Constraints reject invalid states, kinds and numbers in runs and tasks, which are no longer quarantined.
 -- The tasks that have started sub-workflows are kept as tasks that have waited.

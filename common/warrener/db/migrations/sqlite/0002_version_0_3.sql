@@ -235,12 +235,14 @@ UPDATE tasks SET flags = flags & ~2048, role = CASE
     ELSE 'builder'
 END
 WHERE parent IS NOT NULL OR substr(name, 1, 9) = 'warrener.';
--- A job's spec names the task that builds its environment.
-UPDATE tasks SET spec = json_set(spec, '$.builder', (
-    SELECT key FROM json_each(spec, '$.task_numbers') WHERE substr(key, 1, 9) = 'warrener.'
-))
+-- A job's spec names the task that builds its environment, at the place at which the planner writes it.
+UPDATE tasks SET spec = replace(spec, ',"kind":"job","task_numbers":', ',"kind":"job","builder":' || (
+    SELECT json_quote(key) FROM json_each(spec, '$.task_numbers') WHERE substr(key, 1, 9) = 'warrener.'
+) || ',"task_numbers":')
 WHERE kind = 'job' AND templated AND spec LIKE '%"warrener.%' AND json_valid(spec)
     AND EXISTS (SELECT 1 FROM json_each(spec, '$.task_numbers') WHERE substr(key, 1, 9) = 'warrener.');
+UPDATE tasks SET flags = flags | 2048  -- TaskFlag.MAP
+WHERE role = 'task' AND templated AND json_valid(spec) AND json_type(spec, '$.for_each') IS NOT NULL;
 
 -- Constraints reject invalid states, kinds and numbers in runs and tasks, which are no longer quarantined.
 -- The tasks that have started sub-workflows are kept as tasks that have waited.

@@ -118,8 +118,8 @@ async def show_run(
     if is_live_render(request) and view in ("files", "source", "details"):
         context: dict[str, Any] = {}  # What these views load is outside the live regions.
     elif view == "source":
-        spec = driver.parse_spec() if driver else {}
-        context = {"source": await load_source(gateway, detail.project, spec.get("template", spec), selection.path)}
+        body = driver.spec.body if driver else {}
+        context = {"source": await load_source(gateway, detail.project, body, selection.path)}
     else:
         context = await _load_view(request, gateway, detail, graph, selection)
     return render(

@@ -8,6 +8,7 @@ from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
+from warrener.scheduling.stored_spec import EMPTY_SPEC
 from warrener.scheduling.task_policy import parse_policy
 from warrener_services.scheduler.state.workers.hosts import FAILURE_WINDOW, HostFailureHistory
 
@@ -20,7 +21,7 @@ TASK = TaskRow(
     kind="stage",
     scheduling_key=SchedulingKey("stage"),
     workflow="w",
-    spec="{}",
+    spec=EMPTY_SPEC,
     templated=False,
     policy=parse_policy("{}"),
     priority=4,
