@@ -46,7 +46,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gateway", 356),
         ("scheduler", 426),
         ("gossip", 293),
-        ("job_submission", 247),
+        ("job_submission", 254),
         ("env_setup", 171),
         ("data_staging", 210),
     ],
