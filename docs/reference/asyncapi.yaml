@@ -1761,6 +1761,10 @@ components:
           - $ref: '#/components/schemas/HistoryPage'
           - type: 'null'
           default: null
+        is_item:
+          default: false
+          title: Is Item
+          type: boolean
         is_fast:
           default: true
           title: Is Fast

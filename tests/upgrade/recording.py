@@ -67,7 +67,7 @@ class Installation:
         self.terminal = Terminal.create(
             directory, WARRENER_HOST="laptop", WARRENER_SHARDS="1", WARRENER_STOP_TIMEOUT="5s"
         )
-        self._name, self._database = "postgresql" if postgresql_url else "sqlite", directory / "state/warrener.db"
+        self._name, self.database = "postgresql" if postgresql_url else "sqlite", directory / "state/warrener.db"
         self._placeholders = {
             "@PROJECT@": str(directory),
             "@PYTHON@": f"{get_host_name()}:{sys.executable}",
@@ -77,7 +77,7 @@ class Installation:
     @contextmanager
     def serve(self) -> Iterator[Client]:
         """Run all services, and yield a client."""
-        url = self._postgresql_url or f"sqlite:///{self._database}"
+        url = self._postgresql_url or f"sqlite:///{self.database}"
         with subprocess.Popen(
             [sys.executable, "-P", "-c", _UP, "up", "--slots=4", url],
             cwd=self.directory,
@@ -123,12 +123,12 @@ class Installation:
             await connection.execute(dump)
             await connection.close()
         else:
-            with closing(sqlite3.connect(self._database)) as connection:
+            with closing(sqlite3.connect(self.database)) as connection:
                 connection.executescript(dump)
 
     def _dump_database(self) -> str:
         if not self._postgresql_url:
-            with closing(sqlite3.connect(self._database)) as connection:
+            with closing(sqlite3.connect(self.database)) as connection:
                 return "\n".join(connection.iterdump()) + "\n"
         dump = subprocess.check_output(["pg_dump", "--inserts", "--no-owner", self._postgresql_url], text=True)
         # Comments are noise. Settings and the commands of psql depend on PostgreSQL's version.

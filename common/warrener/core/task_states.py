@@ -96,6 +96,7 @@ class TaskFlag(IntFlag):
     HAS_NOTE = 32  # The task succeeded, but its message is a warning.
     FORCED = 128  # A user has selected the task in a rerun, so it takes no earlier or cached result.
     TEMPORARY_DELETED = 256  # Its temporary outputs are deleted or being deleted.
+    MAPPED = 1024  # A workflow function has called the task for one item, or the task recreates the outputs of an item.
     MAP = 2048  # The task's spec has `for_each`.
     UNCOUNTED = 4096  # The task executes a workflow function, or only gives it the time, a timer or its state.
     OVERRIDDEN = 8192  # A user has skipped the task, or has marked it as succeeded.

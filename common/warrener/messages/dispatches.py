@@ -100,6 +100,8 @@ class Dispatch(AttemptScopedModel):
     """The manifests of the upstream tasks of a job or stage task. A later one takes precedence over an earlier one."""
     history: HistoryPage | None = None
     """For a turn of a driver, the part of its run's history that its worker may not have yet."""
+    is_item: bool = False
+    """Whether the task does the work of one item of a map. Its result is then stored in a file from a smaller size."""
     is_fast: bool = True
     """Whether the size and modification time of a large input that is read in place stand for its content."""
     is_cached: bool = False

@@ -21,8 +21,7 @@ from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
-from warrener.core.task_kinds import GENERATED_TASK_PREFIX
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import BUILD_ROLES, TaskRole, TaskState
 from warrener.fs.site_layout import SiteLayout
 from warrener.local.results import load_run_result
 from warrener.local.run_progress import read_log_tail
@@ -43,6 +42,8 @@ from warrener_plugins.workflow_testing.engine import run_engine
 from warrener_plugins.workflow_testing.models import RunResult, TaskResult
 from warrener_plugins.workflow_testing.stubs import Stubs, get_map_name
 
+_ADDED_ROLES = BUILD_ROLES | {TaskRole.PUBLISH}
+"""The roles of the tasks that Warrener adds to a workflow."""
 _MAX_LOG_LINES = 1_000_000
 
 
@@ -183,7 +184,7 @@ class _ResultReader:
         detail = self._client.get_status(run, max_tasks=0)
         directory = self._site.get_run_dir(RunId(run))
         self._client.get_run_directory(run)  # This brings the directory up to date.
-        views = [view for view in self._iter_tasks(run) if not view.name.startswith(GENERATED_TASK_PREFIX)]
+        views = [view for view in self._iter_tasks(run) if view.role not in _ADDED_ROLES]
         views = [view for view in views if not (self._stubs.is_python and view.name == DRIVER_TASK)]
         self.names += [view.name for view in views]
         tasks = {view.name: self._read_task(run, view, views) for view in views}

@@ -120,7 +120,7 @@ class FunctionJobs:
             "directory": str(project_dir) if project_dir and spec.is_in_container else host.is_local and spec.directory,
             "is_private": project_dir is None,
             "is_strict": _lacks_project(spec, project_dir),
-            "is_item": dispatch.task_name.endswith("]"),
+            "is_item": dispatch.is_item,
             "inputs": [name for name in spec.inputs if not is_url(name)],
             "outputs": spec.outputs,
             "task": f"{dispatch.run}/{dispatch.task_name}",

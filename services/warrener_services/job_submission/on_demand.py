@@ -325,7 +325,7 @@ class OnDemandExecutor:
             "site": str(self._stores.site.root.absolute()),
             "directory": str(processes.command.directory),
             "is_private": False,
-            "is_item": dispatch.task_name.endswith("]"),
+            "is_item": dispatch.is_item,
             "task": f"{dispatch.run}/{dispatch.task_name}",
             "pickle_key": dispatch.pickle_key,
             "secrets": [],

@@ -267,11 +267,14 @@ async def test_adjacent_tasks_put_unfinished_ones_first(store: Store) -> None:
 
 async def test_items_steps_and_results_leave_out_helper_tasks(store: Store) -> None:
     run = make_run_row().id
-    names = ["align[A,1]", "align[A,2]", "align[B%,1]", "merge[A]", "merge[C]", "plot"]
-    rows = [make_task_row(run, n, name=name, state=SUCCEEDED, output="1") for n, name in enumerate(names)]
+    names = ["align[A,1]", "align[A,2]", "align[B%,1]", "merge[A]", "merge[C]"]
+    mapped = TaskFlag.MAPPED
+    rows = [make_task_row(run, n, name=name, state=SUCCEEDED, output="1", flags=mapped) for n, name in enumerate(names)]
+    rows.append(make_task_row(run, 5, name="plot", state=SUCCEEDED, output="1"))
     rows.append(make_task_row(run, 6, name="plot[merge][]", role=TaskRole.MERGE, state=SUCCEEDED, output="1"))
-    helper = make_task_row(run, 8, name="merge[A][recreate]", role=TaskRole.RECREATE)
-    await insert_tasks(store, *rows, make_task_row(run, 7, name="merge[B%]", state=TaskState.FAILED), helper)
+    helper = make_task_row(run, 8, name="merge[A][recreate]", role=TaskRole.RECREATE, flags=mapped)
+    rows.append(make_task_row(run, 7, name="merge[B%]", state=TaskState.FAILED, flags=mapped))
+    await insert_tasks(store, *rows, helper)
 
     def check(tx: Transaction) -> None:
         assert sorted(zip(*tx.graphs.list_items(run, range(3, 9)), strict=True)) == [

@@ -95,7 +95,8 @@ async def test_task_inserted_without_change_number_can_be_read_and_updated(store
         "policy": task.policy.text,
         "scheduling_key": encode_scheduling_key(task.scheduling_key),
     }
-    await store._run(lambda connection: connection.execute(insert(tasks), row | {"scheduling_key": "job"}), "transact")
+    row |= {"scheduling_key": "job", "spec": "{}"}
+    await store._run(lambda connection: connection.execute(insert(tasks), row), "transact")
     assert (await page(store), (await last(store)).number) == (([0], None), 0)
     await write(store, ChangeSet(tasks=TaskChanges(updated=failing(0))))
     assert await page(store, since=0) == ([0], None)

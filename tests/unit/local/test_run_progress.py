@@ -85,7 +85,11 @@ def test_each_outage_is_reported_once() -> None:
 
 def test_map_counts_as_its_items_and_its_reader_does_not_count() -> None:
     items = MapItemsView(size=100_000, counts={"succeeded": 7, "failed": 1, "running": 2})
-    run = make_run(make_task("m", "deferred", items=items), make_task("m[3]", "failed"), make_task("x[]", "failed"))
+    run = make_run(
+        make_task("m", "deferred", items=items),
+        make_task("m[3]", "failed", role="item"),
+        make_task("x[]", "failed", role="reader"),
+    )
     assert count_progress(run) == (8, 100_000)
 
 
@@ -209,7 +213,9 @@ def test_failure_says_how_many_attempts_there_were(retries: int, start: str) -> 
 
 def test_environment_is_mentioned_only_if_it_is_built_or_fails() -> None:
     name = "warrener.pip-0123456789"
-    done, failed = (make_run(make_task(name, state, finished_at=NOW)) for state in ("succeeded", "failed"))
+    done, failed = (
+        make_run(make_task(name, state, role="builder", finished_at=NOW)) for state in ("succeeded", "failed")
+    )
     assert print_updates(RunProgress(done)) == []
     assert print_updates(RunProgress(done, output=[OutputLine(name, "x")])) == [f"{name} | x", f"{name} succeeded"]
     assert print_updates(RunProgress(failed)) == [f"{name} failed"]

@@ -42,7 +42,7 @@ from sqlalchemy import (
 
 from warrener.core.ids import RunId
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskFlag, TaskState, TaskTransition
+from warrener.core.task_states import TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.map_tasks import IS_COUNTED, IS_HELPER, VISIBLE_STATE
 from warrener.db.queries.monitoring import shorten_message
@@ -97,7 +97,7 @@ def _has_flag(flag: TaskFlag) -> ColumnElement[bool]:
 
 
 _STARTED_AT = _as_number(tasks.c.started_at)
-_IS_ITEM = tasks.c.name.endswith("]")
+_IS_ITEM = (tasks.c.role == TaskRole.ITEM.value) | _has_flag(TaskFlag.MAPPED)
 _IS_VISIBLE = IS_LISTED & ~IS_HELPER
 _MESSAGE = shorten_message(tasks.c.message)
 _SELECT_MAPS = (

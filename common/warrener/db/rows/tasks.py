@@ -136,6 +136,11 @@ class TaskRow:
         return self.name.rpartition("[")[0] if self.role in (TaskRole.RECREATE, TaskRole.REBUILD) else self.name
 
     @property
+    def is_for_item(self) -> bool:
+        """Whether the task does the work of one item, of a task with `for_each` or of a map in a workflow function."""
+        return self.role is TaskRole.ITEM or TaskFlag.MAPPED in self.flags
+
+    @property
     def for_each(self) -> Mapping[str, Any]:
         """The `for_each` fields of a map. They are empty for any other task."""
         return self.spec.for_each if TaskFlag.MAP in self.flags else {}

@@ -68,7 +68,7 @@ class RegisteredFunction:
         self._required = frozenset(one.name for one in named if one.default is one.empty)
 
     def prepare(
-        self, body: Mapping[str, Json], pickle_key: str, task_name: str, directory: Path | str | None
+        self, body: Mapping[str, Json], pickle_key: str, directory: Path | str | None, *, is_item: bool
     ) -> Callable[[], Any]:
         """Return a function that makes the call of a dispatch. It returns the output, or an awaitable for that.
 
@@ -80,7 +80,7 @@ class RegisteredFunction:
         if not body.get("is_encoded"):
             args, kwargs = self.bind(body.get("args", {}))
             return partial(self.call, *args, **kwargs)
-        codec = _Codec(pickle_key, None if directory is None else Path(directory), is_item=task_name.endswith("]"))
+        codec = _Codec(pickle_key, None if directory is None else Path(directory), is_item=is_item)
         return partial(self._call_encoded, drop_hidden_arguments(body.get("args", {})), codec)
 
     def _call_encoded(self, nodes: Mapping[str, Json], codec: _Codec) -> Any:

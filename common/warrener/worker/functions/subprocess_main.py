@@ -86,7 +86,7 @@ class _FunctionCallServer:
         try:
             function = functions[request["body"]["function"]]
             output = function.prepare(
-                request["body"], request["pickle_key"], request["task_name"], request["directory"]
+                request["body"], request["pickle_key"], request["directory"], is_item=request["is_item"]
             )()
             if inspect.isawaitable(output):
                 output = self._runner.run(_await_value(output))

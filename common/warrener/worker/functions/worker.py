@@ -154,7 +154,7 @@ class FunctionCallExecutor:
     async def _call(self, assignment: AssignedAttempt, function: RegisteredFunction, directory: Path | None) -> Json:
         dispatch = assignment.dispatch
         warning = assignment.failure_note
-        call = function.prepare(dispatch.body, dispatch.pickle_key, dispatch.task_name, directory)
+        call = function.prepare(dispatch.body, dispatch.pickle_key, directory, is_item=dispatch.is_item)
         if function.isolate or assignment.dispatch.isolated:
             assignment.failure_note = warning if function.isolate else _FORCED_ISOLATION_NOTE
             try:

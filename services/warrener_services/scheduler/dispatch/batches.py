@@ -176,6 +176,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     own_fields = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{project_field}{progress}'
     if row.pool in tick.state.fleet.pools.confined:
         own_fields += ',"is_confined":true'
+    own_fields += ',"is_item":true' if row.is_for_item else ""
     own_fields += _serialize_chain(tick, row) + _serialize_call_signature(row)
     if claim and (layers := list_layers(tick, row)[0]):
         own_fields += f',"layers":{dump_json(layers)}'

@@ -14,7 +14,7 @@ from functools import lru_cache, partial
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, TaskState
+from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState
 from warrener.core.validation_messages import find_non_json, format_path
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
@@ -150,6 +150,8 @@ class CallAppender:
             task, n=self._next, needs=(), policy=task.policy.model_copy(update={**changes, "is_call": is_call})
         )
         row = build_task_row(self._run, task, 0, get_planned_duration_s(task, None), self._tick.now)
+        if task.name.endswith("]"):  # A driver marks the calls of a map by their names, as in `fit[7]`.
+            row.flags |= TaskFlag.MAPPED
         self._rows[task.n] = row
         self._tick.tasks.insert(row)
         self._run.tasks += 1

@@ -10,7 +10,7 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FILE_REQUEST_ROLES, TaskRole, TaskState, TaskTransition
+from warrener.core.task_states import FILE_REQUEST_ROLES, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.stored_spec import StoredSpec
@@ -74,6 +74,8 @@ def add_helper(
     assert run is not None
     n = tick.get_last_task_number(run.id) + 1
     helper = build_child_row(producer, n, _LABELS[role], StoredSpec.from_fields(spec), policy, role=role, key=key)
+    if role is TaskRole.RECREATE and producer.is_for_item:
+        helper.flags = TaskFlag.MAPPED
     tick.tasks.insert(helper)
     tick.tasks.new_helpers.setdefault(run.id, []).append(helper)
     run.tasks += 1

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskRole, TaskState
 from warrener.workflows.loader import load_workflow
 from warrener_services.cli.formatting.runs import suggest_next_commands
 from warrener_services.cli.input_parsing import read_params
@@ -15,6 +15,7 @@ from warrener_services.cli.input_parsing import read_params
 
 def make_task(name, kind, state):
     return SimpleNamespace(
+        role=TaskRole.TASK,
         name=name,
         kind=kind,
         state=state,

@@ -10,7 +10,7 @@ import pytest
 from warrener.api.descriptions.map_progress import format_map_progress
 from warrener.api.runs import AuditEntryView, RunDetailView, RunProgressView
 from warrener.api.tasks import DependencyView, MapItemsView, TaskDetailView, TaskView
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskRole, TaskState
 from warrener.sdk.serialization import Encoder
 from warrener.sdk.storage import ConstantStore
 from warrener_services.cli.formatting.runs import format_task_note, print_graph, print_run, print_task
@@ -101,12 +101,13 @@ def test_older_audit_entries_are_shown_as_count(capsys: pytest.CaptureFixture[st
 
 
 @pytest.mark.parametrize(
-    ("name", "description"), [("plot[1]", f"logs {RUN.id} 'plot[1]'\n"), ("plot[]", f"status {RUN.id}/plot\n")]
+    ("name", "role", "description"),
+    [("plot[1]", TaskRole.ITEM, f"logs {RUN.id} 'plot[1]'\n"), ("plot[]", TaskRole.READER, f"status {RUN.id}/plot\n")],
 )
 def test_logs_command_is_not_suggested_for_map_task(
-    name: str, description: str, capsys: pytest.CaptureFixture[str]
+    name: str, role: TaskRole, description: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    tasks = [TASK.model_copy(update={"worker": None}), TASK.model_copy(update={"name": name})]
+    tasks = [TASK.model_copy(update={"worker": None}), TASK.model_copy(update={"name": name, "role": role})]
     print_run(RUN.model_copy(update={"tasks": tasks}))
     assert description in capsys.readouterr().out
 

@@ -230,6 +230,9 @@ WHERE parent IS NOT NULL OR substr(name, 1, 9) = 'warrener.';
 -- A job's spec names the task that builds its environment, at the place at which the planner writes it.
 UPDATE tasks SET spec = regexp_replace(spec, '"task_numbers":\{[^}]*("warrener\.[^"]*")', '"builder":\1,\&')
 WHERE kind = 'job' AND templated AND spec LIKE '%"warrener.%';
+UPDATE tasks SET flags = flags & ~1024 WHERE flags & 1024 <> 0;
+UPDATE tasks SET flags = flags | 1024  -- TaskFlag.MAPPED
+WHERE (role = 'task' AND name LIKE '%]') OR (role = 'recreate' AND name LIKE '%][recreate]');
 UPDATE tasks SET flags = flags | 2048  -- TaskFlag.MAP
 WHERE role = 'task' AND templated
     AND CASE WHEN spec LIKE '%"for_each"%' THEN CAST(spec AS JSON) -> 'for_each' IS NOT NULL ELSE FALSE END;

@@ -241,6 +241,9 @@ UPDATE tasks SET spec = replace(spec, ',"kind":"job","task_numbers":', ',"kind":
 ) || ',"task_numbers":')
 WHERE kind = 'job' AND templated AND spec LIKE '%"warrener.%' AND json_valid(spec)
     AND EXISTS (SELECT 1 FROM json_each(spec, '$.task_numbers') WHERE substr(key, 1, 9) = 'warrener.');
+UPDATE tasks SET flags = flags & ~1024 WHERE flags & 1024 <> 0;
+UPDATE tasks SET flags = flags | 1024  -- TaskFlag.MAPPED
+WHERE (role = 'task' AND name LIKE '%]') OR (role = 'recreate' AND name LIKE '%][recreate]');
 UPDATE tasks SET flags = flags | 2048  -- TaskFlag.MAP
 WHERE role = 'task' AND templated AND json_valid(spec) AND json_type(spec, '$.for_each') IS NOT NULL;
 
