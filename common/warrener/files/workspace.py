@@ -6,13 +6,14 @@
     <site>/work/<attempt>/results/    further outputs, such as the large values that a function returns
     <site>/work/<attempt>/results/failure/   the large values of the exception that it raises
     <site>/work/<attempt>/.git        inside a Git repository, ends the upward search for it and for its ignore files
-    <site>/work/<attempt>/plan        what was placed, so that any later process can collect the outputs
-    <site>/work/<attempt>/inputs      the paths of the inputs, which the runner checks before it starts the job
+    <site>/work/<attempt>/record      what was placed and collected, so that any later process can continue
     <site>/work/<attempt>/trace.*     with `--check-inputs`, what `strace` has recorded for each of its commands
     <site>/work/<attempt>/oldest      an empty file that any purge by age deletes, because its times are in 1970
-    <site>/work/<attempt>/outputs     the result of collecting them, which is written before the first one is moved
     <site>/work/<attempt>/failed/     what the previous attempt wrote, which is removed together with this directory
     <site>/failed/<run>/<n>/          what the task's latest attempt wrote, if it failed
+
+The record starts with the paths of the inputs, which the runner checks before it starts the job (see `Job.input_list`).
+A line of JSON with the plan follows. The result of collecting the outputs is appended before the first one is moved.
 
 Nothing refers to the outputs until the scheduler has accepted the attempt's report, so nothing is ever rolled back.
 """
@@ -50,11 +51,11 @@ from warrener.files.manifest import (
 )
 from warrener.fs.safe_io import (
     Descriptor,
-    open_directory,
+    open_for_append,
     open_regular_fd,
     open_regular_file,
     open_resolved_fd,
-    write_atomically,
+    write_all,
     write_new_file,
 )
 from warrener.fs.site_layout import SiteLayout
@@ -68,6 +69,7 @@ _MAX_LISTED_NAMES = 100
 _MAX_NAMED_FILES = 3
 _TAIL_BYTES = 64 * 1024
 _MAX_DEPTH = 100
+_END_OF_PATHS = b"\0\0"
 _LAST_FREE_BYTES = 16 * 1024 * 1024
 """A disk with less free space keeps only the small files of a failed job."""
 
@@ -86,6 +88,7 @@ class WorkspacePlan(NamedTuple):
         inline_files: The files that the target writes for the job.
         support: The entries of `support/`.
         context: A text that `collect` returns unchanged.
+        stores_manifests: Whether `collect` also stores the manifests, because the host's store is the run's own.
     """
 
     inputs: Sequence[Entry] = ()
@@ -98,6 +101,7 @@ class WorkspacePlan(NamedTuple):
     context: str = ""
     writable: Sequence[str] = ()
     optional: Sequence[str] = ()
+    stores_manifests: bool = False
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> WorkspacePlan:
@@ -115,6 +119,8 @@ class CollectedOutputs(NamedTuple):
         discarded_count: The number of all of those.
         changed: The absolute paths of the inputs that the job has read in place, and that have changed since it began.
         context: The `context` of the plan.
+        input_manifest: With `stores_manifests`, the digest of the manifest of the plan's inputs, if it has any.
+        output_manifest: Likewise for `entries`, if the job declares its outputs. `from_json` leaves both out.
     """
 
     entries: Sequence[Entry]
@@ -122,6 +128,8 @@ class CollectedOutputs(NamedTuple):
     discarded_count: int = 0
     changed: Sequence[str] = ()
     context: str = ""
+    input_manifest: str = ""
+    output_manifest: str = ""
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> CollectedOutputs:
@@ -160,6 +168,22 @@ class _Placed(NamedTuple):
     signatures: dict[str, str]
 
 
+class _Record(NamedTuple):
+    """The content of the file `record`.
+
+    Attributes:
+        placed: What the job has got.
+        filled_ns: When its last input had been placed, by the clock of the file system.
+        collected: Its outputs, if they have been scanned.
+        origins: The real path of each output file at that time.
+    """
+
+    placed: _Placed
+    filled_ns: int
+    collected: CollectedOutputs | None = None
+    origins: dict[str, str] = {}  # noqa: RUF012 - it is never modified
+
+
 @lru_cache(maxsize=64)
 def open_store(site: SiteLayout, project: str) -> DirectoryStore:
     """Return the store of a project at a site."""
@@ -193,6 +217,7 @@ class Workspace:
         self._store = open_store(site, project)
         self.directory = site.get_attempt_work_dir(ref)
         self._path = str(self.directory.absolute())
+        self._record_path = f"{self._path}/record"
         self._linked: set[Entry] = set()
         self._taken: set[str] = set()
 
@@ -241,11 +266,12 @@ class Workspace:
                     raise DigestMismatchError(f"{entry.path} keeps changing in the workflow's directory")
         names = [entry.path for entry in inner]
         names += (f"{self._path}/support/{entry.path}" for entry in plan.support)
-        write_new_file(f"{self._path}/inputs", os.fsencode("\0".join([*names, ""])))
         if not plan.project_dir:
             write_new_file(f"{self._path}/oldest", b"")
             os.utime(f"{self._path}/oldest", (1, 1))
-        write_new_file(f"{self._path}/plan", json.dumps(placed).encode())  # An incomplete plan counts as missing.
+        with open_for_append(self._record_path) as record:
+            line = json.dumps([*placed, os.fstat(record).st_mtime_ns])
+            write_all(record, os.fsencode("\0".join(names)) + _END_OF_PATHS + line.encode())
         return missing
 
     def _hide_repository(self) -> None:
@@ -311,10 +337,12 @@ class Workspace:
                 os.utime(f"{base}/{name}", ns=(entry.mtime_ns, entry.mtime_ns))
         return missing
 
-    def list_inputs(self) -> Sequence[Entry]:
-        """Return the inputs with which the directory was filled."""
-        placed = self._read_plan()
-        return placed.plan.inputs if placed else ()
+    def read_inputs(self) -> tuple[Sequence[Entry], int]:
+        """Return the inputs with which the directory was filled, and when, as in `_Record.filled_ns`."""
+        record = self._read_record()
+        if record is None:
+            raise OSError("the job's directory was deleted")
+        return record.placed.plan.inputs, record.filled_ns
 
     def collect(self) -> CollectedOutputs:
         """Move the outputs of a successful job into the store. This can be repeated after a crash.
@@ -323,27 +351,37 @@ class Workspace:
             TaskFailedError: If an output is missing or unsuitable, or if an input was modified. The cause is `LOST` if
                 the directory is gone.
         """
-        placed = self._read_plan()
-        if placed is None:
+        record = self._read_record()
+        if record is None:
             raise TaskFailedError(FailureCause.LOST, "the job's directory was deleted before its outputs were stored")
-        try:
-            fields, origins = self._read("outputs")
-            collected = CollectedOutputs.from_json(fields)
-        except (FileNotFoundError, ValueError):
+        placed, _, collected, origins = record
+        if collected is None:
             scan = _OutputScan(placed, self._get_job_dir(placed.plan), self._store)
             scan.check_delivered_inputs()
             collected = scan.run(f"{self._real_dir}/results")
             origins = scan.origins
             self._check_for_purge(placed.plan, collected)
             if origins:
-                with open_directory(self._path) as dir_fd:
-                    write_atomically(dir_fd, "outputs", json.dumps((collected, origins)).encode())
+                with open_for_append(self._record_path) as file:
+                    write_all(file, f"\n{json.dumps([collected, origins])}".encode())
         files = [entry for entry in collected.entries if entry.kind == "file"]
         for entry in {entry.key: entry for entry in files if not entry.is_in_project}.values():
             raise_if_cancelled()
             self._store_output(entry, origins[entry.path], is_own=not placed.plan.project_dir)
         self._add_locations({origins[entry.path]: entry.key for entry in files if entry.is_in_project})
-        self._store.sync(entry.key for entry in files)
+        if placed.plan.stores_manifests:
+            collected = self._store_manifests(placed.plan, collected)
+        self._store.sync(filter(None, [*(entry.key for entry in files), collected.output_manifest]))
+        return collected
+
+    def _store_manifests(self, plan: WorkspacePlan, collected: CollectedOutputs) -> CollectedOutputs:
+        """Return outputs with their manifests. The worker stores that of undeclared ones, after adding their bases."""
+        if plan.inputs:
+            collected = collected._replace(input_manifest=self._store.add_bytes(Manifest(plan.inputs).to_bytes()))
+        if plan.outputs and collected.entries:
+            collected = collected._replace(
+                output_manifest=self._store.add_bytes(Manifest(collected.entries).to_bytes())
+            )
         return collected
 
     def _check_for_purge(self, plan: WorkspacePlan, collected: CollectedOutputs) -> None:
@@ -384,8 +422,9 @@ class Workspace:
 
     def keep_failed(self, tails: Collection[str] = ()) -> FailedOutputs:
         """Keep a failed job's exception and its files in a private directory, and read the ends of `tails`."""
-        if (placed := self._read_plan()) is None:
+        if (record := self._read_record()) is None:
             return FailedOutputs()
+        placed = record.placed
         values = self._store_exception_values()
         if placed.plan.project_dir:
             return FailedOutputs(values=values)
@@ -447,16 +486,20 @@ class Workspace:
             raise OSError("the job has replaced its directory with a link")
         return plan.project_dir or path
 
-    def _read(self, name: str) -> Any:
-        with open_regular_fd(f"{self._path}/{name}") as descriptor:
-            return json.loads(b"".join(read_chunks(descriptor)))
-
-    def _read_plan(self) -> _Placed | None:
+    def _read_record(self) -> _Record | None:
+        """Return the record, unless its plan is missing or incomplete. A torn list of outputs is left out."""
         try:
-            plan, signatures = self._read("plan")
-            return _Placed(WorkspacePlan.from_json(plan), signatures)
+            with open_regular_fd(self._record_path) as descriptor:
+                first, *appended = b"".join(read_chunks(descriptor)).partition(_END_OF_PATHS)[2].split(b"\n")
+            plan, signatures, filled_ns = json.loads(first)
+            record = _Record(_Placed(WorkspacePlan.from_json(plan), signatures), filled_ns)
         except (FileNotFoundError, ValueError, TypeError):
             return None
+        for line in appended[-1:]:
+            with suppress(ValueError):
+                fields, origins = json.loads(line)
+                return record._replace(collected=CollectedOutputs.from_json(fields), origins=origins)
+        return record
 
 
 class _OutputScan:

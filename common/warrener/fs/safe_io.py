@@ -159,10 +159,15 @@ def open_for_append(name: Path | str, *, dir_fd: int | None = None) -> Descripto
 def write_new_file(name: str, data: bytes, *, dir_fd: int | None = None, sync: bool = False) -> None:
     """Create a file that has no readers yet. Raises `OSError` on failure, or if anything already has its name."""
     with Descriptor(os.open(name, _WRITE_FLAGS, 0o600, dir_fd=dir_fd)) as descriptor:
-        while data:
-            data = data[os.write(descriptor, data) :]
+        write_all(descriptor, data)
         if sync:
             os.fsync(descriptor)
+
+
+def write_all(descriptor: int, data: bytes) -> None:
+    """Write some data, continuing after short writes. Raises `OSError` on failure."""
+    while data:
+        data = data[os.write(descriptor, data) :]
 
 
 def fsync_path(path: Path | str) -> None:

@@ -67,7 +67,7 @@ class SiteLayout:
         return self.root / f"work/{ref.file_name}"
 
     def get_input_list(self, ref: AttemptRef) -> Path:
-        return self.root / f"work/{ref.file_name}/inputs"
+        return self.root / f"work/{ref.file_name}/record"
 
     def get_trace(self, ref: AttemptRef, step: str) -> Path:
         return self.get_attempt_work_dir(ref) / f"trace.{step}"

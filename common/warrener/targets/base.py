@@ -152,7 +152,10 @@ class Job:
     subdirectories: Sequence[str] = ()
     """Directories to create below the working directory before the command runs."""
     input_list: str = ""
-    """A file with NUL-terminated paths below `directory`. If it or one of those is gone, the job ends as `purged`."""
+    """A file that lists paths below `directory`. If it or one of those is gone, the job ends as `purged`.
+
+    The paths are separated by NUL. Whatever follows two NULs is ignored.
+    """
     env: Mapping[str, str] = field(default_factory=dict)
     secrets: Mapping[str, str] = field(default_factory=dict)
     umask: int | None = None

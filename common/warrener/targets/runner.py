@@ -1139,8 +1139,11 @@ def report_start_error(file: int, step: bytes, program: bytes, error: OSError) -
     os.write(file, b"%s %d" % (step, number))
 
 
-def read_bytes(name: str, maximum: int) -> bytes:
-    """Return up to `maximum` bytes of a file, or nothing if it is missing or is not a regular file."""
+def read_bytes(name: str, maximum: int, until: bytes = b"") -> bytes:
+    """Return up to `maximum` bytes of a file, or nothing if it is missing or is not a regular file.
+
+    With `until`, reading stops after the chunk that has those bytes.
+    """
     try:
         file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
@@ -1150,6 +1153,8 @@ def read_bytes(name: str, maximum: int) -> bytes:
         if os.fstat(file).st_mode & FILE_TYPE == REGULAR:
             while len(data) < maximum and (chunk := os.read(file, min(CHUNK_BYTES, maximum - len(data)))):
                 data += chunk
+                if until and until in data[-len(chunk) - len(until) :]:
+                    break
         return data
     finally:
         os.close(file)
@@ -1162,13 +1167,16 @@ def read_text(name: str) -> str:
 
 def is_purged(directory: str, input_list: str) -> bool:
     """Return whether a job has lost its list of inputs, or one of the paths in it."""
-    missing = set(os.fsdecode(read_bytes(input_list, MAX_INPUT_LIST_BYTES)).split("\0")[:-1])
+    paths, end, _ = read_bytes(input_list, MAX_INPUT_LIST_BYTES, b"\0\0").partition(b"\0\0")
+    if not end:
+        return not os.access(input_list, os.F_OK)
+    missing = set(os.fsdecode(paths).split("\0")) - {""}
     for prefix in {name[: name.rfind("/") + 1] for name in missing}:
         try:  # On a network file system, listing is faster than `stat`.
             missing -= {prefix + entry for entry in os.listdir(os.path.join(directory, prefix))}
         except OSError:
             return True
-    return bool(missing) or not os.access(input_list, os.F_OK)
+    return bool(missing)
 
 
 def create_file(name: str) -> int:

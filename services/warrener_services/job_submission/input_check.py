@@ -129,9 +129,9 @@ async def check_inputs(
         workspace = Workspace(site, dispatch.ref, dispatch.project)
         directory = files.get_job_dir(dispatch, spec)
         copy_dirs = [workspace.directory / "support/.values", site.get_code_dir(dispatch.project, spec.code or "none")]
+        inputs, filled_ns = workspace.read_inputs()
         job = TracedJob(
-            spec, directory.resolve(), project, workspace.list_inputs(), upstream,
-            site.get_input_list(dispatch.ref).stat().st_mtime_ns,
+            spec, directory.resolve(), project, inputs, upstream, filled_ns,
             [*files.access.forbidden, site.root.resolve(), *map(_resolve, _PACKAGE_DIRS)],
             copy_dirs if spec.function else (), env,
         )  # fmt: skip

@@ -203,7 +203,8 @@ class JobFiles:
         assignment.warning = "; ".join(warnings)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
-        manifest = await files.save(Manifest(entries), is_durable=False) if entries else ""
+        stores_manifests = self.host.is_local and not files.has_home
+        manifest = await files.save(Manifest(entries), is_durable=False) if entries and not stores_manifests else ""
         plan = WorkspacePlan(
             inputs=entries,
             outputs=spec.outputs,
@@ -214,6 +215,7 @@ class JobFiles:
             project_dir=str(selected.project_dir or ""),
             inline_files=[*spec.files],
             support=support,
+            stores_manifests=stores_manifests,
             writable=[]
             if spec.outputs
             else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
@@ -300,9 +302,10 @@ class JobFiles:
                 entries = await run_in_thread(lambda: [_add_base(entry, upstream, published) for entry in entries])
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
             outputs = Manifest(entries)
-            digest = await retry(files.save, outputs) if outputs else ""
+            digest = collected.output_manifest or (await retry(files.save, outputs) if outputs else "")
         try:  # The context has been on the job's host, which is not trusted.
             inputs, input_digest, warnings = _CONTEXT.validate_json(collected.context)
+            inputs = collected.input_manifest or inputs
             output_digest = outputs.content_digest if outputs else ""
             lines = "\n".join(written)
             assignment.files = _TASK_FILES.validate_python(

@@ -284,6 +284,14 @@ def test_collecting_can_be_repeated_after_a_crash(jobs: Jobs, monkeypatch: pytes
     assert [jobs.store.read(entry.key) for entry in workspace.collect().entries] == [b"1\n", b"2\n", b"3\n"]
 
 
+def test_collecting_can_be_repeated_after_a_torn_record(jobs: Jobs) -> None:
+    workspace, directory = jobs.start(outputs=["a"])
+    bash("echo 1 > a; printf '\\n[[[[' >> ../record", directory)
+    first = workspace.collect()
+    assert workspace.collect() == first
+    assert [jobs.store.read(entry.key) for entry in first.entries] == [b"1\n"]
+
+
 def test_full_disk_names_the_input(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
     inputs = jobs.run("echo a > in")
     with open("/dev/full", "wb", buffering=0) as full:  # noqa: PTH123
