@@ -3183,11 +3183,6 @@ components:
           minimum: 0
           title: Next Slots
           type: integer
-        method:
-          default: ''
-          maxLength: 255
-          title: Method
-          type: string
       required:
       - in_flight
       - ready
@@ -3249,6 +3244,86 @@ components:
       - task_kind
       - worker
       title: QueueRequest
+      type: object
+    QueueWait:
+      description: 'Why the tasks of one ready queue are waiting. Only the details that belong to the reason are set.
+
+
+        It holds no times and no counts of tasks, so it stays the same for as long as the cause does.'
+      properties:
+        reason:
+          $ref: '#/components/schemas/WaitReason'
+        name:
+          default: ''
+          maxLength: 1000
+          title: Name
+          type: string
+        scope:
+          default: ''
+          maxLength: 255
+          title: Scope
+          type: string
+        site:
+          default: ''
+          maxLength: 255
+          title: Site
+          type: string
+        other_sites:
+          items:
+            maxLength: 255
+            type: string
+          maxItems: 6
+          title: Other Sites
+          type: array
+        workers:
+          items:
+            maxLength: 255
+            type: string
+          maxItems: 6
+          title: Workers
+          type: array
+        worker_count:
+          default: 0
+          maximum: 2147483647
+          minimum: 0
+          title: Worker Count
+          type: integer
+        mismatches:
+          default: ''
+          maxLength: 1000
+          title: Mismatches
+          type: string
+        requirement:
+          default: ''
+          maxLength: 1000
+          title: Requirement
+          type: string
+        resource:
+          default: ''
+          maxLength: 255
+          title: Resource
+          type: string
+        slots:
+          default: 0
+          maximum: 1125899906842624
+          minimum: 0
+          title: Slots
+          type: integer
+        open_slots:
+          default: 0
+          maximum: 1125899906842624
+          minimum: 0
+          title: Open Slots
+          type: integer
+        memory_mib:
+          default: 0
+          maximum: 1125899906842624
+          minimum: 0
+          title: Memory Mib
+          type: integer
+      required:
+      - reason
+      title: QueueWait
       type: object
     QueuesDeclared:
       description: A scheduler's confirmation that the queues of a worker instance exist and are bound.
@@ -3930,7 +4005,9 @@ components:
         frequently.
 
 
-        Schedulers use it to divide a queue''s slots among themselves, and the autoscaler uses it to start and stop workers.'
+        Schedulers use it to divide a queue''s slots among themselves, and the autoscaler uses it to start and stop workers.
+
+        Gateways use it to say why ready tasks are waiting.'
       properties:
         to:
           default: ''
@@ -4000,6 +4077,18 @@ components:
               $ref: '#/components/schemas/PeerWorkerReservationNotice'
           title: Reserved
           type: object
+        waits:
+          additionalProperties:
+            $ref: '#/components/schemas/QueueWait'
+          maxProperties: 10000
+          propertyNames:
+            maxLength: 255
+          title: Waits
+          type: object
+        omits_waits:
+          default: false
+          title: Omits Waits
+          type: boolean
       required:
       - kind
       - scheduler
@@ -4781,6 +4870,34 @@ components:
       - signature
       title: UploadDownloadLink
       type: object
+    WaitReason:
+      description: What keeps the first task of a ready queue from starting. `QueueWait` adds the details.
+      enum:
+      - paused
+      - circuit_open
+      - limit
+      - rate_limit
+      - no_pool
+      - no_worker
+      - no_worker_at_site
+      - no_match
+      - too_few_slots
+      - strict_reserve
+      - workers_unavailable
+      - slots_busy
+      - slots_reserved
+      - workers_busy
+      - worker_reserved
+      - turn
+      - preferred_worker
+      - planned_drain
+      - spread
+      - together
+      - isolated
+      - driver_worker
+      - driver_memory
+      title: WaitReason
+      type: string
     WorkerSlotLimit:
       description: The number of slots that a worker may use from now on, or `None` for all. Running attempts continue.
       properties:

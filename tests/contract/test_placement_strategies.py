@@ -6,9 +6,14 @@ from collections.abc import Sequence
 
 import pytest
 
-from tests.contract.suites.placement import PlacementStrategyTestSuite, check_placement, generate_problem
+from tests.contract.suites.placement import (
+    PlacementStrategyTestSuite,
+    check_placement,
+    generate_problem,
+    itemize_cost_ms,
+)
 from tests.support.sampling import sample
-from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch, itemize_cost_ms
+from warrener.scheduling.placement.costs import PlacementNode, explain_mismatch
 from warrener.scheduling.placement.greedy_placement import PlacementCostTable
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.placement.strategies import IdenticalTaskGroup, place_greedily

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
@@ -9,6 +10,7 @@ from random import Random
 from typing import Any
 
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness
+from warrener.api.tasks import TaskExplanationView
 from warrener.broker.base import Message
 from warrener.core.errors import FailureCause, FencedError
 from warrener.core.ids import RunId, get_run_shard
@@ -29,6 +31,7 @@ from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.messages.submissions import RunSubmission, SubmissionResult, SubmitMessage
 from warrener.scheduling.limits import StartRateLimit
 from warrener.workflows.scheduling_policy import parse_scheduling_policy
+from warrener_services.gateway.routes.tasks import explain_task
 from warrener_services.scheduler.loop.limit_allocator import inherit_allocations
 
 
@@ -65,6 +68,7 @@ class PeerScheduler(SchedulerHarness):
     def acquire_shards(self, only: Collection[int] = ()) -> None:
         """Acquire the shards in `only` in addition to those already held, and reload the scheduler state."""
         self.store = (self._first or self).store
+        self.demands = (self._first or self).demands
         peers = self.engine.state.peers
         peers.name, peers.others = self.name, {*self.cluster.names} - {self.name}
 
@@ -192,6 +196,12 @@ class ClusterHarness:
     def send_command(self, run: RunId, action: Any, **detail: Any) -> None:
         commands = [NewRunCommand(run, action, self.first_scheduler.now, detail=dump_json(detail) if detail else None)]
         self.first_scheduler.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=commands))))
+
+    def explain(self, run: RunId, task: str = "a") -> TaskExplanationView:
+        """Return what `warrener why` says about a task, once the table of workers is up to date."""
+        harness = self.first_scheduler
+        harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
+        return asyncio.run(explain_task(run, task, harness.gateway))
 
     def list_starts(self, run: RunId) -> list[StartedAttempt]:
         return [start for start in self.starts if start.dispatch.run == run]

@@ -67,6 +67,7 @@ from warrener.messages.submissions import CancelRunsMessage, RunSubmission, Subm
 from warrener.scheduling.alerts import Alert
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row, build_run_row
+from warrener_services.gateway.cluster_status import SchedulerDemandRegistry
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import run_commands as command_routes
 from warrener_services.gateway.submissions import validation
@@ -267,6 +268,8 @@ class SchedulerHarness:
     """
 
     answers_file_requests = True
+    name = "rig"
+    """The name under which it leads shards."""
 
     def __init__(self, *, seed: int = 1, shards: int = SHARDS, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         rng = Random(seed)
@@ -286,6 +289,8 @@ class SchedulerHarness:
         self.routes: list[tuple[str, list[str], bool]] = []
         self.events: list[StateChangeEvent] = []
         self.hints: list[SchedulerWakeupMessage | SchedulerDemand] = []
+        self.demands = SchedulerDemandRegistry()
+        """What a gateway has received from the scheduler."""
         self.evicted_instances: list[InstanceId] = []
         """The worker instances that were told to exit because another instance has the same name."""
         self._heartbeat_requested: list[FakeWorker] = []
@@ -307,7 +312,7 @@ class SchedulerHarness:
         """Acquire shards and load the scheduler state, as a scheduler does when it starts."""
 
         def take(tx: Transaction) -> Mapping[int, int]:
-            return tx.shards.acquire([row for row in tx.shards.list_all() if row.shard in only], "rig")
+            return tx.shards.acquire([row for row in tx.shards.list_all() if row.shard in only], self.name)
 
         self.epochs = self.transact_quietly(take)
         unsent = self.transact_quietly(lambda tx: self.engine.load(tx, self.epochs, self.now))
@@ -467,6 +472,7 @@ class SchedulerHarness:
                 self.hints.append(body)
                 if isinstance(body, SchedulerDemand):
                     self.engine.state.peers.record_demand(body, self.now)
+                    self.demands.record_report(body.model_copy(update={"scheduler": self.name}), self.now)
             case StateChangeEventBatch():
                 self.events += body.events
             case SubmitReply():
@@ -514,6 +520,7 @@ class SchedulerHarness:
             "gateway",
             shards=self.config.shards,
             cpu_clock=self.config.cpu_clock,
+            demands=self.demands,
         )
 
     def rerun(self, run: RunId, *tasks: str, only: bool = False, **request: Any) -> RunId:

@@ -103,6 +103,60 @@ class TaskFlag(IntFlag):
     NOT_REPEATED = 16384  # The task has failed without running, because its linked run does not repeat it.
 
 
+class WaitReason(StrEnum):
+    """What keeps the first task of a ready queue from starting. `QueueWait` adds the details."""
+
+    PAUSED = "paused"
+    """An administrator has paused its workflow, class, kind, owner, project or limit."""
+    CIRCUIT_OPEN = "circuit_open"
+    """The circuit breaker of its target is open."""
+    LIMIT = "limit"
+    """A concurrency limit has too few free units."""
+    RATE_LIMIT = "rate_limit"
+    """A rate limit has no token."""
+
+    NO_POOL = "no_pool"
+    """No worker pool may take it."""
+    NO_WORKER = "no_worker"
+    """No worker of its task queue accepts tasks."""
+    NO_WORKER_AT_SITE = "no_worker_at_site"
+    """The workers that accept tasks are all at other sites."""
+    NO_MATCH = "no_match"
+    """No known worker meets its requirements, or has its resources."""
+    TOO_FEW_SLOTS = "too_few_slots"
+    """It needs more slots than any known worker has."""
+    STRICT_RESERVE = "strict_reserve"
+    """It needs more slots than the strict reserves of other classes leave."""
+    WORKERS_UNAVAILABLE = "workers_unavailable"
+    """The workers that match it are drained, quarantined, throttled or silent."""
+
+    SLOTS_BUSY = "slots_busy"
+    """All slots of its task queue are in use."""
+    SLOTS_RESERVED = "slots_reserved"
+    """The free slots of its task queue are reserved for other classes."""
+    WORKERS_BUSY = "workers_busy"
+    """The workers that match it have too little free capacity."""
+    WORKER_RESERVED = "worker_reserved"
+    """The free capacity is being kept for a larger task."""
+    TURN = "turn"
+    """The free slots go to tasks that come before it, or are the share of another scheduler."""
+
+    PREFERRED_WORKER = "preferred_worker"
+    """It waits for a busy worker that it prefers, or that has its inputs."""
+    PLANNED_DRAIN = "planned_drain"
+    """It would still be running when the free workers are drained."""
+    SPREAD = "spread"
+    """Its `spread` rule excludes the free workers."""
+    TOGETHER = "together"
+    """Its `together` rule excludes the free workers."""
+    ISOLATED = "isolated"
+    """It may have crashed workers, and each free host already runs such a task."""
+    DRIVER_WORKER = "driver_worker"
+    """It is a workflow function, and must continue on the worker that has its process."""
+    DRIVER_MEMORY = "driver_memory"
+    """It is a workflow function, and no worker has memory for another process."""
+
+
 class DeferredWaitType(StrEnum):
     """What a deferred task is waiting for, unless that is its map items."""
 

@@ -9,6 +9,7 @@ might have `licence@job/west?p9;curgent`. `LIMITS` gives `units` and `keep` unle
 
 from __future__ import annotations
 
+import hashlib
 from functools import lru_cache
 from typing import Any
 from urllib.parse import quote, unquote
@@ -77,6 +78,12 @@ def decode_scheduling_key(text: str) -> SchedulingKey:
     if key is None or encode_scheduling_key(key) != text:
         raise ValueError(f"the scheduling key {text!r} is invalid")
     return key
+
+
+@lru_cache(maxsize=32_768)
+def compute_scheduling_key_digest(key: SchedulingKey) -> str:
+    """Return a short name for a ready queue, by which schedulers and gateways refer to it in messages."""
+    return hashlib.blake2b(encode_scheduling_key(key).encode(), digest_size=8).hexdigest()
 
 
 def _encode_limits(uses: tuple[LimitUse, ...]) -> str:

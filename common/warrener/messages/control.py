@@ -13,6 +13,7 @@ from pydantic import AfterValidator, Field, StringConstraints
 from warrener.core.field_types import Count, MessageText, Seconds, ShortString, UtcDatetime
 from warrener.core.ids import MAX_SHARDS
 from warrener.core.pools import split_name
+from warrener.core.task_states import WaitReason
 from warrener.messages.base import MAX_NAMED_ITEMS, MessageBody, MessageModel, NameText, RunIdText, WorkerNameText
 
 DEMAND_TTL_S = 15.0
@@ -78,8 +79,6 @@ class QueueDemand(MessageModel):
     """
     next_slots: Count = 0
     """The maximum number of slots that the scheduler's next task may need, while `idle_since` is set."""
-    method: ShortString = ""
-    """The placement algorithm that was last used for the queue's tasks: `greedy`, `flow` or `search`."""
 
     @property
     def total(self) -> int:
@@ -95,10 +94,48 @@ class QueueDemand(MessageModel):
         return sum(slots for pinned_site, slots in self.sites.items() if pinned_site != site)
 
 
+MAX_WAIT_NAMES = 6
+"""The maximum number of workers or sites that a `QueueWait` names."""
+
+
+class QueueWait(MessageModel):
+    """Why the tasks of one ready queue are waiting. Only the details that belong to the reason are set.
+
+    It holds no times and no counts of tasks, so it stays the same for as long as the cause does.
+    """
+
+    reason: WaitReason
+    name: MessageText = ""
+    """The limit or circuit breaker, or the name of what is paused."""
+    scope: ShortString = ""
+    """The type of what is paused, such as `class`."""
+    site: ShortString = ""
+    """The site at which the tasks must run."""
+    other_sites: list[ShortString] = Field(default_factory=list, max_length=MAX_WAIT_NAMES)
+    """The first sites that have workers for the task queue."""
+    workers: list[ShortString] = Field(default_factory=list, max_length=MAX_WAIT_NAMES)
+    """The first workers to which the reason refers."""
+    worker_count: Count = 0
+    """The number of workers to which the reason refers."""
+    mismatches: MessageText = ""
+    """How many workers can never run the tasks, by cause, such as `3 without 1 GPU`."""
+    requirement: MessageText = ""
+    """A requirement that no worker meets."""
+    resource: ShortString = ""
+    """A resource that the workers lack, or do not have free, such as `4 cpus`."""
+    slots: _Amount = 0
+    """The slots of the task queue, or of its largest worker."""
+    open_slots: _Amount = 0
+    """The slots of the task queue that the strict reserves of other classes leave."""
+    memory_mib: _Amount = 0
+    """The memory that the processes of other workflow functions count for."""
+
+
 class SchedulerDemand(MessageBody):
     """A scheduler's broadcast of how many slots it needs in each task queue. It is advisory and repeated frequently.
 
     Schedulers use it to divide a queue's slots among themselves, and the autoscaler uses it to start and stop workers.
+    Gateways use it to say why ready tasks are waiting.
     """
 
     MAX_BYTES = 512 * 1024
@@ -113,6 +150,10 @@ class SchedulerDemand(MessageBody):
     reserved: dict[WorkerNameText, PeerWorkerReservationNotice] = Field(
         default_factory=dict, max_length=MAX_NAMED_ITEMS
     )
+    waits: dict[ShortString, QueueWait] = Field(default_factory=dict, max_length=MAX_NAMED_ITEMS)
+    """Why each ready queue is waiting, by the digest of its scheduling key."""
+    omits_waits: bool = False
+    """Whether `waits` leaves out some ready queues, because there are too many."""
 
     def for_pool(self, pool: str) -> SchedulerDemand:
         """Return the part of the demand that concerns one worker pool, with unqualified task queue names."""

@@ -1,6 +1,6 @@
 """Matches tasks against workers for placement.
 
-Schedulers use these pure functions to place tasks, and gateways use them to explain why a task is waiting.
+Schedulers use these pure functions to place tasks, and gateways use them to check a submission.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ from warrener_services.gateway.cluster_status import (
     ScalingGroupRegistry,
     SchedulerDemandRegistry,
 )
-from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.live_pages import LivePageRegistry
 from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
 from warrener_services.gateway.metrics import GatewayMetrics
@@ -294,13 +294,13 @@ class GatewayContext:
         await self.get_admin_files()
         return self._scheduling
 
-    async def get_explainer_factory(self) -> Callable[[Transaction], PlacementExplainer]:
-        """Return a function that takes a transaction and creates a `PlacementExplainer` for the current time."""
+    async def get_explainer_factory(self) -> Callable[[Transaction], WaitExplainer]:
+        """Return a function that takes a transaction and creates a `WaitExplainer` for the current time."""
         policy = (await self.get_admin_files()).scheduling
         now = self.clock.now()
         demands = self.demands.list(now)
         starting = () if self.local_server is None else self.local_server.list_starting_targets()
-        return lambda tx: PlacementExplainer(tx, policy, now, demands, starting_targets=starting)
+        return lambda tx: WaitExplainer(tx, policy, now, demands, starting_targets=starting)
 
     def invalidate_admin_files(self) -> None:
         """Make the next submission reload the targets file and the scheduling policy."""

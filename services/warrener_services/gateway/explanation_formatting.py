@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 
+from warrener.api.tasks import ReferenceView
 from warrener.core.control_characters import shorten_reason
 
 MAX_LISTED_NAMES = 5
@@ -20,11 +21,15 @@ class Explanation:
         summary: The cause in a few words, for lists. It has no times, no commands and no full stop.
         text: The full explanation, or the phrase from which the caller builds it.
         resumes_at: When the wait ends, if that time is fixed. It continues the summary, as in "Will retry" at 20:09.
+        is_stuck: Whether no running worker could take the task, even if it were idle.
+        references: The things that the explanation names as causes, most important first.
     """
 
     summary: str
     text: str
     resumes_at: datetime | None = None
+    is_stuck: bool = False
+    references: Sequence[ReferenceView] = ()
 
     def extend(self, before: str = "", after: str = "") -> Explanation:
         """Return the same explanation with more text around it."""

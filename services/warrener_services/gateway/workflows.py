@@ -40,7 +40,7 @@ from warrener.workflows.spec.params import ParamSpec, apply_env_values, parse_pa
 from warrener.workflows.spec.schedule import render_schedule_params, try_load_schedule
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view, load_schedule_details, trigger_run
-from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explain.runs import add_wait_reasons
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views, find_run, load_run_views
@@ -120,7 +120,7 @@ async def list_workflows(
     return WorkflowPage(workflows=await asyncio.to_thread(build_views, views, add_deployment), next=cursor)
 
 
-def _add_active_runs(explainer: PlacementExplainer, views: Sequence[WorkflowView]) -> list[WorkflowView]:
+def _add_active_runs(explainer: WaitExplainer, views: Sequence[WorkflowView]) -> list[WorkflowView]:
     ids = [run.id for view in views for run in view.recent_runs[:1] if run.finished_at is None]
     page = add_wait_reasons(explainer, RunPage(runs=[*load_run_views(explainer.tx, ids).values()]))
     by_workflow = {run.workflow: run for run in page.runs}

@@ -13,7 +13,15 @@ from typing import ClassVar
 
 import pytest
 
-from warrener.scheduling.placement.costs import PlacementCandidate, PlacementNode, explain_mismatch, itemize_cost_ms
+from warrener.scheduling.placement.costs import (
+    PlacementCandidate,
+    PlacementNode,
+    explain_mismatch,
+    get_cache_miss_cost_ms,
+    get_preference_cost_ms,
+    get_sharing_cost_ms,
+    get_speed_cost_ms,
+)
 from warrener.scheduling.placement.greedy_placement import PlacementCostTable
 from warrener.scheduling.placement.resources import NO_RESOURCES, ResourceVector
 from warrener.scheduling.placement.strategies import (
@@ -24,6 +32,21 @@ from warrener.scheduling.placement.strategies import (
     place_greedily,
 )
 from warrener.workflows.templates.requirement_expressions import parse_requirement
+
+
+def itemize_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> dict[str, int]:
+    """Return the non-zero components of a task's cost on a node by name, excluding affinity costs."""
+    components = {
+        "preference": sum(
+            get_preference_cost_ms(weight, requirement.matches(node.attributes))
+            for requirement, weight in candidate.prefer
+        ),
+        "missing": get_cache_miss_cost_ms(candidate, node.cached),
+        "speed": get_speed_cost_ms(candidate, node),
+        "shared": get_sharing_cost_ms(candidate, node),
+        "load and failures": node.delay_ms,
+    }
+    return {name: cost for name, cost in components.items() if cost}
 
 
 def generate_problem(

@@ -49,9 +49,7 @@ def test_jobs_get_separate_gpus_and_waiting_job_shows_latest_start(terminal: Ter
     run = terminal.submit("train.yaml").split()[0]
     wait_until_sync(lambda: seen.exists() and sorted(seen.read_text().split()) == ["4", "7"])
     wait_until_sync(lambda: "is reserved for it, and it will start by" in terminal.check_output("why", run, "--json"))
-    assert "1 matches and has no capacity for 1 GPU; capacity is expected by" in terminal.check_output(
-        "why", run, "--json"
-    )
+    assert "1 worker matches and has no capacity for 1 GPU" in terminal.check_output("why", run, "--json")
     go.touch()
     assert "succeeded" in terminal.check_output("status", run, "--watch")
 
@@ -67,7 +65,8 @@ def test_unsatisfiable_requirement_is_reported_at_submission(terminal: Terminal,
     assert (
         "rack is defined" in terminal.run("submit", write(directory, "spread: {by: rack, max: 1}"), "--strict").stderr
     )
-    assert "no known worker can run it" in terminal.check_output("why", taken.stdout.split()[0], "--json")
+    run = taken.stdout.split()[0]
+    wait_until_sync(lambda: "no known worker can run it" in terminal.check_output("why", run, "--json"))
 
 
 def test_class_can_be_restricted_paused_and_resumed(terminal: Terminal, directory: Path) -> None:

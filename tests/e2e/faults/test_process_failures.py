@@ -273,7 +273,7 @@ async def test_drained_worker_finishes_running_tasks_and_stays_drained_after_res
     waiting = asyncio.create_task(asyncio.to_thread(warrener, testbed, "pause", "worker/job-submission", "--wait"))
     second = await client.submit({"workflow": "second", "tasks": tasks})
     await wait_for_state(client, second.id, "job", "ready")
-    why = await client.explain_run(second.id)
+    why = await until(lambda: client.explain_run(second.id), lambda view: view.tasks[0].is_stuck)
     assert (
         "no worker for kind job is accepting tasks (job-submission is draining: drained by" in why.tasks[0].explanation
     )

@@ -244,6 +244,7 @@ def test_many_input_files_are_compared_by_directory(harness: CacheHarness) -> No
 
 def test_job_that_waits_for_a_helper_is_explained_by_it(harness: CacheHarness) -> None:
     run = harness.start({"a": ONE_JOB["a"] | {"target": "cluster"}})
+    harness.advance(seconds=1)
     why = harness.client.explain_run(run)
     (task,) = why.tasks
     assert (task.task, task.is_stuck, why.wait_reason.task) == ("a", True, "a")

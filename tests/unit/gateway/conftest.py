@@ -17,5 +17,12 @@ def gateway(harness: SchedulerHarness) -> GatewayContext:
     clock: Any = SimpleNamespace(now=lambda: harness.now)
     no_broker: Any = None
     return GatewayContext(
-        harness.store, no_broker, clock, Random(7), "gateway", shards=SHARDS, cpu_clock=harness.config.cpu_clock
+        harness.store,
+        no_broker,
+        clock,
+        Random(7),
+        "gateway",
+        shards=SHARDS,
+        cpu_clock=harness.config.cpu_clock,
+        demands=harness.demands,
     )

@@ -106,6 +106,7 @@ def test_table_fits_screen_and_keeps_running_task(count: int, max_rows: int, wid
 def test_map_item_is_explained_only_after_it_has_itself_been_blocked_for_a_while() -> None:
     harness = EventsHarness()
     run = harness.start_run({"first": call("absent.f"), "each": call("absent.f", for_each=[1])})
+    harness.advance_and_settle()
     explainer = _WaitExplainer(harness.client)
 
     def explain(now_s: float) -> dict[str, str]:
@@ -114,7 +115,7 @@ def test_map_item_is_explained_only_after_it_has_itself_been_blocked_for_a_while
 
     assert explain(0) == {}
     assert [*explain(4)] == ["first"]
-    assert explain(20)["each"].startswith("each[0]: It is ready, but no worker")
+    assert explain(20)["each"].startswith("each[0]: It has been ready since 12:00:00 UTC, but no worker")
 
 
 def test_list_of_runs_counts_tasks_as_the_summary_does() -> None:
@@ -179,6 +180,7 @@ def test_quiet_display_reports_a_stuck_task_once(
     harness.transact(lambda tx: tx.workers.save([WorkerRow.from_heartbeat(harness.worker.heartbeat(), harness.now)]))
     run = harness.client.get_status(harness.start_run({"a": task}))
     assert run.counts["ready"] == 1
+    harness.advance_and_settle()
     explainer = _WaitExplainer(harness.client)
     capsys.readouterr()
     with display_progress("", quiet=True) as show:

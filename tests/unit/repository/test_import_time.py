@@ -43,9 +43,9 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 356),
-        ("scheduler", 426),
-        ("gossip", 293),
+        ("gateway", 357),
+        ("scheduler", 428),
+        ("gossip", 294),
         ("job_submission", 254),
         ("env_setup", 171),
         ("data_staging", 210),

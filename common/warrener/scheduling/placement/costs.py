@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from warrener.core.site_location import SiteLocation
+from warrener.core.task_states import WaitReason
 from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector
 
 AttributeValue = bool | float | str | tuple[str, ...]
@@ -39,12 +40,14 @@ class WorkerPredicate(Protocol):
 class AffinityCost(NamedTuple):
     """A task's extra placement cost for each value of one worker attribute, given where related tasks run.
 
-    `others_ms` applies to the values that are not in `costs_ms`. A cost of None excludes those workers.
+    `others_ms` applies to the values that are not in `costs_ms`. A cost of None excludes those workers, and a task
+    that has no other worker then waits with `reason`.
     """
 
     attribute: str
     costs_ms: tuple[tuple[AttributeValue | None, int | None], ...]
     others_ms: int | None = 0
+    reason: WaitReason = WaitReason.WORKERS_BUSY
 
 
 class PlacementCandidate(NamedTuple):
@@ -125,21 +128,6 @@ def explain_mismatch(candidate: PlacementCandidate, node: PlacementNode) -> str 
     if not node.capacity.count_fitting(candidate.need):
         return f"without {candidate.need.describe_excess(node.capacity)[0]}"
     return None
-
-
-def itemize_cost_ms(candidate: PlacementCandidate, node: PlacementNode) -> dict[str, int]:
-    """Return the non-zero components of a task's cost on a node by name, excluding affinity costs."""
-    components = {
-        "preference": sum(
-            get_preference_cost_ms(weight, requirement.matches(node.attributes))
-            for requirement, weight in candidate.prefer
-        ),
-        "missing": get_cache_miss_cost_ms(candidate, node.cached),
-        "speed": get_speed_cost_ms(candidate, node),
-        "shared": get_sharing_cost_ms(candidate, node),
-        "load and failures": node.delay_ms,
-    }
-    return {name: cost for name, cost in components.items() if cost}
 
 
 def get_preference_cost_ms(weight: int, matches: bool) -> int:  # noqa: FBT001 - the result of the predicate

@@ -40,7 +40,7 @@ class PlacementSolution(NamedTuple):
     Attributes:
         assignments: Where the placed tasks run.
         cost_ms: The total cost, including the cost of the unplaced tasks.
-        method: The name of the algorithm that found it, which `warrener why` shows.
+        method: The name of the algorithm that found it.
     """
 
     assignments: Sequence[NodeAssignment]

@@ -13,7 +13,6 @@ from datetime import datetime, timedelta
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
-from warrener.core.pools import DEFAULT_POOL, get_pool_queue
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition
 from warrener.db.base import Transaction
@@ -30,7 +29,6 @@ from warrener.events.wait_conditions import (
     SensorCondition,
     load_conditions,
 )
-from warrener.scheduling.circuits import Circuit, get_circuit_name
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener.workflows.planning.map_items import list_links
@@ -43,7 +41,6 @@ from warrener_services.gateway.explanation_formatting import (
     format_since,
     format_time,
 )
-from warrener_services.gateway.queries.visibility import hide_shared_error
 
 _MAX_STARTED_TASKS = 10_000
 """The maximum number of started tasks that are read to determine which groups are full."""
@@ -63,18 +60,6 @@ class RunExplanationContext:
     full_groups: Mapping[str, Sequence[TaskRow]] = field(default_factory=dict)
     maps: Mapping[TaskRef, MapTaskRow] = field(default_factory=dict)
     waits: Mapping[str, TaskWaitRow] = field(default_factory=dict)
-    circuits: Mapping[str | None, Circuit] = field(default_factory=dict)
-    pools: Sequence[str] = (DEFAULT_POOL,)
-
-    def describe_open_circuit(self, task: TaskRow) -> Explanation | None:
-        """Describe the task's circuit breaker if it is open, and otherwise return `None`."""
-        circuits = (self.circuits.get(get_circuit_name(get_pool_queue(pool, task.task_queue))) for pool in self.pools)
-        circuit = next((item for item in circuits if item is not None and item.opened_at), None)
-        if circuit is None:
-            return None
-        if circuit.next_try_at is not None:  # Otherwise an administrator has opened it, and has given the reason.
-            circuit = circuit._replace(reason=hide_shared_error(circuit.reason))
-        return Explanation(f"Circuit breaker {circuit.name} is open", circuit.describe_block_reason())
 
     def find_full_group(self, task: TaskRow) -> str | None:
         """Return a group of the task that has reached its concurrency limit. The whole run, `""`, comes last."""
@@ -95,13 +80,10 @@ class RunExplanationContext:
         )
 
 
-def load_run_explanation_context(
-    tx: Transaction, run: RunRow, tasks: Sequence[TaskRow], pools: Sequence[str]
-) -> RunExplanationContext:
-    """Load the concurrency groups, maps, event waits and circuit breakers that may be blocking these tasks.
+def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunExplanationContext:
+    """Load the concurrency groups, maps and event waits that may be blocking these tasks.
 
-    Group usage is counted with the scheduler's own `RunThrottle`, so that both agree. `pools` are the worker pools that
-    serve the run's project.
+    Group usage is counted with the scheduler's own `RunThrottle`, so that both agree.
     """
     may_be_throttled = run.group_limits and any(
         task.for_each if task.state is TaskState.DEFERRED else is_throttled(task) for task in tasks
@@ -119,11 +101,7 @@ def load_run_explanation_context(
         if item.policy.uses_events
         for wait_type in EVENT_WAIT_TYPES
     )
-    queues = {
-        get_pool_queue(pool, item.task_queue) for pool in pools for item in tasks if item.state is TaskState.READY
-    }
-    circuits = tx.events.circuits.get(filter(None, map(get_circuit_name, queues)))
-    return RunExplanationContext(full, maps, waits, circuits, pools)
+    return RunExplanationContext(full, maps, waits)
 
 
 def is_throttled(task: TaskRow) -> bool:
@@ -374,6 +352,8 @@ def explain_deferred(task: TaskRow, run: RunRow, context: RunExplanationContext,
             "It is waiting for the program that started the run to add tasks or to end the run. "
             "If that program has died, the task fails when its lease expires.",
         )
+    if task.wait_type is DeferredWaitType.CACHE:
+        return Explanation("Waiting for a cached result", task.message or "It is waiting for the result cache.")
     if task.wait_type is DeferredWaitType.FILES:
         return Explanation("Waiting for files", f"It is waiting, without using a slot, for {task.message}.")
     return Explanation("Waiting for its items", _explain_map(task, run, context, now))

@@ -10,13 +10,13 @@ from warrener.api.tasks import WaitReasonView
 from warrener.core.task_queues import get_queue_target
 from warrener.db.rows.monitoring import ReadyTaskCount
 from warrener.scheduling.ordering import NEVER
-from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explain.tasks import explain_tasks
 
 _MAX_EXPLAINED_QUEUES = 20
 
 
-def list_queue_views(explainer: PlacementExplainer) -> list[QueueView]:
+def list_queue_views(explainer: WaitExplainer) -> list[QueueView]:
     """Return each task queue that has tasks or workers, starting with the one whose oldest task has waited longest."""
     ready = defaultdict[str, list[ReadyTaskCount]](list)
     for count in sorted(explainer.tx.monitoring.count_ready(), key=lambda count: count.oldest_ready_at or NEVER):
@@ -49,7 +49,7 @@ def list_queue_views(explainer: PlacementExplainer) -> list[QueueView]:
     return views
 
 
-def _explain_first(explainer: PlacementExplainer, count: ReadyTaskCount) -> WaitReasonView | None:
+def _explain_first(explainer: WaitExplainer, count: ReadyTaskCount) -> WaitReasonView | None:
     """Explain the first of the ready tasks that were counted together."""
     for task in explainer.tx.tasks.list_ready([count.shard], count.key, 1):
         for run in explainer.tx.runs.load([task.run]).values():

@@ -2,27 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from warrener.api.admin import LimitView
 from warrener.api.tasks import ReferenceView
 from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.wait_conditions import DatasetCondition, RunWindowCondition, load_conditions
 from warrener_services.gateway.explain.blocked_tasks import RunExplanationContext, is_throttled
 from warrener_services.gateway.explanation_formatting import MAX_LISTED_NAMES
-from warrener_services.gateway.queries.limits import find_full_limit
 
 
 def iter_references(
     task: TaskRow,
     upstream: Sequence[TaskRow],
-    limits: Mapping[str, LimitView],
     context: RunExplanationContext,
     project: str,
 ) -> Iterator[ReferenceView]:
-    """Yield what a task is waiting for, most important first.
+    """Yield what a task is waiting for, most important first. The explanation of a ready task has its own.
 
     `project` is that of the task's run. The other arguments are those of `explain_task_state`.
     """
@@ -31,11 +28,6 @@ def iter_references(
         if is_throttled(task):
             blocking = [*context.full_groups.get(context.find_full_group(task) or "", ())]
         yield from (ReferenceView(type="task", name=row.name, run=row.run) for row in blocking[:MAX_LISTED_NAMES])
-    elif task.state is TaskState.READY:
-        full = find_full_limit(limits, task)
-        rated = [use for use in task.limits if use != full and use.name in limits and limits[use.name].rate]
-        yield from (ReferenceView(type="limit", name=use.name) for use in ([full, *rated] if full else rated))
-        yield ReferenceView(type="queue", name=task.task_queue)
     elif task.state in IN_FLIGHT_STATES:
         if task.worker:
             yield ReferenceView(type="worker", name=task.worker)

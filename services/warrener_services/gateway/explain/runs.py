@@ -20,11 +20,13 @@ from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.usage_and_progress import ProgressSnapshot
-from warrener_services.gateway.explain.placement import PlacementExplainer
+from warrener_services.gateway.explain.explainer import WaitExplainer
+from warrener_services.gateway.explain.ready_tasks import explain_ready
 from warrener_services.gateway.explain.tasks import (
     MAX_EXPLAINED,
     START_OVERDUE_AFTER,
     explain_run_state,
+    explain_target_outage,
     explain_tasks,
     is_start_overdue,
 )
@@ -39,7 +41,7 @@ _MAX_FAILED_TASKS = 200
 _STARTED_STATES = (TaskState.DISPATCHED, TaskState.RUNNING, TaskState.CANCELLING)
 
 
-def build_run_explanation(explainer: PlacementExplainer, run: RunRow, max_tasks: int) -> RunExplanationView:
+def build_run_explanation(explainer: WaitExplainer, run: RunRow, max_tasks: int) -> RunExplanationView:
     """Explain a run and its first `max_tasks` unfinished tasks, unless a missing scheduler holds up all of them."""
     tx = explainer.tx
     no_scheduler = explainer.describe_missing_scheduler(run)
@@ -74,7 +76,7 @@ def list_pilots(tx: Transaction, run: RunId) -> list[PilotView]:
     return [PilotView.from_row(row, busy=row.busy_cpu_s / (row.cpus * row.elapsed_s or 1)) for row in rows]
 
 
-def add_wait_reasons(explainer: PlacementExplainer, page: RunPage) -> RunPage:
+def add_wait_reasons(explainer: WaitExplainer, page: RunPage) -> RunPage:
     """Return a page in which the first `MAX_EXPLAINED` unfinished runs have their `wait_reason`."""
     ids = [RunId(view.id) for view in page.runs if not view.is_finished][:MAX_EXPLAINED]
     reasons = {str(run.id): find_wait_reason(explainer, run) for run in explainer.tx.runs.load(ids).values()}
@@ -82,7 +84,7 @@ def add_wait_reasons(explainer: PlacementExplainer, page: RunPage) -> RunPage:
     return page.model_copy(update={"runs": views})
 
 
-def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonView | None:
+def find_wait_reason(explainer: WaitExplainer, run: RunRow) -> WaitReasonView | None:
     """Return the main reason why a run is waiting, or `None` if it has finished or is simply executing tasks."""
     tx = explainer.tx
     if run.is_finished:
@@ -101,7 +103,7 @@ def find_wait_reason(explainer: PlacementExplainer, run: RunRow) -> WaitReasonVi
             references=[ReferenceView(type="run", name=other.id) for other in holders[:MAX_LISTED_NAMES]],
         )
     sample = _load_sample(explainer, run)
-    task = _choose_blocking_task(explainer, run, sample)
+    task = _choose_blocking_task(explainer, sample)
     if task is None:
         return None
     (view,) = explain_tasks(explainer, run, [_load_visible(tx, task)], is_brief=True)
@@ -146,7 +148,7 @@ class _TaskSample(NamedTuple):
         )
 
 
-def _load_sample(explainer: PlacementExplainer, run: RunRow) -> _TaskSample:
+def _load_sample(explainer: WaitExplainer, run: RunRow) -> _TaskSample:
     """Read some of a run's ready, in-flight and delayed tasks. Maps are left out, because they wait for their items."""
     found = explainer.tx.tasks.list_active_sample(run, _SAMPLE_SIZE)
     tasks = [
@@ -156,7 +158,7 @@ def _load_sample(explainer: PlacementExplainer, run: RunRow) -> _TaskSample:
     return _TaskSample(tasks, get_latest_progress(explainer.tx, tasks), is_complete)
 
 
-def _is_idle(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) -> bool:
+def _is_idle(explainer: WaitExplainer, run: RunRow, sample: _TaskSample) -> bool:
     """Return whether nothing executes in a run. If the sample does not decide this, it takes three queries."""
     tx = explainer.tx
     now = explainer.now
@@ -170,12 +172,12 @@ def _is_idle(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) ->
     return not _TaskSample(started, get_latest_progress(tx, started)).has_executing_task(now)
 
 
-def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _TaskSample) -> TaskRow | None:
+def _choose_blocking_task(explainer: WaitExplainer, sample: _TaskSample) -> TaskRow | None:
     """Return the task whose wait matters most."""
 
     def rank(task: TaskRow) -> int | None:
         reasons = (
-            task.state is TaskState.UNREACHABLE or explainer.for_project(run.project, task).is_stuck(task, run),
+            task.state is TaskState.UNREACHABLE or _is_stuck(explainer, task),
             task.wait_type is DeferredWaitType.APPROVAL,
             task.state in (TaskState.READY, TaskState.CANCELLING),
             sample.is_waiting_at_target(task) or is_start_overdue(task, explainer.now),
@@ -191,7 +193,13 @@ def _choose_blocking_task(explainer: PlacementExplainer, run: RunRow, sample: _T
     return min(ranked)[2] if ranked else None
 
 
-def _list_competing_runs(explainer: PlacementExplainer, run: RunRow) -> Sequence[RunRow]:
+def _is_stuck(explainer: WaitExplainer, task: TaskRow) -> bool:
+    if task.state is TaskState.READY:
+        return explain_ready(explainer, task).is_stuck
+    return explain_target_outage(explainer, task) is not None
+
+
+def _list_competing_runs(explainer: WaitExplainer, run: RunRow) -> Sequence[RunRow]:
     """Return the first runs that hold, or are queued for, the concurrency slots that a blocked run needs."""
     if run.blocked and run.waits_for == "origin":
         slots = explainer.list_origin_slots(run.origin_schedule)

@@ -32,7 +32,6 @@ from warrener.scheduling.limits import (
     parse_rate,
 )
 from warrener.workflows.scheduling_policy import parse_scheduling_policy
-from warrener_services.gateway.explain.placement import list_fair_share_views
 from warrener_services.gateway.kinds.base import (
     KindRequest,
     PreparedSection,
@@ -42,7 +41,7 @@ from warrener_services.gateway.kinds.base import (
     wait_for_schedulers,
 )
 from warrener_services.gateway.kinds.versioned_files import get_file_view_fields, load_applied_file, save_file
-from warrener_services.gateway.queries.limits import build_limit_detail, list_limit_views
+from warrener_services.gateway.queries.limits import build_limit_detail, list_fair_share_views, list_limit_views
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.queries.visibility import filter_limits, is_visible_name, list_visible_suspensions
 

@@ -1,18 +1,18 @@
-"""Views of named limits: their maximums, the tasks that hold them, and the tasks that are waiting for them."""
+"""Views of named limits, with the tasks that hold them or are waiting for them, and of fair shares."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
+from collections import Counter, defaultdict
+from datetime import datetime, timedelta
 from typing import Any
 
-from warrener.api.admin import LimitDetailView, LimitTaskView, LimitView
+from warrener.api.admin import FairShareView, LimitDetailView, LimitTaskView, LimitView
 from warrener.core.ids import TaskRef
 from warrener.db.base import Transaction
 from warrener.db.rows.limits import TaskUsingLimit, compute_limit_usage
-from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, LimitUse, find_limit_entry, get_limit_maximum
-from warrener_services.gateway.explanation_formatting import Explanation
+from warrener.scheduling.limits import KEEP_FOR_ATTEMPT, find_limit_entry, get_limit_maximum
+from warrener.scheduling.ordering import compute_decay, get_share_weight
+from warrener.workflows.scheduling_policy import SchedulingPolicy
 
 _MAX_LISTED_TASKS = 20
 """The maximum number of holding or waiting tasks that are listed for a limit."""
@@ -63,41 +63,32 @@ def build_limit_detail(tx: Transaction, view: LimitView) -> LimitDetailView:
     )
 
 
-def describe_rate_limits(views: Mapping[str, LimitView], task: TaskRow) -> str:
-    """Describe the rate limits that apply to a task. Return an empty string if there are none."""
-    known = (views[use.name] for use in task.limits if use.name in views)
-    return " and ".join(f"its limit {item.name} restricts task starts to {item.rate}" for item in known if item.rate)
+def list_fair_share_views(tx: Transaction, policy: SchedulingPolicy, now: datetime) -> list[FairShareView]:
+    """Return how much of each task queue each owner or project has recently used, largest usage first.
 
-
-def find_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> LimitUse | None:
-    """Return the task's use of the first named limit that has too few free units for it, if there is one."""
-    for use in task.limits:
-        if use.keep != KEEP_FOR_ATTEMPT and task.scheduling_key.retained_limits:
-            continue  # The task already holds this limit.
-        view = views.get(use.name)
-        if view is None or view.maximum is None or view.used + use.units > view.maximum:
-            return use
-    return None
-
-
-def describe_full_limit(views: Mapping[str, LimitView], task: TaskRow) -> Explanation | None:
-    """Describe the first named limit that has too few free units for a task, or return `None` if there is none."""
-    if (use := find_full_limit(views, task)) is None:
-        return None
-    name = use.name
-    units = use.units
-    view = views.get(use.name)
-    if view is None or view.maximum is None:
-        return Explanation(
-            f"Limit {name} no longer exists",
-            f"its limit {name} no longer exists; create it with `warrener admin set limit/{name} 5`",
+    Each view also has the share to which that owner or project is entitled: its weight relative to the weights of all
+    recent users of the task queue.
+    """
+    if policy.shares is None:
+        return []
+    used = defaultdict[tuple[str, str], float](float)
+    totals = defaultdict[str, float](float)
+    weights = defaultdict[str, float](float)
+    for row in tx.limits.list_share_usage(now - min(4 * policy.shares.half_life, timedelta(days=30))):
+        used[row.task_queue, row.key] += row.slot_s * compute_decay(
+            (now - row.at).total_seconds(), policy.shares.half_life.total_seconds()
         )
-    if units > view.maximum:
-        return Explanation(
-            f"Limit {name} is too low",
-            f"it needs {units} units of the limit {name}, whose maximum is {view.maximum}; "
-            f"raise it with `warrener admin set limit/{name} {units}`",
+    for (task_queue, key), slot_s in used.items():
+        totals[task_queue] += slot_s
+        weights[task_queue] += get_share_weight(key, policy.shares.weights)
+    return [
+        FairShareView(
+            task_queue=task_queue,
+            key=key,
+            slot_s=slot_s,
+            used=slot_s / totals[task_queue],
+            entitled=get_share_weight(key, policy.shares.weights) / weights[task_queue],
         )
-    message = f"its limit {name} has {view.used} of {view.maximum} units in use"
-    message += f", and it needs {units}" if units > 1 else ""
-    return Explanation(f"Limit {name} is full", f"{message}; `warrener admin get limit/{name}` lists the holders")
+        for (task_queue, key), slot_s in sorted(used.items(), key=lambda entry: -entry[1])
+        if slot_s > 0
+    ]

@@ -16,8 +16,9 @@ from warrener.core.pools import PoolQueue, get_pool_queue, get_worker_pool
 from warrener.core.task_queues import SITE_BOUND_QUEUES
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import QueueDemand, SchedulerDemand
-from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.scheduler.dispatch import reservations
+from warrener_services.scheduler.dispatch.dispatcher import find_pause
+from warrener_services.scheduler.dispatch.queue_waits import update_queue_waits
 from warrener_services.scheduler.dispatch.slot_budget import (
     compute_queue_demand,
     count_reserved_in_flight,
@@ -57,16 +58,19 @@ Other schedulers get no information about the workers that do not fit, and may d
 def publish_demand(tick: Tick) -> None:
     """Broadcast how many slots this scheduler uses and needs in each task queue, if an update is due.
 
+    The message also says why the ready queues are waiting. An update is due as soon as one of these reasons changes.
     A scheduler without a name, as in tests, never publishes.
     """
     peers = tick.state.peers
     since = peers.get_time_since_publish(tick.now)
-    if not peers.name or since < (MIN_PUBLISH_INTERVAL if peers.others else SOLO_PUBLISH_INTERVAL):
+    if not peers.name:
+        return
+    has_new_waits = update_queue_waits(tick)
+    if not has_new_waits and since < (MIN_PUBLISH_INTERVAL if peers.others else SOLO_PUBLISH_INTERVAL):
         return
     demands = _compute_demands(tick)
-    if since < REPUBLISH_INTERVAL and not (
-        _should_publish(tick, demands, since) if peers.others else not peers.is_published(demands)
-    ):
+    is_due = has_new_waits or since >= REPUBLISH_INTERVAL
+    if not is_due and not (_should_publish(tick, demands, since) if peers.others else not peers.is_published(demands)):
         return
     used = (
         _truncate_table(((name, n) for name, n in tick.state.attempts.used_slots.items() if n > 0), each_bytes=12)
@@ -80,6 +84,8 @@ def publish_demand(tick: Tick) -> None:
         used=used,
         resources=_truncate_table(tick.state.attempts.resources.items(), each_bytes=32),
         reserved=dict(islice(reservations.iter_published_reservations(tick), _MAX_RESERVATIONS)),
+        waits=tick.state.queue_waits.waits,
+        omits_waits=tick.state.queue_waits.is_truncated,
     )
     tick.outbox.send_hint("demand", demand)
     peers.mark_published(demands, tick.now)
@@ -153,13 +159,12 @@ def _add_reserve_details(tick: Tick, queue: PoolQueue, demand: QueueDemand) -> Q
 
 def _iter_startable_tasks(tick: Tick, queue: PoolQueue) -> Iterator[TaskRow]:
     """Yield the ready tasks that could start if there were more workers like the existing ones."""
-    pauses = tick.state.fleet.restrictions.pauses
     pool = queue.pool
     for ready_queue in tick.state.ready_queues.groups[queue.task_queue].queues.values():
         condition = get_block_condition(ready_queue)
         first = ready_queue.window.first
         is_unmatched = condition == BLOCKED_BY_MATCH or (ready_queue, pool) in tick.state.ready_queues.unmatched_pools
-        is_paused = bool(pauses) and first is not None and not pauses.isdisjoint(list_pause_selectors(first))
+        is_paused = first is not None and find_pause(tick.state, first) is not None
         if (
             not is_paused
             and pool in ready_queue.pools
@@ -187,7 +192,6 @@ def _add_scaling_details(tick: Tick, queue: PoolQueue, demand: QueueDemand) -> Q
             "queued": sum(row.slots for row in ready),
             "sites": dict(sites.most_common(_MAX_SITES)),
             "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), MAX_DURATION_S),
-            "method": load.placement_method if load else "",
             "mean_s": load.typical_s if load else 0.0,
         }
     )

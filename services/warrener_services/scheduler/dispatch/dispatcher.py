@@ -7,6 +7,7 @@ priority order, with occasional exceptions made by the starvation guard.
 
 When a task fails a check, the later checks have no effect, and its ready queue is blocked until that condition changes.
 When a task runs out of credit, the pass ends for that task queue, so that no other task overtakes it.
+The pass notes both causes, and `queue_waits.py` publishes them for `warrener why`.
 
 Each worker pool has its own pass over a task queue, with its own credit, and sees only the ready queues of the projects
 that it serves. A full or stalled pool therefore holds up no other. If several pools may take a task, the least utilized
@@ -23,7 +24,7 @@ from warrener.core.ids import WorkerName
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskTransition
+from warrener.core.task_states import TaskTransition, WaitReason
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
@@ -61,6 +62,7 @@ from warrener_services.scheduler.state.run_times import (
     get_backfill_duration_s,
     get_expected_s,
 )
+from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tick import Tick
@@ -137,6 +139,12 @@ def _get_utilization(tick: Tick, queue: PoolQueue, workers: Sequence[WorkerRecor
     return (state.attempts.queue_loads[queue].in_flight + peer_slots) / slots if slots else math.inf
 
 
+def find_pause(state: SchedulerState, row: TaskRow) -> tuple[str, str] | None:
+    """Return the type and the name of the first paused thing that a task belongs to, such as `("class", "batch")`."""
+    pauses = state.fleet.restrictions.pauses
+    return next((selector for selector in list_pause_selectors(row) if selector in pauses), None) if pauses else None
+
+
 class _QueueDispatcher:
     """Decides which ready tasks of one task queue are dispatched to one pool in this tick, and sends them."""
 
@@ -184,6 +192,7 @@ class _QueueDispatcher:
         if self._backfill is not None:
             # Unblock the waiting task, so that it counts in the demand that the other schedulers see.
             self._state.ready_queues.wake((BLOCKED_BY_RESERVE, self._task_queue))
+        self._load.wait_reason = self._budget.wait_reason
         self._load.is_cut_short = self._steps >= MAX_STEPS
         if self._load.is_cut_short:
             self._state.schedule_poll(self._tick.now)
@@ -316,11 +325,11 @@ class _QueueDispatcher:
         tick = self._tick
         state = self._state
         if row.templated and not tick.cpu.allows(row):
-            self._skip_task(row)
+            self._skip_task(row, WaitReason.TURN)
             return None
         if (row.templated or row.site) and (check_next_spec(tick, row) or check_site_conflict(tick, row)):
             tick.set_timer(row, tick.now)  # The timer handler fails the task in the next tick.
-            self._skip_task(row)
+            self._skip_task(row, WaitReason.TURN)
             return None
         if row.policy.is_driver:
             drop_lost_process(tick, row)
@@ -336,7 +345,6 @@ class _QueueDispatcher:
         a task to the other pools if one of them can run it.
         """
         state = self._state
-        pauses = self._state.fleet.restrictions.pauses
         if scheduling_key.is_confinable != ready_queue.key.is_confinable or (
             scheduling_key.project != ready_queue.key.project and state.fleet.pools.depends_on_project
         ):
@@ -346,12 +354,10 @@ class _QueueDispatcher:
         if self._is_stalled and not all(
             load.is_stalled(self._tick.now) for load in self._iter_matching_pools(ready_queue, row, scheduling_key)
         ):
+            ready_queue.placement_reason = None
             state.ready_queues.block(ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.key)
             return True
-        if (
-            pauses
-            and (pause := next((entry for entry in list_pause_selectors(row) if entry in pauses), None)) is not None
-        ):
+        if (pause := find_pause(state, row)) is not None:
             if not self._move_if_rekeyed(row, scheduling_key):
                 state.ready_queues.block(ready_queue, (BLOCKED_BY_PAUSE, ""), pause)
             return True
@@ -428,7 +434,7 @@ class _QueueDispatcher:
         """Hold back a task that would delay a waiting large task. A shorter task in its ready queue may still start."""
         self._steps += 1
         if len(ready_queue.skipped) < MAX_SKIPPED_PER_QUEUE:
-            self._skip_task(row)
+            self._skip_task(row, WaitReason.SLOTS_RESERVED)
         else:
             self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.key)
 
@@ -472,8 +478,10 @@ class _QueueDispatcher:
         if failure.condition == BLOCKED_BY_CAPACITY:
             self._blocked_priority = max(self._blocked_priority, row.priority)
         if failure.is_task_specific and len(ready_queue.skipped) < MAX_SKIPPED_PER_QUEUE:
-            self._skip_task(row)
+            self._skip_task(row, failure.reason)
         else:
+            if not ready_queue.skipped:
+                ready_queue.placement_reason = failure.reason
             # Tasks that are alike in this pool may differ in another, for example for its dedicated workers.
             block_key = (
                 ready_queue.key
@@ -488,11 +496,14 @@ class _QueueDispatcher:
             if condition == BLOCKED_BY_MATCH and any(self._iter_matching_pools(ready_queue, row, scheduling_key)):
                 self._state.ready_queues.unmatched_pools.add((ready_queue, self._pool))
                 condition = BLOCKED_BY_CAPACITY
+                ready_queue.placement_reason = None  # It waits for the other pools.
             self._state.ready_queues.block(ready_queue, (condition, self._task_queue), block_key)
 
-    def _skip_task(self, row: TaskRow) -> None:
+    def _skip_task(self, row: TaskRow, reason: WaitReason) -> None:
         ready_queue = self._state.ready_queues.get(row.scheduling_key)
         assert ready_queue is not None
+        if not ready_queue.skipped:
+            ready_queue.placement_reason = reason
         self._queues_with_skips.append(ready_queue)
         self._state.ready_queues.skip(ready_queue, row)
 

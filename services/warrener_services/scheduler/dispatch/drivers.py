@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from warrener.core.task_states import WaitReason
 from warrener.db.rows.drivers import DriverProcessRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import get_worker_resources
@@ -28,16 +29,21 @@ _MAX_IGNORED_TURNS = 3
 def build_driver_affinity(tick: Tick, key: SchedulingKey, workers: Sequence[WorkerRecord]) -> AffinityCost:
     """Return a constraint that excludes the workers that cannot take the turn of a driver with this key now."""
     if key.driver_worker:
-        return AffinityCost("worker", ((key.driver_worker, 0),), None)
-    return AffinityCost("worker", tuple((worker.name, None) for worker in workers if not _has_room(tick, worker)))
+        return AffinityCost("worker", ((key.driver_worker, 0),), None, WaitReason.DRIVER_WORKER)
+    full = tuple((worker.name, None) for worker in workers if not _has_room(tick, worker))
+    return AffinityCost("worker", full, reason=WaitReason.DRIVER_MEMORY)
+
+
+def count_driver_memory_mib(tick: Tick, worker: WorkerRecord) -> int:
+    """Return the memory that this scheduler's workflow functions count for on a worker, including those that start."""
+    kept_mib = tick.state.driver_processes.get_used_mib(worker.name, worker.instance_id)
+    return kept_mib + tick.state.attempts.new_drivers_mib.get(worker.name, 0)
 
 
 def _has_room(tick: Tick, worker: WorkerRecord) -> bool:
-    state = tick.state
-    kept_mib = state.driver_processes.get_used_mib(worker.name, worker.instance_id)
-    starting_mib = state.attempts.new_drivers_mib.get(worker.name, 0)
+    share = len(tick.state.epochs) / tick.config.shards
     resources = get_worker_resources(worker.row.attributes, is_remote=worker.row.detached_jobs)
-    return has_room_for_driver(kept_mib + starting_mib, resources.memory_mib, len(state.epochs) / tick.config.shards)
+    return has_room_for_driver(count_driver_memory_mib(tick, worker), resources.memory_mib, share)
 
 
 def drop_lost_process(tick: Tick, driver: TaskRow) -> None:

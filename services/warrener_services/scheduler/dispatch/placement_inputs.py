@@ -12,7 +12,7 @@ from typing import Any
 from warrener.core.ids import TaskRef
 from warrener.core.pools import get_pool_queue, split_name
 from warrener.core.task_queues import get_job_queue
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskState, WaitReason
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import get_worker_resources
 from warrener.scheduling.placement.costs import (
@@ -67,19 +67,20 @@ def iter_affinity_costs(tick: Tick, row: TaskRow, pool: str) -> Iterator[Affinit
     """Yield the placement costs that depend on where other tasks run, such as those of `spread` and `together`."""
     policy = row.policy
     if tick.state.crashes.is_suspect(row.ref):
-        yield AffinityCost("host", tuple((host, None) for host in sorted(_list_suspect_hosts(tick.state, pool))))
+        excluded = tuple((host, None) for host in sorted(_list_suspect_hosts(tick.state, pool)))
+        yield AffinityCost("host", excluded, reason=WaitReason.ISOLATED)
     if (spread := policy.spread) is not None:
         others = (
             other for other in tick.state.attempts.affinity_tasks.get(row.run, {}).values() if other.policy.spread
         )
         counts = Counter(_get_worker_attribute(tick, other.worker, spread.by) for other in others)
         maximum = spread.max or math.inf
-        yield AffinityCost(
-            spread.by, tuple((value, None if n >= maximum else n * spread.weight * 1000) for value, n in counts.items())
-        )
+        costs_ms = tuple((value, None if n >= maximum else n * spread.weight * 1000) for value, n in counts.items())
+        yield AffinityCost(spread.by, costs_ms, reason=WaitReason.SPREAD)
     together = policy.together
     if together is not None and (anchor := _find_affinity_anchor(tick, row, together)) is not None:
-        yield AffinityCost(together.by, ((anchor, 0),), None if together.required else together.weight * 1000)
+        others_ms = None if together.required else together.weight * 1000
+        yield AffinityCost(together.by, ((anchor, 0),), others_ms, WaitReason.TOGETHER)
     if policy.job_requires and get_required_location(tick, row, pool) is None:
         yield AffinityCost("site", tuple((site, 0) for site in _list_build_sites(tick, row)), None)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from functools import cached_property
 from typing import NamedTuple
@@ -20,6 +20,7 @@ from warrener.core.errors import describe_error
 from warrener.core.ids import WorkerName
 from warrener.core.pools import PoolQueue
 from warrener.core.task_queues import get_queue_app
+from warrener.core.task_states import WaitReason
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.placement.costs import PlacementCandidate
 from warrener.scheduling.placement.greedy_placement import FreeCapacity, PlacementCostTable, get_locality_wait_s
@@ -69,13 +70,36 @@ class PlacementFailure(NamedTuple):
 
     Attributes:
         condition: The `BLOCKED_BY_*` condition on which to block the task's ready queue.
+        reason: The cause, as `warrener why` reports it.
         candidate: The task as placement evaluated it.
         is_task_specific: Whether other tasks in the same ready queue might still be placed.
     """
 
     condition: str
+    reason: WaitReason
     candidate: PlacementCandidate
     is_task_specific: bool = False
+
+
+def _find_obstacle(capacity: FreeCapacity, candidate: PlacementCandidate) -> WaitReason:
+    """Return why no worker has capacity for a task, by finding the constraint without which one would have."""
+    instant = candidate._replace(expected_duration_s=0.0, max_duration_s=0.0)
+    if capacity.find_cheapest(instant) is None:
+        return _find_excluding_rule(instant, capacity.find_cheapest) or WaitReason.WORKERS_BUSY
+    if capacity.find_cheapest(candidate._replace(max_duration_s=0.0)) is None:
+        return WaitReason.PLANNED_DRAIN
+    return WaitReason.WORKER_RESERVED
+
+
+def _find_excluding_rule(
+    candidate: PlacementCandidate, find_workers: Callable[[PlacementCandidate], object]
+) -> WaitReason | None:
+    """Return the reason of a placement rule that excludes the last workers that could take a task, if one does."""
+    rules = candidate.affinity_costs
+    for count in reversed(range(len(rules))):
+        if find_workers(candidate._replace(affinity_costs=rules[:count])):
+            return rules[count].reason
+    return None
 
 
 class TaskPlacer:
@@ -164,8 +188,11 @@ class TaskPlacer:
         """
         capacity = self._get_capacity(reserved_worker)
         base = self._build_base_candidate(row, scheduling_key)
-        if not capacity.cost_table.get_costs(base) or self._exceeds_open_slots(scheduling_key):
-            return PlacementFailure(BLOCKED_BY_MATCH, base)
+        if not capacity.cost_table.get_costs(base):
+            rule = _find_excluding_rule(base, capacity.cost_table.get_costs)
+            return PlacementFailure(BLOCKED_BY_MATCH, rule or WaitReason.WORKERS_UNAVAILABLE, base)
+        if self._exceeds_open_slots(scheduling_key):
+            return PlacementFailure(BLOCKED_BY_MATCH, WaitReason.STRICT_RESERVE, base)
         candidate = self._build_candidate(
             row, base, seconds, is_owed=self._budget.get_reserved_free(scheduling_key.task_class) > 0
         )
@@ -174,18 +201,22 @@ class TaskPlacer:
             ready_queue.eligible_fraction, ready_queue.max_concurrent_slots = self._estimate_eligible_slots(
                 capacity, candidate._replace(inputs=()) if scheduling_key.run else base
             )
-            is_task_specific = (
-                capacity.find_cheapest(candidate._replace(expected_duration_s=0.0, max_duration_s=0.0)) is not None
-            )
+            reason = _find_obstacle(capacity, candidate)
+            is_task_specific = reason in (WaitReason.WORKER_RESERVED, WaitReason.PLANNED_DRAIN)
             if not is_task_specific and not candidate.affinity_costs:
                 self._blocked.append(IdenticalTaskGroup(candidate, len(ready_queue.window), _BLOCKED_COST_MS))
-            return PlacementFailure(BLOCKED_BY_CAPACITY, candidate, is_task_specific)
+            return PlacementFailure(BLOCKED_BY_CAPACITY, reason, candidate, is_task_specific)
         if (
             reserved_worker is None
             and (candidate.inputs or candidate.prefer or scheduling_key.run)
             and self._should_wait_for_locality(row, found[1] - capacity.cost_table.get_min_cost_ms(candidate))
         ):
-            return PlacementFailure(BLOCKED_BY_CAPACITY, base._replace(need=NO_RESOURCES), is_task_specific=True)
+            return PlacementFailure(
+                BLOCKED_BY_CAPACITY,
+                WaitReason.PREFERRED_WORKER,
+                base._replace(need=NO_RESOURCES),
+                is_task_specific=True,
+            )
         capacity.allocate(candidate, found[0])
         self._chosen.append((row, candidate, *found))
         return WorkerName(capacity.cost_table.nodes[found[0]].worker)
@@ -221,7 +252,6 @@ class TaskPlacer:
         if self._capacity is None or not self._chosen:
             return
         cost_table = self._capacity.cost_table
-        load = self._state.attempts.queue_loads[self._queue]
         rows = defaultdict[PlacementCandidate, list[TaskRow]](list)
         greedy: list[tuple[PlacementCandidate, int, int]] = []
         for row, candidate, n, cost in self._chosen:
@@ -236,7 +266,6 @@ class TaskPlacer:
             *(IdenticalTaskGroup(candidate, len(members), _UNPLACED_COST_MS) for candidate, members in rows.items()),
             *self._blocked,
         ]
-        load.placement_method = "greedy"
         if not rows or len(groups) < 2 or len(cost_table.nodes) < 2:  # noqa: PLR2004
             return
         numbers = {candidate: k for k, candidate in enumerate(rows)}
@@ -257,7 +286,6 @@ class TaskPlacer:
             log.error("placement strategy failed, placing tasks greedily", name=strategy, reason=describe_error(error))
             return
         if Counter(k for k, _ in moves) == Counter(assignment.group for assignment in assignments):
-            load.placement_method = best.method
             for k, worker in moves:
                 self._tick.update_task(rows[groups[k].candidate].pop(), worker=worker)
             self._state.schedule_poll(self._tick.now if self._blocked else None)

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 
 from warrener.core.pools import PoolQueue
+from warrener.core.task_states import WaitReason
 from warrener.scheduling.dispatch_credit import choose_next_scheduler, compute_credit, divide_strict_slots
 from warrener.scheduling.ordering import get_share_weight
 from warrener.scheduling.placement.costs import AffinityCost
@@ -115,6 +116,15 @@ class DispatchBudget:
             self._queue.task_queue, task_class, self._total_slots, len(self.locations)
         )
 
+    @property
+    def wait_reason(self) -> WaitReason:
+        """Why the tasks that this pass has not reached get no slot."""
+        if self._load.in_flight >= self._available_slots:
+            return WaitReason.SLOTS_BUSY
+        if any(self.get_reserved_free(name) for name, reserve in self.reserves.items() if not reserve.lend):
+            return WaitReason.SLOTS_RESERVED
+        return WaitReason.TURN
+
     def spend(self, slots: int, task_class: str) -> None:
         """Deduct the slots of a task that is about to be dispatched from the slots that may still be filled."""
         is_held = task_class in self.reserves and not self.reserves[task_class].lend
@@ -138,9 +148,8 @@ class DispatchBudget:
             for site, free in free_slots.items()
             if free < min(slots + self._unused_reserves[site], total_slots[site])
         }:
-            yield AffinityCost(
-                "worker", tuple((worker.name, None) for worker in self._reserve_workers if worker.site in full)
-            )
+            excluded = tuple((worker.name, None) for worker in self._reserve_workers if worker.site in full)
+            yield AffinityCost("worker", excluded, reason=WaitReason.SLOTS_RESERVED)
 
     @cached_property
     def _reserve_workers(self) -> list[WorkerRecord]:

@@ -13,7 +13,7 @@ from cachetools import FIFOCache
 from warrener.core.clock import MAX_CLOCK_SKEW
 from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.pools import PoolQueue
-from warrener.core.task_states import LEASED_STATES, TaskState
+from warrener.core.task_states import LEASED_STATES, TaskState, WaitReason
 from warrener.db.rows.logs_and_messages import StaleReportRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, ResourceSuggestionRow, TaskRow
 from warrener.messages.reports import AttemptReport, ReportBatch
@@ -62,7 +62,8 @@ class TaskQueueLoad:
     """The worker reservations, by priority and requirement class."""
     is_cut_short: bool = False
     """Whether the last dispatch pass reached its step limit and left ready queues for the next pass."""
-    placement_method: str = ""
+    wait_reason: WaitReason = WaitReason.TURN
+    """Why the last dispatch pass left the ready queues that are not blocked."""
     idle_since: datetime | None = None
     """The value published as `QueueDemand.idle_since`."""
     turn_since: datetime | None = None

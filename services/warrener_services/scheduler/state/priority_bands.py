@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
 from warrener.core.ids import TaskRef
+from warrener.core.task_states import WaitReason
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.ordering import TaskSortKey, get_share_weight
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -229,6 +230,8 @@ class ReadyQueue:
     """
     skipped: list[TaskRow] = field(default_factory=list)
     """The tasks that the current dispatch pass has skipped in order to examine later ones."""
+    placement_reason: WaitReason | None = None
+    """Why a dispatch pass last found no worker for the first task. It applies while the queue is blocked for that."""
     eligible_fraction: float = 1.0
     """The fraction of the task queue's slots that can run these tasks."""
     max_concurrent_slots: float = math.inf

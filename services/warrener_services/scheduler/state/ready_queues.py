@@ -23,6 +23,7 @@ from warrener.db.rows.alerts import AlertFilter
 from warrener.db.rows.limits import FairShareUsageRow
 from warrener.db.rows.pools import PoolDirectory
 from warrener.db.rows.tasks import TaskRow
+from warrener.messages.control import QueueWait
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.ordering import StarvationGuard, TaskSortKey, compute_decay
 from warrener.scheduling.scheduling_key import SchedulingKey
@@ -184,6 +185,9 @@ class ReadyQueues:
 
     def __iter__(self) -> Iterator[ReadyQueue]:
         return iter(self._all.values())
+
+    def __len__(self) -> int:
+        return len(self._all)
 
     def get(self, key: SchedulingKey) -> ReadyQueue | None:
         return self._all.get(key)
@@ -449,6 +453,19 @@ class ReadyQueues:
 def get_block_condition(ready_queue: ReadyQueue) -> str:
     """Return the `BLOCKED_BY_*` constant on which a ready queue is blocked, or an empty string if it is not."""
     return ready_queue.band.condition[0] if ready_queue.band is not None and ready_queue.band.condition else ""
+
+
+@dataclass(slots=True)
+class RecordedQueueWaits:
+    """Why the ready queues are waiting, as `dispatch/queue_waits.py` last recorded it."""
+
+    waits: dict[str, QueueWait] = field(default_factory=dict)
+    """The reasons, by the digest of each ready queue's scheduling key."""
+    is_truncated: bool = False
+    not_before: datetime | None = None
+    """The earliest time of the next update."""
+    due_at: datetime | None = None
+    """When a tick must run for an update that had to be postponed."""
 
 
 @dataclass(slots=True)

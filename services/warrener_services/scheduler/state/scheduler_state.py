@@ -36,7 +36,7 @@ from warrener_services.scheduler.state.limits import SchedulerLimitShares
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 from warrener_services.scheduler.state.maps import ActiveMaps
 from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
-from warrener_services.scheduler.state.ready_queues import ReadyQueues, TaskQueueAlertState
+from warrener_services.scheduler.state.ready_queues import ReadyQueues, RecordedQueueWaits, TaskQueueAlertState
 from warrener_services.scheduler.state.run_times import RunTimeHistory
 from warrener_services.scheduler.state.runs import UnfinishedRuns
 from warrener_services.scheduler.state.schedule_poll_timer import SchedulePollTimer
@@ -99,6 +99,7 @@ class SchedulerState:
     # These fields describe the shards, and start empty after a reload.
     attempts: InFlightAttempts = field(default_factory=InFlightAttempts)
     ready_queues: ReadyQueues = field(default_factory=ReadyQueues)
+    queue_waits: RecordedQueueWaits = field(default_factory=RecordedQueueWaits)
     runs: UnfinishedRuns = field(default_factory=UnfinishedRuns)
     maps: ActiveMaps = field(default_factory=ActiveMaps)
     limits: SchedulerLimitShares = field(default_factory=SchedulerLimitShares)
@@ -224,8 +225,8 @@ class SchedulerState:
 
     @property
     def next_tick_at(self) -> datetime | None:
-        """When a tick must run even if no message arrives, either to poll or to publish the demand again."""
-        return min(filter(None, (self.next_poll_at, self.peers.republish_at)), default=None)
+        """When a tick must run even if no message arrives, either to poll or to publish the demand."""
+        return min(filter(None, (self.next_poll_at, self.peers.republish_at, self.queue_waits.due_at)), default=None)
 
     def is_busy(self, now: datetime) -> bool:
         """Return whether something has changed so recently that the database is still polled every second."""

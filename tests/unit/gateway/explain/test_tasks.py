@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from warrener.api.admin import SuspensionView, WorkerView
+from warrener.api.admin import WorkerView
 from warrener.core.ids import RunId, WorkerName
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import EndedAttemptRow, TaskRow
 from warrener.messages.usage_and_progress import ProgressSnapshot
-from warrener.scheduling.ordering import NEVER
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.stored_spec import EMPTY_SPEC, StoredSpec
 from warrener.scheduling.task_policy import parse_policy
@@ -67,7 +67,17 @@ def get_explanation(
     workers: Any = (),
     description: Any = None,
 ) -> str:
-    explanation = explain_task_state(row, of or run(), needs, attempts, workers, NOW, progress=description)
+    explainer: Any = SimpleNamespace(now=NOW, workers=workers, get_demand=lambda _: None)
+    explanation = explain_task_state(
+        explainer,
+        row,
+        of or run(),
+        upstream=needs,
+        attempts=attempts,
+        progress=description,
+        context=RunExplanationContext(),
+        is_brief=True,
+    )
     assert explanation.text.endswith(".")
     assert "\n" not in explanation.text
     assert re.fullmatch(r"[A-Z][^`:\n]{3,58}[^.]", explanation.summary), "a summary is short, without times or commands"
@@ -122,109 +132,6 @@ def test_task_waiting_for_retry_shows_time_and_previous_failure() -> None:
     assert get_explanation(row, attempts=[failed]) == (
         "It is waiting until 12:03:05 UTC to start try 2 of 3, because the previous try exited with code 1."
     )
-
-
-def test_task_without_worker_of_its_kind_suggests_service_to_start() -> None:
-    explanation = get_explanation(task(state=TaskState.READY))
-    assert "no worker for kind job is running" in explanation
-    assert "`warrener serve job_submission`" in explanation
-    assert "check its log" in explanation, "its host or its batch system may not answer"
-
-
-def test_worker_without_heartbeats_is_named_in_explanation() -> None:
-    assert "(job-a is silent)" in get_explanation(task(state=TaskState.READY), workers=[worker(state="silent")])
-
-
-def test_call_waits_for_worker_of_its_own_app() -> None:
-    row = task(state=TaskState.READY, kind="call", scheduling_key=SchedulingKey("call.images"))
-    other = worker("call-b", kind="call", apps=["sounds"])
-    assert "no worker for app images is running" in get_explanation(row, workers=[other])
-    assert "are in use" in get_explanation(row, workers=[worker("call-a", kind="call", apps=["images"])])
-
-
-def test_explanation_counts_occupied_slots() -> None:
-    workers = [worker("job-a"), worker("job-b", slots=2)]
-    assert "all 6 slots for kind job are in use" in get_explanation(
-        task(state=TaskState.READY, ready_at=NOW), workers=workers
-    )
-
-
-@pytest.mark.parametrize(
-    ("fields", "criteria"),
-    [
-        ({"deadline_at": NEVER}, "(priority 4)"),
-        (
-            {"deadline_at": NEVER, "minus_path_s": -0.25},
-            "(priority 4, its age, an estimated 0.25 s left on its critical path)",
-        ),
-        ({"priority": 9, "minus_path_s": -7200}, "(priority 9, its deadline, its age, an estimated 2 h left"),
-    ],
-)
-def test_explanation_lists_criteria_that_order_queue(fields: Any, criteria: str) -> None:
-    row = task(state=TaskState.READY, **fields)
-    assert f"it will start in queue order {criteria}" in get_explanation(row, workers=[worker()])
-    assert f"not been given a slot for kind job yet; it will start in queue order {criteria}" in get_explanation(
-        row, workers=[worker(free=1)]
-    )
-
-
-@pytest.mark.parametrize(
-    ("slots", "free", "explanation"),
-    [
-        (8, 4, "it needs 8 slots on one worker, and the largest worker, job-a, has only 4"),
-        (1, 2, "not been given a slot for kind job yet"),
-    ],
-)
-def test_explanation_compares_required_slots_with_largest_worker(slots: int, free: int, explanation: str) -> None:
-    assert explanation in get_explanation(task(state=TaskState.READY, slots=slots), workers=[worker(free=free)])
-
-
-def test_worker_of_a_pool_is_started_through_its_unit() -> None:
-    context = RunExplanationContext(pools=["lab"])
-    explanation = explain_task_state(task(state=TaskState.READY), run(), (), (), (), NOW, context=context).text
-    assert "`systemctl start warrener-pool-lab`" in explanation
-    assert "warrener serve" not in explanation
-
-
-def test_task_that_crashed_workers_is_reported_as_isolated() -> None:
-    ready = task(state=TaskState.READY, ready_at=NOW, deadline_at=NEVER)
-    explanation = explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=2).text
-    assert (
-        "workers crashed 2 times while running it, and each host runs only one such task at a time; it will start"
-        in explanation
-    )
-    assert "crashed" not in explain_task_state(ready, run(), (), (), [worker(free=4)], NOW, crash_count=1).text
-
-
-def test_run_pinned_to_site_waits_for_worker_at_that_site() -> None:
-    explanation = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), workers=[worker()])
-    assert "running at site cluster" in explanation
-
-
-def test_task_at_unavailable_site_explains_what_happens_next() -> None:
-    row = task(state=TaskState.READY, policy=parse_policy('{"on_site_lost":"fail"}'))
-    assert get_explanation(row, of=run(site="north"), workers=[worker()]).endswith(
-        "The task will fail if site north stays unavailable for WARRENER_SITE_LOST_AFTER."
-    )
-    assert "site local" not in get_explanation(row, of=run(site="local"), workers=[worker()])
-
-
-def test_unavailable_site_explanation_names_tasks_with_files_there() -> None:
-    needs = [
-        task("fetch", kind="stage", scheduling_key=SchedulingKey("stage"), state=TaskState.SUCCEEDED),
-        task("ask", scheduling_key=SchedulingKey("call.a")),
-    ]
-    explanation = get_explanation(task(state=TaskState.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
-    assert "The files of fetch are at that site; if they are lost, " in explanation
-    assert explanation.endswith(f"recreate them with `warrener rerun {RUN_ID} --from fetch`.")
-
-
-def test_explanation_shows_when_start_timeout_expires() -> None:
-    row = task(
-        state=TaskState.READY, ready_at=NOW - timedelta(seconds=10), policy=parse_policy('{"start_timeout_s":60}')
-    )
-    row.due_at = NOW + timedelta(seconds=50)
-    assert "(it expires at 12:00:50 UTC)" in get_explanation(row, workers=[worker()])
 
 
 def test_in_flight_task_shows_worker_and_start_time() -> None:
@@ -299,43 +206,6 @@ def test_failed_run_names_its_first_failed_task_with_cause_and_log_command() -> 
 def test_continued_run_names_the_latest_run_of_its_chain() -> None:
     continued = run(state="failed", finished_at=NOW, latest_run="0123456789abcdef")
     assert explain_run_state(continued, 0, NOW).text == "It has ended (failed), and run 0123456789abcdef continues it."
-
-
-def test_task_with_paused_target_suggests_resume_command() -> None:
-    row = task(state=TaskState.READY, ready_at=NOW, scheduling_key=SchedulingKey("job.hpc"))
-    suspension = SuspensionView(scope="target", name="hpc", by="ada", reason="new disks", at=NOW)
-    paused = worker(
-        state="drained", apps=["hpc"], suspension=suspension, note="its target was paused by ada: new disks"
-    )
-    description = "its target was paused by ada: new disks; resume it with `warrener resume target/hpc`"
-    assert get_explanation(row, workers=[paused]) == f"It is ready, but {description}."
-
-
-def test_explanation_names_drained_and_quarantined_workers() -> None:
-    row = task(state=TaskState.READY, ready_at=NOW)
-    drained = worker(state="drained", note="drained by anna: new disk")
-    quarantined = worker("job-b", state="quarantined", note="quarantined until 12:01:00 UTC: no space left on device")
-    assert get_explanation(row, workers=[drained, quarantined]) == (
-        "It is ready, but no worker for kind job is accepting tasks (job-a is drained by anna: new disk and job-b is"
-        " quarantined until 12:01:00 UTC: no space left on device): start one with `warrener serve job_submission`."
-    )
-
-
-@pytest.mark.parametrize(
-    ("scope", "name", "arguments"), [("worker", "job-a", "worker/job-a"), ("host", "n7", "host/n7")]
-)
-def test_task_with_drained_worker_suggests_resume_command(scope: str, name: str, arguments: str) -> None:
-    suspension = SuspensionView(scope=scope, name=name, by="ada", at=NOW)
-    drained = worker(state="drained", suspension=suspension, note="drained by ada")
-    assert get_explanation(task(state=TaskState.READY, ready_at=NOW), workers=[drained]).endswith(
-        f": end the drain with `warrener resume {arguments}`, or start one with `warrener serve job_submission`."
-    )
-
-
-def test_explanation_names_slots_withheld_for_host_load() -> None:
-    row = task(state=TaskState.READY, ready_at=NOW)
-    loaded = worker(withheld=4, note="4 slots withheld because of high host load")
-    assert "(job-a: 4 slots withheld because of high host load)" in get_explanation(row, workers=[loaded])
 
 
 @pytest.mark.parametrize("gone", [{"last_heartbeat_at": NOW - timedelta(seconds=16)}, {"state": "gone"}])

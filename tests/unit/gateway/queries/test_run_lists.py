@@ -41,14 +41,18 @@ def test_wait_reason_is_that_of_the_blocked_task_inside_maps(harness: EventsHarn
     harness.advance_and_settle()
     reason = get_reason(harness, run)
     assert (reason.task, reason.is_stuck, list_references(reason)) == ("each[0]", True, [("queue", "call.absent")])
-    assert reason.explanation.startswith("It is ready, but no worker for app absent is running")
+    assert reason.explanation.startswith(
+        "It has been ready since 12:00:00 UTC, but no worker for app absent is running"
+    )
     assert (reason.summary, reason.is_run_idle) == ("No worker is up for queue call.absent", False)
     assert list_references(harness.client.explain_task(run, "after")) == [("task", "each")]
 
 
 def test_wait_reason_refers_to_the_full_limit(harness: EventsHarness) -> None:
     harness.client.apply({"limits": {"db": 0}})
-    reason = get_reason(harness, harness.start_run({"a": call(limits=["db"])}))
+    run = harness.start_run({"a": call(limits=["db"])})
+    harness.advance_and_settle()
+    reason = get_reason(harness, run)
     assert list_references(reason)[0] == ("limit", "db")
     assert "limit db" in reason.explanation
     assert ". " not in reason.explanation
@@ -80,7 +84,9 @@ def test_wait_reason_of_a_queued_run_refers_to_the_run_that_holds_its_key(harnes
 def test_summary_names_the_cause(harness: EventsHarness, fields: dict[str, Any], summary: str) -> None:
     harness.deliver(make_job_worker("node").heartbeat(attributes=HostAttributes(cores=8)))
     harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
-    reason = get_reason(harness, harness.start_run({"a": job(**fields)}))
+    run = harness.start_run({"a": job(**fields)})
+    harness.advance_and_settle()
+    reason = get_reason(harness, run)
     assert (reason.summary, reason.resumes_at, reason.is_run_idle) == (summary, None, True)
 
 
@@ -121,6 +127,7 @@ def test_list_of_tasks_has_the_wait_reasons_of_their_own_explanations(harness: E
     }
     run = harness.start_run(tasks)
     harness.finish_attempts(cause="exit")
+    harness.advance_and_settle()
     reasons = {task.name: task.wait_reason for task in harness.client.list_tasks(run, wait_reason=True).tasks}
     assert {name for name, reason in reasons.items() if reason is None} == {"each", "failed"}
     for reason in filter(None, reasons.values()):

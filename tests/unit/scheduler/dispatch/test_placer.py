@@ -122,7 +122,6 @@ def test_min_cost_flow_leaves_scarce_workers_to_tasks_that_require_them(cluster:
     cluster.submit({**sleep_jobs(4, 99, priority=9, prefer="rack == 'b'"), **tasks})
     cluster.run_for(2)
     assert len(cluster.running) == 8
-    assert cluster.first_scheduler.engine.state.attempts.queue_loads["job"].placement_method
 
 
 def test_greedy_strategy_does_not_reassign_tasks(cluster: ClusterHarness, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,9 +25,6 @@ from warrener.db.rows.pools import PoolDirectory, PoolRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.sensors import SensorCheck
-from warrener.workflows.scheduling_policy import parse_scheduling_policy
-from warrener_services.gateway.explain.placement import PlacementExplainer
-from warrener_services.gateway.explain.tasks import explain_tasks
 from warrener_services.gateway.full_logs import choose_job_worker
 from warrener_services.scheduler.events.conditions.base import SensorRequest
 from warrener_services.scheduler.loop.event_processing import EventProcessorLoop
@@ -240,13 +237,10 @@ def test_why_explains_that_a_task_waits_for_its_pool(is_revoked: bool, expected:
     cluster = ClusterHarness()
     cluster.set_pool("lab", "a", is_revoked=is_revoked)
     cluster.add_worker("w")
-    harness, run = cluster.first_scheduler, cluster.submit({"a": sleep_job(1)}, project="a")
-    task, policy = harness.get_task(run), parse_scheduling_policy({})
-    harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
-    (view,) = harness.transact(
-        lambda tx: explain_tasks(PlacementExplainer(tx, policy, harness.now), tx.runs.load([run])[run], [task])
-    )
-    assert (task.state, view.is_stuck) == (TaskState.READY, True)
+    run = cluster.submit({"a": sleep_job(1)}, project="a")
+    cluster.run_for(1)
+    view = cluster.explain(run)
+    assert (view.state, view.is_stuck) == (TaskState.READY, True)
     assert expected in view.model_dump_json()
 
 
@@ -254,15 +248,10 @@ def test_why_does_not_count_workers_that_have_left() -> None:
     cluster = ClusterHarness()
     cluster.add_worker("present")
     cluster.add_worker("removed")
-    harness = cluster.first_scheduler
-    run = cluster.submit({"a": {**sleep_job(1), "requires": "memory >= 64GiB"}})
-    rows = {row.name: row for row in harness.engine.state.fleet.list_rows()}
-    harness.transact(lambda tx: tx.workers.save([rows["present"], rows["removed"]._replace(state="leaving")]))
-    task = harness.get_task(run)
-    policy = parse_scheduling_policy({})
-    (view,) = harness.transact(
-        lambda tx: explain_tasks(PlacementExplainer(tx, policy, harness.now), tx.runs.load([run])[run], [task])
-    )
+    cluster.first_scheduler.deliver(cluster.workers.pop("removed").heartbeat(state="leaving"))
+    run = cluster.submit({"a": sleep_job(1, requires="memory >= 64GiB")})
+    cluster.run_for(1)
+    view = cluster.explain(run)
     assert "1 worker: 1 without memory >= 64GiB" in view.explanation
 
 
@@ -323,14 +312,10 @@ def test_plain_job_waits_until_a_pool_allows_it_and_why_explains(has_other_pool:
     cluster.set_pool("lab", "a", is_confined=True)
     cluster.set_pool("west", "a" if has_other_pool else "b")
     cluster.add_worker("lab.w")
-    harness, run = cluster.first_scheduler, cluster.submit({"a": sleep_job(1)}, project="a")
+    run = cluster.submit({"a": sleep_job(1)}, project="a")
     cluster.run_for(3)
-    task, policy = harness.get_task(run), parse_scheduling_policy({})
-    harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
-    (view,) = harness.transact(
-        lambda tx: explain_tasks(PlacementExplainer(tx, policy, harness.now), tx.runs.load([run])[run], [task])
-    )
-    assert (task.state, view.is_stuck) == (TaskState.READY, True)
+    view = cluster.explain(run)
+    assert (view.state, view.is_stuck) == (TaskState.READY, True)
     assert "require containers, and it has no image" in view.model_dump_json()
     cluster.set_pool("lab", "a")
     cluster.run_for(3)

@@ -13,10 +13,7 @@ from tests.support.events_harness import EventsHarness
 from tests.support.sampling import case_count, sample
 from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker
 from warrener.core.ids import RunId
-from warrener.messages.control import SchedulerDemand
 from warrener.scheduling.ordering import ARRIVAL_WINDOW
-from warrener.workflows.scheduling_policy import parse_scheduling_policy
-from warrener_services.gateway.explain.placement import PlacementExplainer
 
 
 def make_two_worker_cluster(**file: Any) -> ClusterHarness:
@@ -149,19 +146,3 @@ def test_why_counts_tasks_ahead_in_all_queues_served_by_same_workers() -> None:
     last = events_harness.submit({"a": job(slots=2)})
     assert "3 ready tasks are ahead of it, starting with urgent of run" in events_harness.explain(last)
     assert "1 ready task is ahead of it: urgent of run" in events_harness.explain(first, "heavy")
-
-
-def test_why_names_task_that_holds_reservation(harness: SchedulerHarness) -> None:
-    worker = make_job_worker("a", slots=2)
-    harness.add_workers(worker)
-    harness.start_job(worker)
-    heavy = harness.submit({"heavy": job(slots=2)})
-    light = harness.submit({"light": job()})
-    harness.advance(seconds=1)
-    harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
-    demands = [(hint, harness.now) for hint in harness.hints if isinstance(hint, SchedulerDemand)][-1:]
-    task, run, file = harness.get_task(light), harness.get_run(light), parse_scheduling_policy({})
-    description = harness.transact(
-        lambda tx: PlacementExplainer(tx, file, harness.now, demands).explain_placement(task, run)
-    )
-    assert f"capacity on a is reserved for heavy of run {heavy}" in description.text

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -20,6 +21,7 @@ from warrener.core.ids import TaskRef
 from warrener.core.task_states import TaskState
 from warrener.messages.heartbeats import EndedWorkerInstance
 from warrener.messages.reports import AttemptClaim, AttemptOutcome
+from warrener_services.gateway.routes.tasks import explain_task
 
 
 def crash_worker_running(harness: SchedulerHarness, name: str, number: int, *, alive: FakeWorker) -> None:
@@ -287,6 +289,7 @@ def test_poison_task_is_distinguished_from_task_that_ran_next_to_it(
     harness.add_workers(third)
     harness.advance(seconds=1)
     assert [dispatch.task_name for dispatch in harness.dispatches] == ["a"], "one suspect at a time on one host"
+    assert asyncio.run(explain_task(run, "b", harness.gateway)).summary == "Isolated after it crashed workers"
     harness.deliver(third.report(harness.grant(third, harness.last_dispatch("a"))))
     harness.advance(seconds=1)
     harness.grant(third, harness.last_dispatch("b"))

@@ -65,6 +65,7 @@ def pass_time(harness: EventsHarness, seconds: int) -> None:
 
 def explain(run: PythonRun) -> str:
     harness = run.harness
+    harness.advance_and_settle()
     harness.transact(lambda tx: tx.workers.save(harness.engine.state.fleet.list_rows()))
     return harness.explain(run.id, "workflow")
 

@@ -310,6 +310,7 @@ def test_user_is_not_told_to_start_a_starting_worker(
     own_server: CacheHarness, target: str, *, is_starting: bool
 ) -> None:
     run = own_server.start_run({"a": {"argv": ["true"], "target": target}})
+    own_server.advance(seconds=1)
     view = own_server.client.explain_task(run, "a")
     assert ("warrener serve" in view.explanation, view.is_stuck) == (not is_starting, not is_starting)
 

@@ -9,9 +9,9 @@ from warrener.core.errors import FencedError
 from warrener.core.ids import get_run_shard
 from warrener.core.site_location import SiteLocation
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskState, WaitReason
 from warrener.messages.base import decode, encode
-from warrener.messages.control import QueueDemand, SchedulerDemand, SchedulerWakeupMessage
+from warrener.messages.control import QueueDemand, QueueWait, SchedulerDemand, SchedulerWakeupMessage
 from warrener.messages.submissions import CancelRunsMessage, RunSubmission
 from warrener_services.scheduler.state.peer_demand import DEMAND_TTL
 
@@ -175,7 +175,9 @@ def test_demand_is_published_periodically(harness: SchedulerHarness) -> None:
     harness.hints.clear()
     harness.advance(seconds=1)
     published = QueueDemand(in_flight=2, ready=3, queued=3, oldest_s=1)
-    assert list_published_demands(harness) == [SchedulerDemand(scheduler="here", task_queues={TASK_QUEUE: published})]
+    (sent,) = list_published_demands(harness)
+    assert sent == SchedulerDemand(scheduler="here", task_queues={TASK_QUEUE: published}, waits=sent.waits)
+    assert [*sent.waits.values()] == [QueueWait(reason=WaitReason.SLOTS_BUSY, slots=2)]
     harness.advance(seconds=1)
     assert len(list_published_demands(harness)) == 2
 
@@ -224,8 +226,10 @@ def alone(harness: SchedulerHarness) -> SchedulerHarness:
 
 def test_single_scheduler_publishes_changes_once_per_second(alone: SchedulerHarness) -> None:
     alone.add_workers(FakeWorker("call-a", slots=2))
+    alone.submit({f"t{n}": call() for n in range(3)})
+    alone.advance(milliseconds=200)  # A new reason for waiting is published earlier than a new number of tasks.
     alone.hints.clear()
-    alone.submit({f"t{n}": call() for n in range(5)})
+    alone.submit({f"t{n}": call() for n in range(2)})
     alone.advance(milliseconds=900)
     assert list_published_demands(alone) == []
     alone.advance(milliseconds=200)

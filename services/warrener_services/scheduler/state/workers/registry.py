@@ -432,6 +432,10 @@ class WorkerRegistry:
         """Return the workers that can accept dispatches from a task queue now."""
         return [worker for worker in self._iter_queue_workers(queue) if self._is_available(worker, now)]
 
+    def list_known(self, queue: PoolQueue) -> list[WorkerRecord]:
+        """Return all workers of a task queue in one pool, including those that accept no dispatches now."""
+        return [*self._iter_queue_workers(queue)]
+
     def list_known_for(self, project: str, task_queue: TaskQueue) -> list[WorkerRecord]:
         """Return all workers of a task queue in the pools that serve a project."""
         pools = self.pools.list_serving(project)
