@@ -21,12 +21,12 @@ from benchmarks.installation import APP, BenchmarkInstallation, start_services
 from tests.chaos.kill_loop.installations import FAST_SETTINGS
 from tests.support.servers.installation import LocalInstallation
 from warrener.core.ids import RunId, TaskRef
+from warrener.core.task_states import TaskFlag
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import RunSubmission
 
 VICTIMS = {"schedulers": ("scheduler", "scheduler@2"), "workers": ("bench", "bench@2", "job_submission")}
 _KEYS, _BATCH_SIZE, _WORK_S = 5, 64, 2
-_COUNTS = ("lookups", "hits", "waited", "executed", "failed", "lost")
 _SHELL = (  # The target of a redirection is not an input, so the growing file does not change the cache key.
     "exec 9>>{{ params.file }}; flock -n 9 || echo overlaps >&9; echo starts >&9; "
     f'sleep {_WORK_S}; echo $$ >"$WARRENER_OUTPUT"'
@@ -66,9 +66,6 @@ def _find_violations(counts: Counter[str], queries: int) -> list[str]:
         "a query did not succeed": counts["succeeded"] == queries,
         "a key does not have exactly one result": counts["results"] == counts["executed"] == min(_KEYS, queries),
         "two attempts for one key ran at the same time": not counts["overlaps"],
-        "the cache statistics do not add up": queries
-        == counts["lookups"]
-        == counts["hits"] + counts["waited"] + counts["executed"],
         # An attempt can be lost between its grant and its start.
         "a started attempt is counted as neither executed nor lost": 0
         <= counts["starts"] - counts["executed"]
@@ -80,10 +77,7 @@ def _find_violations(counts: Counter[str], queries: int) -> list[str]:
 async def _run_round(
     installation: BenchmarkInstallation, fleet: LocalInstallation, number: int, queries: int, kill: Sequence[str]
 ) -> Counter[str]:
-    files, before = (
-        [fleet.directory / f"key-{number}-{key}" for key in range(_KEYS)],
-        await _read_cache_stats(installation),
-    )
+    files = [fleet.directory / f"key-{number}-{key}" for key in range(_KEYS)]
     for file in files:
         file.touch()
         file.chmod(0o666)  # Jobs may run as another user.
@@ -94,12 +88,12 @@ async def _run_round(
         ]
         for sort in kill:
             group.create_task(_kill_one(fleet, VICTIMS[sort], files, Random(f"{sort} {number}")))
-    counts = await _read_cache_stats(installation)
-    counts.subtract(before)
-    counts.update(kills=len(kill), overlaps=0)
+    counts = Counter(kills=len(kill), overlaps=0)
     for file, tasks in zip(files, (item.result() for item in queries_by_key), strict=True):
         counts.update(file.read_text().split())
         counts.update((str(task.state) for task in tasks), results=len({task.output for task in tasks}))
+        executed = sum(TaskFlag.CACHE_HIT not in task.flags for task in tasks)
+        counts.update(executed=executed, lost=sum(task.attempt for task in tasks) - executed)
     return counts
 
 
@@ -132,8 +126,3 @@ async def _kill_one(fleet: LocalInstallation, names: Sequence[str], files: Seque
     await asyncio.sleep(rng.uniform(0, 1.25 * _WORK_S))
     await asyncio.to_thread(fleet.kill, name := rng.choice(names))
     fleet.restart(name)
-
-
-async def _read_cache_stats(installation: BenchmarkInstallation) -> Counter[str]:
-    row = await installation.store.read(lambda tx: tx.events.cache_stats.get_one("default"))
-    return Counter({name: getattr(row, name) if row else 0 for name in _COUNTS})

@@ -14,7 +14,7 @@ from tests.support.scheduler_harness import make_job_worker
 from warrener.api.tasks import TaskView
 from warrener.config.settings import SiteSettings
 from warrener.core.errors import TaskFailedError
-from warrener.core.ids import InstanceId, RunId
+from warrener.core.ids import AttemptRef, InstanceId, RunId
 from warrener.files.base import MissingContentError
 from warrener.files.local_access import LocalAccess
 from warrener.files.requests import FileRequestHandler
@@ -26,6 +26,7 @@ from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import AttemptOutcome
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
+from warrener.worker.results import KnownInputsError
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.job_submission.job_files import JobFiles
@@ -41,6 +42,7 @@ class CacheHarness(EventsHarness):
 
     Attributes:
         during_job: Called with each job's dispatch after the job has read its inputs.
+        fixed_outputs: The contents of those outputs that do not depend on the inputs, by path.
         inherited_env: The variables that jobs inherit from the worker.
     """
 
@@ -50,7 +52,9 @@ class CacheHarness(EventsHarness):
         self.project, self.site = directory / "project", SiteLayout("local", directory / "site")
         self.project.mkdir(parents=True)
         self.during_job: Callable[[Dispatch], None] = lambda _: None
+        self.fixed_outputs: dict[str, str] = {}
         self.inherited_env: dict[str, str] = {}
+        self._declined: set[AttemptRef] = set()
         self.restart_worker()
         super().__init__()
         self.job_worker = make_job_worker("j", slots=50)
@@ -90,6 +94,7 @@ class CacheHarness(EventsHarness):
         while attempts := self.list_in_flight():
             ran += [attempt for attempt in attempts if attempt.task_kind == "job" and FILES_FIELD not in attempt.body]
             self.execute(attempts)
+        ran = [attempt for attempt in ran if attempt.ref not in self._declined]
         return {attempt.task_name: self.get_task(attempt.run, attempt.n).cache_miss for attempt in ran}
 
     def execute(self, attempts: list[Dispatch]) -> None:
@@ -116,7 +121,7 @@ class CacheHarness(EventsHarness):
 
     def compute_content(self, dispatch: Dispatch, inputs: list[tuple[str, bytes]]) -> str:
         """Return what a job writes to its outputs, given the names and contents of its inputs."""
-        return hashlib.sha256(repr((dispatch.body["argv"], inputs)).encode()).hexdigest()
+        return hashlib.sha256(repr((dispatch.body.get("argv"), inputs)).encode()).hexdigest()
 
     async def _execute(self, dispatch: Dispatch) -> dict[str, Any]:
         try:
@@ -127,6 +132,9 @@ class CacheHarness(EventsHarness):
                     "output": await self._files.examiner.answer(dispatch, request.queries, self.inherited_env, print)
                 }
             return {"output": await self._files.open(dispatch).handle(request)}
+        except KnownInputsError as error:
+            self._declined.add(dispatch.ref)
+            return {"cause": error.cause, "inputs": error.inputs, "files": None}
         except TaskFailedError as error:
             missing = error.tasks if isinstance(error, MissingContentError) else None
             return {"cause": error.cause, "message": str(error), "output": missing, "files": None}
@@ -146,7 +154,7 @@ class CacheHarness(EventsHarness):
         for name in spec.outputs:
             (directory / name).parent.mkdir(parents=True, exist_ok=True)
             with (directory / name).open("w") as file:
-                file.write(digest)
+                file.write(self.fixed_outputs.get(name, digest))
                 file.truncate(int(spec.env.get("SIZE", len(digest))))
         await self._files.collect(assignment, spec, print)
-        return {"files": assignment.files, "is_uncacheable": assignment.is_uncacheable}
+        return {"files": assignment.files, "inputs": assignment.inputs, "is_uncacheable": assignment.is_uncacheable}

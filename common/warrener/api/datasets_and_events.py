@@ -225,22 +225,6 @@ class AffectedCountResponse(ResponseModel):
     count: Count
 
 
-class ResultCacheStatsView(ResponseModel):
-    """The statistics of a result cache.
-
-    `lookups` is the sum of `hits`, `waited` and `executed`. The other counters refer to the tasks that compute
-    results, and to their attempts.
-    """
-
-    lookups: Int64
-    hits: Int64
-    waited: Int64
-    executed: Int64
-    failed: Int64
-    lost: Int64
-    keys: Int64
-
-
 class ResultCacheEntryView(ResponseModel):
     """A cache key, and the task that computed or is computing its result."""
 

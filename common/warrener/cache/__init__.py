@@ -1,1 +1,1 @@
-"""The result cache: its keys, its entries, and the reasons for misses. The scheduler and dry runs share this code."""
+"""The result cache: its keys, and the one function that decides whether a result is reused."""

@@ -1,7 +1,7 @@
 """Computes the cache key of a task, and explains how two keys differ. Real runs and dry runs both use this module.
 
 A key consists of named *parts*, such as the command or one input file, each reduced to a digest. A cache entry stores
-the parts, so that a later miss can name the ones that changed.
+the parts, so that a later miss can name the ones that changed. `resolve.py` explains the two halves of a key.
 """
 
 from __future__ import annotations
@@ -9,10 +9,12 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
+from importlib.metadata import version
 from typing import Any, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
@@ -69,18 +71,31 @@ _MAX_NAMED_CHANGES = 3
 _dump_sorted = json.JSONEncoder(sort_keys=True).encode
 
 
-class CacheKey(NamedTuple):
-    """The cache key of a task.
+class WorkKey(NamedTuple):
+    """The cache key of a task without its input files.
 
     Attributes:
-        digest: Identifies the work. Tasks with the same digest share a result.
+        digest: Identifies the work. Tasks with the same digest and the same inputs share a result.
         task_id: Identifies the task across runs, in order to find its previous result.
-        parts: A digest of each thing that the result depends on, by name.
+        parts: A digest of each thing that the work depends on, by name.
+        reads_files: Whether a worker must examine files before a result can be reused.
+        has_inputs: Whether the input files are a part of the whole key. With an explicit key, they are not.
     """
 
     digest: str
     task_id: str
     parts: dict[str, str]
+    reads_files: bool
+    has_inputs: bool
+
+    def add_inputs(self, input_digest: str) -> str:
+        """Return the whole key, given the `digest` of the task's `InputDigests`."""
+        return join_key(self.digest, input_digest if self.has_inputs else "")
+
+
+def join_key(work_key: str, input_digest: str) -> str:
+    """Return the whole key for the `digest` of a `WorkKey` and the digest of the inputs that count, if any do."""
+    return _compute_digest([work_key, input_digest]) if input_digest else work_key
 
 
 class PickleScope(NamedTuple):
@@ -94,9 +109,9 @@ class PickleScope(NamedTuple):
     owner: str
     pool: str
 
-    def restrict(self, key: CacheKey) -> CacheKey:
+    def restrict(self, key: str) -> str:
         """Return a key for the same work that only these runs use."""
-        return key._replace(digest=_compute_digest([key.digest, self.owner, self.pool]))
+        return _compute_digest([key, self.owner, self.pool])
 
 
 def render_cached_spec(unresolved_spec: Mapping[str, Any], results: TaskResults) -> dict[str, Json]:
@@ -121,31 +136,26 @@ def needs_input_digests(unresolved_spec: Mapping[str, Any], body: Mapping[str, J
 def compute_task_id(unresolved_spec: Mapping[str, Any], run: RunRow) -> str:
     """Return a digest that is the same for a task, or a map item, in every run of its workflow.
 
-    The arguments are those of `compute_cache_key`.
+    The arguments are those of `compute_work_key`.
     """
     task = [_NO_CALLERS, unresolved_spec["task"], unresolved_spec.get("item", {})]
     return _compute_digest([run.project, run.owner, run.workflow, task])[:32]
 
 
-def compute_cache_key(
+def compute_work_key(
     unresolved_spec: Mapping[str, Any],
     body: Mapping[str, Json],
     results: TaskResults,
     run: RunRow,
-    *,
-    input_digest: str,
-    input_parts: Mapping[str, str],
     upstream: Mapping[str, Sequence[str]],
-) -> CacheKey:
-    """Compute the cache key of a task.
+) -> WorkKey:
+    """Compute the cache key of a task without its input files.
 
     Args:
         unresolved_spec: The task's unresolved spec.
         body: The task's spec from `render_cached_spec`.
         results: The upstream results that its templates refer to.
         run: The task's run.
-        input_digest: The `digest` of a job's `InputDigests`.
-        input_parts: Their `parts`, which only explain a miss.
         upstream: For each task in `cache.after`, the tickets of the cache entries that hold its results.
 
     Raises:
@@ -182,9 +192,45 @@ def compute_cache_key(
         # The paths of its outputs identify a job, whatever its name and position are.
         "task": [run.owner, run.workflow, _NO_CALLERS] if has_inputs and body.get("outputs") else [task_id, directory],
     }
-    digest = _compute_digest([run.project, cache["scope"], scopes[cache["scope"]], parts, has_inputs and input_digest])
-    files = {_FILE_PREFIX + name: value for name, value in input_parts.items() if has_inputs}
-    return CacheKey(digest, task_id, parts | files)
+    no_inputs = "" if has_inputs else False  # This keeps the results that version 0.2 has stored for functions valid.
+    digest = _compute_digest([run.project, cache["scope"], scopes[cache["scope"]], parts, no_inputs])
+    return WorkKey(digest, task_id, parts, needs_input_digests(unresolved_spec, body), has_inputs)
+
+
+def compute_trace_id(
+    unresolved_spec: Mapping[str, Any],
+    results: TaskResults,
+    run: RunRow,
+    upstream: Mapping[str, Sequence[str]],
+    layers_digest: str,
+) -> str:
+    """Return a digest of everything from which a job is rendered and gets its files, without rendering it.
+
+    Two jobs with the same trace ID have the same work key, and look for the same files in the workflow's directory.
+    `layers_digest` comes from `hash_layers`. The other arguments are those of `compute_work_key`.
+    """
+    options = unresolved_spec["data"]["cache"]
+    definition = [unresolved_spec.get(name) for name in ("task", "template", "target_settings", "reads_resources")]
+    context = build_context(unresolved_spec, results) | {"defer_token": ""}
+    origin = [_get_version(), run.project, run.owner, run.workflow, _get_logical_time(run, options)]
+    text = dump_json([definition, options, context, origin, upstream, layers_digest])
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
+
+
+@lru_cache
+def _get_version() -> str:
+    """Return the version of Warrener. Another one may render a job differently, or give it other files."""
+    return version("warrener")
+
+
+def list_file_parts(input_parts: Mapping[str, str]) -> dict[str, str]:
+    """Return the `parts` of a job's `InputDigests` as parts of its key."""
+    return {_FILE_PREFIX + name: value for name, value in input_parts.items()}
+
+
+def list_work_parts(parts: Mapping[str, str]) -> dict[str, str]:
+    """Return the parts of a key without those of the input files."""
+    return {name: value for name, value in parts.items() if not name.startswith(_FILE_PREFIX)}
 
 
 def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
@@ -252,8 +298,6 @@ def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> 
         (name for name in before.keys() | after.keys() if before.get(name) != after.get(name)),
         key=lambda name: (not name.startswith(_FILE_PREFIX), name),
     )
-    if not changed:
-        return "the cache scope changed"
     if "command" in changed:  # That explains why it names other programs.
         common = before.keys() & after.keys()
         changed = [name for name in changed if name in common or not name.startswith(f"{_FILE_PREFIX}the program ")]

@@ -282,7 +282,6 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     signal = blocking(_CombinedClientApi.signal)
     ingest = blocking(_CombinedClientApi.ingest)
     complete = blocking(_CombinedClientApi.complete)
-    get_cache_stats = blocking(_CombinedClientApi.get_cache_stats)
     list_cache_entries = blocking(_CombinedClientApi.list_cache_entries)
     invalidate_cache = blocking(_CombinedClientApi.invalidate_cache)
     poll_events = blocking(_CombinedClientApi.poll_events)

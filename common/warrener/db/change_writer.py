@@ -34,6 +34,7 @@ from warrener.broker.base import Message
 from warrener.core.errors import FencedError
 from warrener.core.ids import DEFAULT_PROJECT, RunId, get_run_shard
 from warrener.db.changes import ChangeSet
+from warrener.db.rows.results import ResultUse
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, DependencyEdge
 from warrener.db.scheduling_keys import encode_scheduling_key
@@ -59,6 +60,7 @@ from warrener.db.tables import (
     pilots,
     quarantines,
     resource_suggestions,
+    results,
     retained_limits,
     run_annotations,
     run_commands,
@@ -427,6 +429,15 @@ _MAP_EDITS = (
     ),
 )
 
+# Cached results
+
+_RESULT_EDITS = (
+    _TableWriteSpec("results.deleted", "delete", results, ("key", "run", "n"), tuple),
+    _build_insert_edit("results.leases", results, tuple, ignore_conflicts=True),
+    _build_insert_edit("results.saved", results, tuple, upsert=True),
+    _TableWriteSpec("results.used", "update", results, ResultUse._fields, tuple, guards=2),
+)
+
 # Drivers
 
 _STATE_KEY = ("project", "workflow", "holder")
@@ -550,6 +561,7 @@ _EDITS = (
     *_RUN_EDITS,
     *_TASK_EDITS,
     *_MAP_EDITS,
+    *_RESULT_EDITS,
     *_DRIVER_EDITS,
     *_ATTEMPT_EDITS,
     *_MESSAGE_EDITS,

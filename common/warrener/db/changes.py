@@ -16,6 +16,7 @@ from warrener.db.rows.events import EventProcessorInboxRow, TaskWakeupRow
 from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
+from warrener.db.rows.results import ResultCacheEntryRow, ResultUse
 from warrener.db.rows.run_commands import NewRunCommand, RunAuditEntry
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, WorkflowDefinitionRow
@@ -63,6 +64,16 @@ class MapTaskChanges:
     updated: Sequence[MapTaskRow] = ()  # Updates their counts and whether they are open.
     new_items: list[MapItemChunkRow] = field(default_factory=list)  # Replaces existing chunks.
     removed_items: list[tuple[RunId, int, int]] = field(default_factory=list)  # Chunks that a new item list lacks.
+
+
+@dataclass(slots=True)
+class ResultCacheChanges:
+    """Changes to the result cache. No key is in more than one of the lists."""
+
+    leases: Sequence[ResultCacheEntryRow] = ()  # If another scheduler has just taken a lease, that one stays.
+    saved: Sequence[ResultCacheEntryRow] = ()  # Replaces an existing entry.
+    used: Sequence[ResultUse] = ()
+    deleted: Sequence[tuple[str, RunId, int]] = ()  # Each key with the task that the entry names.
 
 
 @dataclass(slots=True)
@@ -163,6 +174,7 @@ class ChangeSet:
     runs: RunChanges = field(default_factory=RunChanges)
     tasks: TaskChanges = field(default_factory=TaskChanges)
     maps: MapTaskChanges = field(default_factory=MapTaskChanges)
+    results: ResultCacheChanges = field(default_factory=ResultCacheChanges)
     drivers: DriverChanges = field(default_factory=DriverChanges)
     attempts: AttemptChanges = field(default_factory=AttemptChanges)
     messages: BrokerMessageChanges = field(default_factory=BrokerMessageChanges)

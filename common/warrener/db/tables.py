@@ -62,6 +62,7 @@ from warrener.db.rows.limits import FairShareUsageRow, RetainedLimitUnitsRow, To
 from warrener.db.rows.logs_and_messages import DeadLetterRow, LogChunkRow, StaleReportRow
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.pools import PoolRow
+from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, UploadRow, WorkflowDefinitionRow
@@ -811,7 +812,8 @@ deliveries = _build_event_table("deliveries", events.EventDeliveryRow, 2, "consu
 pending_batches = _build_event_table("pending_batches", events.PendingEventBatchRow, 2, "consumer due_at")
 waits = _build_event_table("waits", events.TaskWaitRow, 1, "run", "due_at")
 interests = _build_event_table("interests", events.TaskWaitTopicRow, 3, "wait")
-results = _build_event_table("results", events.ResultCacheEntryRow, 1, "run", "due_at", "task_id used_at", "holder_run")
-cache_stats = _build_event_table("cache_stats", events.ResultCacheStatsRow, 1)
+results = _build_event_table(
+    "results", ResultCacheEntryRow, 1, "run", "due_at", "task_id used_at", "holder_run", "work_key", "trace_id used_at"
+)
 circuits = _build_event_table("circuits", Circuit, 1)
 subscriptions = _build_event_table("subscriptions", events.EventSubscriptionRow, 1)

@@ -12,7 +12,6 @@ A subscription receives a copy of the events that match its filter. They are kep
 from __future__ import annotations
 
 import json
-from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
@@ -29,9 +28,8 @@ from warrener.db.rows.events import (
     DatasetVersionRow,
     EventConsumerRow,
     EventJournalEntryRow,
-    ResultCacheEntryRow,
-    ResultCacheStatsRow,
 )
+from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.events.topics import format_topic, get_display_name
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.workflows.spec.data_fields import EVENT_RETENTION
@@ -56,7 +54,6 @@ class EventJournal:
         """The (topic, key) pairs whose waits have to be checked again."""
         self.shards_to_wake: set[int] = set()
         """The shards whose leaders have work to do after the commit."""
-        self.cache_stats: dict[str, Counter[str]] = defaultdict(Counter)
         self.cpu_clock = cpu_clock
         self._started_s = cpu_clock()
         self._entries: list[EventJournalEntryRow] = []
@@ -97,9 +94,6 @@ class EventJournal:
             idle = (item for item in unpaused if not item.blocked and (item.due_at is None or item.due_at > self.now))
             rows.consumers.put(*(item._replace(due_at=self.now) for item in idle))
         rows.wake_waits(self.changed_keys, self.now)
-        for project, counts in self.cache_stats.items():
-            row = rows.cache_stats.get_one(project) or ResultCacheStatsRow(project)
-            rows.cache_stats.put(row._replace(**{name: getattr(row, name) + delta for name, delta in counts.items()}))
         self.tx.write(self.changes)
 
 
@@ -211,6 +205,6 @@ def invalidate_results(journal: EventJournal, results: Sequence[ResultCacheEntry
     A result that is still being computed is discarded when its task finishes, so that two tasks never compute it at
     once.
     """
-    journal.rows.results.delete(result.key for result in results if result.output is not None)
-    journal.rows.results.put(*(result._replace(is_invalidated=True) for result in results if result.output is None))
+    journal.rows.results.delete(result.key for result in results if not result.is_lease)
+    journal.rows.results.put(*(result._replace(is_invalidated=True) for result in results if result.is_lease))
     return len(results)

@@ -8,10 +8,8 @@ from typing import Literal
 from warrener.core.ids import TaskRef
 from warrener.core.task_states import DeferredWaitType
 
-EVENT_WAIT_TYPES = (DeferredWaitType.AWAITS, DeferredWaitType.CACHE, DeferredWaitType.CALLBACK)
+EVENT_WAIT_TYPES = (DeferredWaitType.AWAITS, DeferredWaitType.CALLBACK)
 """The types of the waits that the event processor manages, in the order in which they occur."""
-CACHE_TOPIC = "cache"
-"""The topic that notifies waiting tasks when a cache key gets a result, or when its task stops computing it."""
 
 
 def format_topic(

@@ -19,7 +19,6 @@ from pydantic import Field, TypeAdapter
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json
 from warrener.db.rows.events import TaskWaitRow
-from warrener.scheduling.wait_state import CacheOutcome
 
 
 class MetConditionResult(NamedTuple):
@@ -206,52 +205,6 @@ class SensorCondition(BaseWaitCondition):
         return self.location.partition("?")[0]
 
 
-@dataclass(kw_only=True)
-class CacheWaitState(ConditionWaitState):
-    """The state of a task's wait for a cached result.
-
-    Attributes:
-        counted: The counter in the cache statistics under which the lookup is counted.
-        idle_since: Since when the other task that is to compute the result has been seen not to be running.
-    """
-
-    counted: CacheOutcome | None = None
-    idle_since: datetime | None = None
-
-
-@dataclass(kw_only=True)
-class CacheCondition(BaseWaitCondition):
-    """Waits until the result cache has an entry for a key, or until this task is chosen to compute that entry.
-
-    The task that computes the entry is the key's *leader*.
-
-    Attributes:
-        task_id: See `CacheKey`, which also describes `parts`.
-        force: Whether the task must compute the result even if it is cached.
-        queue_digest: A value that is equal for tasks that need the same workers and limits.
-        project_outputs: See `InputDigests`.
-        owner: See `PickleScope`, which also describes `pool`.
-        counted: How an earlier wait of the task for this key was counted in the statistics.
-        handovers: The number of times that the task has given up leadership.
-    """
-
-    type: Literal["cache"] = "cache"
-    key: str
-    task_id: str = ""
-    parts: dict[str, str] = field(default_factory=dict)
-    force: bool = False
-    ttl: timedelta | None = None
-    workflow: str
-    task: str
-    queue_digest: str
-    project_outputs: str | None = None
-    owner: str = ""
-    pool: str = ""
-    counted: CacheOutcome | None = None
-    handovers: int = 0
-    progress: CacheWaitState = field(default_factory=CacheWaitState)
-
-
 @dataclass(frozen=True, kw_only=True)
 class ExternalJob:
     """A job that a deferred task has launched in an external system.
@@ -301,9 +254,7 @@ class CallbackCondition(BaseWaitCondition):
     progress: CallbackWaitState = field(default_factory=CallbackWaitState)
 
 
-Condition = (
-    RunWindowCondition | DatasetCondition | EventCondition | SensorCondition | CacheCondition | CallbackCondition
-)
+Condition = RunWindowCondition | DatasetCondition | EventCondition | SensorCondition | CallbackCondition
 ConditionT = TypeVar("ConditionT", bound=BaseWaitCondition)
 _ADAPTER: TypeAdapter[Condition] = TypeAdapter(
     Annotated[Condition, Field(discriminator="type")], config={"defer_build": True}
@@ -331,7 +282,7 @@ def load_conditions(wait: TaskWaitRow) -> list[Condition]:
 
 
 def load_only_condition(wait: TaskWaitRow, expected: type[ConditionT]) -> ConditionT:
-    """Return the single condition of a wait that always has exactly one, such as a wait for the cache or a callback.
+    """Return the single condition of a wait that always has exactly one, such as a wait for a callback.
 
     Raises:
         ValueError: If the row is corrupt.

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Annotated, Final, NamedTuple
 
@@ -22,6 +24,10 @@ MAX_MISSING_TASKS = 5_000
 MAX_COPIED_BYTES = 2**53 - 1
 MAX_QUERIES = 200
 """The maximum number of `InputQuery` objects in one message."""
+MAX_TRACE_CHARS = 4_000
+"""A job whose trace would be longer has none, and its inputs are examined in full."""
+MAX_KNOWN_INPUTS = 16
+"""The maximum number of `Dispatch.known_inputs`. A job with more results is examined before its dispatch."""
 
 FILES_FIELD: Final = "files_request"
 """The field in the body of a dispatch that holds a `FilesRequest`, instead of a job or files to stage."""
@@ -29,8 +35,9 @@ FILES_FIELD: Final = "files_request"
 LayerTask = Annotated[int, Field(ge=-MAX_INT32, le=MAX_INT32)]
 """The number of a task. Negative numbers mark layers that no single task has produced."""
 UnixTime = Annotated[float, Field(ge=-1e12, le=1e12, allow_inf_nan=False)]
-_ShortDigest = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")]
+ShortDigest = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")]
 _OPTIONAL_DIGEST_PATTERN = re.compile(r"^(?:[0-9a-f]{64})?$")
+_Trace = Annotated[str, StringConstraints(max_length=MAX_TRACE_CHARS, pattern=r"^[ -~]*$")]
 _OptionalDigest = Annotated[str, StringConstraints(pattern=_OPTIONAL_DIGEST_PATTERN.pattern)]
 
 
@@ -40,6 +47,12 @@ class Layer(NamedTuple):
     task: LayerTask
     manifest: DigestText
     is_direct: bool = False
+
+
+def hash_layers(layers: Iterable[Layer]) -> str:
+    """Return a digest of the files that a job's layers offer it. The numbers of their tasks do not count."""
+    text = " ".join([f"{layer.manifest}{layer.is_direct:d}" for layer in layers])
+    return hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
 _MAX_WRITTEN_LENGTH = 10_000
@@ -60,12 +73,12 @@ class TaskFiles(NamedTuple):
     """
 
     outputs: _OptionalDigest = ""
-    output_digest: _ShortDigest = ""
+    output_digest: ShortDigest = ""
     inputs: _OptionalDigest = ""
-    input_digest: _ShortDigest = ""
+    input_digest: ShortDigest = ""
     written: Annotated[str, Field(max_length=_MAX_WRITTEN_LENGTH)] = ""
     found: Annotated[str, Field(max_length=MAX_FOUND_LENGTH)] = ""
-    left: _ShortDigest = ""
+    left: ShortDigest = ""
 
     def matches_project(self, project_outputs: str | None) -> bool:
         """Return whether the project still has what the attempt has left there. See `InputDigests`."""
@@ -102,8 +115,14 @@ class InputQuery(MessageModel):
     """A request for the digests of what a job would read."""
 
     n: LayerTask
-    job: dict[str, Json]
+    job: dict[str, Json] = Field(default={})
     """The rendered spec of the job, or that of a stage task."""
+    trace: _Trace = ""
+    """Instead of `job` and `layers`, asks only whether this `InputDigests.trace` of `expected` still holds."""
+    expected: TaskFiles | None = None
+    """The files of the cached result that the job will probably reuse."""
+    after: list[LayerTask] = Field(default=[], max_length=MAX_QUERIES)
+    """Earlier queries of the same request. This one is answered only if all of those have turned out as `expected`."""
     layers: list[Layer] = Field(default=[], max_length=MAX_LAYERS)
     is_fast: bool = False
     """Whether the size and modification time of an absolute input stand for its content."""
@@ -123,14 +142,20 @@ class InputDigests(MessageModel):
     """The answer to an `InputQuery`, or the reason why there is none."""
 
     n: LayerTask
-    digest: _ShortDigest = ""
+    digest: ShortDigest = ""
     """Covers all files, programs and inherited variables that the job uses."""
     parts: dict[Annotated[str, Field(max_length=MAX_KEY_FILE_NAME_CHARS), SanitizeForStorage], ShortString] = Field(
         default={}, max_length=MAX_KEY_FILES
     )
     """A digest for each of those, by name. Too many files are combined by directory."""
-    project_outputs: _ShortDigest | None = None
+    project_outputs: ShortDigest | None = None
     """For a job that leaves files in the workflow's directory, the present `left`, or else `output_digest`."""
+    trace: _Trace = ""
+    """What the worker has looked at, if it can check that again without the job. See `input_traces`."""
+    layers_digest: ShortDigest = ""
+    """The result of `hash_layers` for the layers that the job had."""
+    is_outdated: bool = False
+    """For a query with a `trace`, whether that no longer holds. The inputs may be the same nevertheless."""
     copied_bytes: int = Field(default=0, ge=0, le=MAX_COPIED_BYTES)
     """How much would be copied into the job's private directory."""
     missing: list[LayerTask] = Field(default=[], max_length=MAX_MISSING_TASKS)
@@ -140,6 +165,10 @@ class InputDigests(MessageModel):
     problem: MessageText = ""
     is_task_error: bool = False
     """Whether `problem` would make the job fail, as a missing input does."""
+
+    def matches(self, files: TaskFiles) -> bool:
+        """Return whether these are the inputs of a finished job, whose outputs are still as it has left them."""
+        return bool(self.digest) and self.digest == files.input_digest and files.matches_project(self.project_outputs)
 
 
 class MergeRequest(MessageModel):

@@ -24,6 +24,7 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
+from warrener.messages.files import ShortDigest
 from warrener.messages.usage_and_progress import (
     ProgressReport,
     TargetJobReport,
@@ -88,6 +89,8 @@ class HeartbeatAttempt(AttemptScopedModel):
     """The ID of the worker instance to which the attempt was granted, if that was an earlier instance."""
     progress: ProgressReport | None = None
     job: TargetJobReport | None = None
+    input_digest: ShortDigest = ""
+    """For a cached job that has been staged, the `digest` of its `InputDigests`."""
 
 
 class EndedWorkerInstance(AttemptScopedModel):

@@ -22,7 +22,7 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
-from warrener.messages.files import TaskFiles
+from warrener.messages.files import InputDigests, TaskFiles
 from warrener.messages.usage_and_progress import (
     ProgressReport,
     ResourceUsage,
@@ -85,6 +85,8 @@ class AttemptReport(AttemptScopedModel):
     job: TargetJobReport | None = None
     files: TaskFiles | None = None
     """What a successful job or stage task has written and read. Accepting the report commits these outputs."""
+    inputs: InputDigests | None = None
+    """The inputs of a cached job. A failed attempt has them only if they were among its `Dispatch.known_inputs`."""
     is_uncacheable: bool = False
     """Whether the result must not be cached, for example because an input has changed since it was hashed."""
     has_warning: bool = False

@@ -12,8 +12,6 @@ DEFAULT_MAX_ITEMS = 100_000
 
 MIN_ACTIVE_ITEMS = 100
 """A map may have this many active items however long their ready queue is, so that they can compete in that queue."""
-MIN_BATCHED_ITEMS = 32
-"""While a map has this many unfinished items, their cache lookups and results wait briefly to be handled in batches."""
 MAX_ITEMS_PER_TICK = 1_000
 """The maximum number of a map's items that one tick starts."""
 

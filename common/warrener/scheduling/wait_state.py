@@ -3,9 +3,8 @@
 A task passes these steps in order, and skips those that its workflow does not use:
 
 1. It waits until its `awaits` conditions are met.
-2. If it is a cached job, a worker computes the digests of its inputs, together with those of other jobs.
-3. It looks up its cache key. On a hit, it succeeds with the output and the manifest of the cached result.
-   Otherwise it follows the task that is already computing the result, or becomes the leader that computes it.
+2. If it is cached, it looks up its result, for which a worker may have to examine its inputs. On a hit, it succeeds.
+3. If another task is computing that result, it waits for that one, and then looks again.
 4. It runs. If it has `defer`, it may then wait for a callback or for an external job.
 
 Each wait has a random ticket, and a wakeup applies only if it carries the task's current ticket. Tasks of a run
@@ -19,18 +18,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property, lru_cache
-from typing import Literal
 
 from pydantic import TypeAdapter
 
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
+from warrener.messages.files import InputDigests
 from warrener.scheduling.drivers import ReplayReason
 
-CacheOutcome = Literal["hits", "waited", "executed"]
-"""The counter in the cache statistics under which a lookup is counted."""
 CHECKING_CACHE = "checking the cache"
-"""The status message of a task during steps 2 and 3."""
+"""The status message of a task while a worker examines its inputs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +62,25 @@ class CacheHit:
     ticket: str
     message: str
     files: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CacheMiss:
+    """The decision that a cached task computes its result. `warrener.cache.resolve` explains the keys.
+
+    Attributes:
+        work_key: The `digest` of its `WorkKey`.
+        key: Its whole key, unless its inputs have not been examined.
+        has_inputs: See `WorkKey`.
+        entries: A digest of the cache entries on which the decision was based.
+        lease: The key of its lease, while it has one.
+    """
+
+    work_key: str
+    key: str | None
+    has_inputs: bool
+    entries: str = ""
+    lease: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,20 +161,16 @@ class TaskWaitState:
         conditions_met: Whether the task has passed its `awaits` conditions.
         last_await: The latest wait for those conditions.
         awaited: The values that met the conditions, as JSON.
-        input_digest: The `digest` of the job's `InputDigests`, which is a part of the cache key.
-        input_parts: Their `parts`.
-        project_outputs: Their `project_outputs`.
-        copied_bytes: Their `copied_bytes`, until a cache miss has added them to those of the run.
+        inputs: What a worker has found out about the job's inputs, until that has been used.
         input_change: Their `change`, if a task of a linked run has asked what has changed since its predecessor ran.
         checkpoint_owner: The task of an earlier run from whose checkpoint the job continues.
         inherited_approval_at: For a map that has kept the approval of an earlier run, the time from which a change to
             a file makes an item ask again.
         is_uncacheable: Whether the inputs could not be hashed or have changed since, so that no result is stored.
-        cache_key: The key that the task has looked up.
-        first_lookup_at: When the task began to check the cache.
-        leader_ticket: The ticket under which the task is the leader that computes the result.
-        released_ticket: The ticket under which it has just given up that role.
-        handovers: How often it has given up that role.
+        cache_key: The key of the cached result that the task has computed or used.
+        first_lookup_at: When the task began to wait for another that computes its result.
+        miss: Why it computes its result itself, until it has finished.
+        leader_ticket: The ticket of the cached result that it has computed.
         cache_hit: The cached result that the task has found.
         defer_tokens: The callback tokens of the task's recent tries, oldest first.
         token_tries: The value of the task's `tries` when it got the last token.
@@ -180,19 +192,15 @@ class TaskWaitState:
     conditions_met: bool = False
     last_await: LastAwaitRecord | None = None
     awaited: str | None = None
-    input_digest: str | None = None
-    input_parts: dict[str, str] | None = None
-    project_outputs: str | None = None
-    copied_bytes: int = 0
+    inputs: InputDigests | None = None
     input_change: str | None = None
     checkpoint_owner: TaskRef | None = None
     inherited_approval_at: datetime | None = None
     is_uncacheable: bool = False
     cache_key: str | None = None
     first_lookup_at: datetime | None = None
+    miss: CacheMiss | None = None
     leader_ticket: str | None = None
-    released_ticket: str | None = None
-    handovers: int = 0
     cache_hit: CacheHit | None = None
     defer_tokens: tuple[str, ...] = ()
     token_tries: int | None = None
@@ -220,7 +228,7 @@ class TaskWaitState:
     @property
     def has_waited(self) -> bool:
         """Whether the event processor may have a wait of the task."""
-        return bool(self.ticket or self.last_await or self.first_lookup_at or self.defer_tokens or self.external_job_id)
+        return bool(self.ticket or self.last_await or self.defer_tokens or self.external_job_id)
 
     @property
     def template_values(self) -> dict[str, Json]:

@@ -172,6 +172,7 @@ def add_details(result: results.AttemptResult, assignment: AssignedAttempt) -> N
     result.is_uncacheable = assignment.is_uncacheable
     if result.outcome is AttemptOutcome.SUCCEEDED:
         result.files = assignment.files
+        result.inputs = assignment.inputs
         result.has_warning = bool(assignment.warning)
         warning = assignment.warning and f"warning: {assignment.warning}"
         result.message = "; ".join(filter(None, (warning, assignment.exit_summary)))

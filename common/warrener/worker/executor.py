@@ -33,7 +33,7 @@ from warrener.core.validation_messages import format_error_detail
 from warrener.files.base import TargetOutage
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.messages.files import TaskFiles
+from warrener.messages.files import InputDigests, TaskFiles
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.messages.sensors import SensorCheck, SensorResult
@@ -101,6 +101,8 @@ class AssignedAttempt:
     partial_output_host: str = ""
     files: TaskFiles | None = None
     """What a successful job or stage task has written and read."""
+    inputs: InputDigests | None = None
+    """The inputs of a cached job, once it has been staged."""
     is_uncacheable: bool = False
     """Whether the result must not be cached, although the dispatch asks for that."""
     usage: ResourceUsage | None = None

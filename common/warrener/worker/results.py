@@ -18,7 +18,7 @@ from warrener.core.ids import AttemptRef
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.files.base import MissingContentError
-from warrener.messages.files import MAX_MISSING_TASKS, TaskFiles
+from warrener.messages.files import MAX_MISSING_TASKS, InputDigests, TaskFiles
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.messages.usage_and_progress import (
     ProgressReport,
@@ -60,6 +60,7 @@ class AttemptResult:
     progress: ProgressReport | None = None
     job: TargetJobReport | None = None
     files: TaskFiles | None = None
+    inputs: InputDigests | None = None
     is_uncacheable: bool = False
     has_warning: bool = False
     partial_output_dir: str | None = None
@@ -74,6 +75,8 @@ class AttemptResult:
             size_bytes += _USAGE_BYTES + estimate_status_bytes(self.progress, self.job)
         if self.files is not None:
             size_bytes += len(json.dumps(self.files))
+        if self.inputs is not None:
+            size_bytes += len(self.inputs.model_dump_json().encode())
         return size_bytes
 
     def to_report(self, ref: AttemptRef, token: str) -> AttemptReport:
@@ -82,8 +85,16 @@ class AttemptResult:
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host, is_uncacheable=self.is_uncacheable, has_warning=self.has_warning,
             partial_output_dir=self.partial_output_dir, partial_output_host=self.partial_output_host, job=self.job,
-            files=self.files, usage=self.usage, progress=self.progress,
+            files=self.files, inputs=self.inputs, usage=self.usage, progress=self.progress,
         )  # fmt: skip
+
+
+class KnownInputsError(TaskFailedError):
+    """A job was not started, because its `inputs` are among its `Dispatch.known_inputs`."""
+
+    def __init__(self, inputs: InputDigests) -> None:
+        super().__init__(FailureCause.REJECTED, "the cache has a result for its inputs")
+        self.inputs = inputs
 
 
 def build_success(output: Json, seconds: float, max_bytes: int = MAX_OUTPUT_BYTES) -> AttemptResult:
@@ -146,6 +157,8 @@ def build_failure_from_error(error: BaseException, seconds: float) -> AttemptRes
                 result.output = error.tasks[:MAX_MISSING_TASKS]
                 result.output_bytes = 11 * len(result.output)
                 return result
+            if isinstance(error, KnownInputsError):
+                result.inputs = error.inputs
             if error.exception is not None:
                 result.output = error.exception
                 result.output_bytes = MAX_OUTPUT_BYTES

@@ -25,7 +25,7 @@ from difflib import get_close_matches
 from functools import lru_cache
 from itertools import filterfalse, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
@@ -75,6 +75,10 @@ _NO_FILES = Manifest()
 MIN_FAST_BYTES = 16 * 1024 * 1024
 """The size from which `cache: {inputs: fast}` lets the size and the time of a file stand for its content."""
 
+ProbeKind = Literal["type", "glob", "companions", "imports"]
+Probes = dict[tuple[ProbeKind, str], Sequence[str]]
+"""The questions that were asked about paths in the workflow's directory, with the answers of `SourceReader.probe`."""
+
 
 class JobInputs(NamedTuple):
     """What a job reads.
@@ -87,6 +91,8 @@ class JobInputs(NamedTuple):
         words: The possible paths and programs in its commands, and in the scripts that those name.
         conflicts: The upstream files that were left out, because several tasks have written them independently.
         code: The paths of the scripts and modules among the entries.
+        probes: All that was found out about the workflow's directory, apart from the contents of the entries. It is
+            None if the job gets something that these cannot describe, such as a whole directory.
     """
 
     entries: Sequence[Entry]
@@ -95,6 +101,7 @@ class JobInputs(NamedTuple):
     words: Collection[CommandWord]
     conflicts: Sequence[str]
     code: Collection[str]
+    probes: Probes | None
 
 
 class SourceReader:
@@ -114,8 +121,37 @@ class SourceReader:
         self._companions: dict[str, dict[str, list[str]]] = {}
         self._real_dirs: dict[str, str | None] = {}
         self._found: dict[str, tuple[str, os.stat_result] | None] = {}
-        self.script_words: dict[tuple[object, ...], list[CommandWord]] = {}
-        """What `InputResolver` has found in scripts. The jobs of a map usually share theirs."""
+        self._imports: dict[tuple[Path, str], list[str]] = {}
+        self.script_words: dict[tuple[object, ...], list[CommandWord] | None] = {}
+        """The words of each shell script, or None for a Python script. The jobs of a map usually share theirs."""
+
+    def probe(self, kind: ProbeKind, name: str, directory: Path) -> Sequence[str]:
+        """Answer a question about a path, which may be relative to `directory`.
+
+        - `type`: whether it is a `file`, a `directory` or something `other`. The answer is empty if it does not exist.
+        - `glob`: the paths that match it.
+        - `companions`: see `list_companions`.
+        - `imports`: the local modules that this Python script imports.
+        """
+        if kind == "glob":
+            return match_source_paths(directory, name)
+        if kind == "companions":
+            return self.list_companions(name, directory)
+        if kind == "imports":
+            return self._list_imports(name, directory)
+        found = self.find(_join(directory, name))
+        if found is None:
+            return []
+        mode = found[1].st_mode
+        return ["file" if stat.S_ISREG(mode) else "directory" if stat.S_ISDIR(mode) else "other"]
+
+    def _list_imports(self, name: str, directory: Path) -> list[str]:
+        if (directory, name) not in self._imports:
+            found = self._imports[directory, name] = []
+            with suppress(OSError):
+                modules = find_local_imports(directory / name, [directory])
+                found += (str(module if name.startswith("/") else module.relative_to(directory)) for module in modules)
+        return self._imports[directory, name]
 
     def resolve_directory(self, directory: str | None, inode: int | None) -> Path:
         """Return the result of `LocalAccess.resolve_workflow_directory`, and raise its errors."""
@@ -244,6 +280,9 @@ class SourceReader:
 class InputResolver:
     """Finds the inputs of one rendered job. All methods block on disk I/O.
 
+    Whatever decides which files a command gets must go through `_probe`, or else clear `_is_traceable`. A cached result
+    is reused without this class while those probes give the same answers.
+
     Args:
         spec: The job.
         upstream: The outputs of its upstream tasks.
@@ -263,6 +302,8 @@ class InputResolver:
         self._ignored: set[str] = set()
         self._named: list[str] = []
         self._code: set[str] = set()
+        self._probes: Probes = {}
+        self._is_traceable = spec.function is None
         self._is_private = True
         self._declared = PathPatterns(spec.inputs)
         self._produced = PathPatterns(spec.produced)
@@ -280,6 +321,7 @@ class InputResolver:
             )
             if (spec.needs_directory and upload is None) or is_misled:
                 raise
+            self._is_traceable &= spec.directory is None
             self._directory_error = _NOT_UPLOADED if spec.code and spec.directory is None else str(error)
 
     def resolve(
@@ -336,7 +378,16 @@ class InputResolver:
         named = [*dict.fromkeys(self._named)]
         conflicts = [entry.path for entry in given if _is_conflict(entry)]
         ignored = sorted(self._ignored.difference(self._found))
-        return JobInputs(entries, AbsoluteInputs(absolute, named, is_fast), ignored, words, conflicts, self._code)
+        probes = self._probes if self._is_traceable and is_private else None
+        outside = AbsoluteInputs(absolute, named, is_fast)
+        return JobInputs(entries, outside, ignored, words, conflicts, self._code, probes)
+
+    def _probe(self, kind: ProbeKind, name: str) -> Sequence[str]:
+        if self._directory is None:
+            return []
+        if (kind, name) not in self._probes:
+            self._probes[kind, name] = self._reader.probe(kind, name, self._directory)
+        return self._probes[kind, name]
 
     def explain_failure(self, error_text: str) -> str:
         """Return a hint if a failed job's error names a file that exists but was not given to it, or else nothing.
@@ -404,16 +455,18 @@ class InputResolver:
         return self._to_current(self._upstream.select_with_targets([name]) if has_links else found, name)
 
     def _to_current(self, entries: Iterable[Entry], pattern: str) -> list[Entry]:
+        entries = [*entries]
+        if self._upstream.project_dirs or any(entry.is_in_project for entry in entries):
+            self._is_traceable = False
         return list_current(entries, pattern, self._upstream, self._directory, self._reader)
 
     def _match_sources(self, name: str) -> list[str]:
         if "*" not in name:
             return [name] if name in self._uploaded.entries or self._is_source(name) else []
-        in_directory = match_source_paths(self._directory, name) if self._directory else ()
-        return [*dict.fromkeys((*self._uploaded.match(name), *in_directory))]
+        return [*dict.fromkeys((*self._uploaded.match(name), *self._probe("glob", name)))]
 
     def _is_source(self, name: str) -> bool:
-        return self._directory is not None and self._reader.find(_join(self._directory, name)) is not None
+        return bool(self._probe("type", name))
 
     def _list_sources(self, match: str, pattern: str) -> Iterator[Entry]:
         """Yield the source files at and below a path that a pattern has matched, except where tasks write."""
@@ -421,6 +474,7 @@ class InputResolver:
             return
         entries = [*self._uploaded.select(match)] if match in self._uploaded.entries else []
         if self._directory is not None and self._is_source(match):
+            self._is_traceable &= "file" in self._probe("type", match)
             entries += self._reader.list_entries(match, _join(self._directory, match), is_whole=True)
         for entry in entries:
             if self._upstream.is_replaced(entry.path):
@@ -459,8 +513,8 @@ class InputResolver:
         if file.store == UPLOAD_STORE:
             uploaded = self._uploaded.select(f"{file.path}.*")
             names = [entry.path for entry in uploaded if entry.kind == "file" and file.path in iter_stems(entry.path)]
-        elif file.source and file.kind == "file" and self._directory is not None:
-            names = self._reader.list_companions(file.path, self._directory)
+        elif file.source and file.kind == "file":
+            names = [*self._probe("companions", file.path)]
         return filterfalse(self._upstream.is_replaced, names)
 
     def _add_named(self, words: Sequence[CommandWord]) -> set[CommandWord]:
@@ -477,10 +531,7 @@ class InputResolver:
                 if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
                     scanned.add(script.path)
                     self._code.update([script.path] if _is_code(script) else ())
-                    key = script, self._spec.directory, self._spec.code, *self._spec.env.items()
-                    if (found := self._reader.script_words.get(key)) is None:
-                        found = self._reader.script_words[key] = [*dict.fromkeys(self._scan_script(script))]
-                    more = [word for word in found if word not in seen]
+                    more = [word for word in self._list_script_words(script) if word not in seen]
                     seen.update(more)
                     pending += more
         return seen
@@ -534,23 +585,30 @@ class InputResolver:
             is_directory = any(entry.kind == "directory" or entry.path.count("/") >= len(parts) for entry in upstream)
             if not (is_directory and (word.is_fragment or self._declared.overlaps(name))):
                 self._add(upstream)
+        if name in self._found and self._found[name].kind == "file":
+            return [self._found[name]]
+        if "*" not in name and self._is_left_over(name):
+            return []
         added: list[Entry] = []
         for match in self._match_sources(name):
             added += self._add_named_source(match, word._replace(text=name))
         return added
 
-    def _add_named_source(self, match: str, word: CommandWord) -> list[Entry]:
-        path = match.removeprefix(f"{self._spec.directory}/")
+    def _is_left_over(self, name: str) -> bool:
+        """Return whether a file in the workflow's directory is no source, because it has the path of a produced one."""
+        path = name.removeprefix(f"{self._spec.directory}/")
         results_dir = self._spec.results_dir
+        is_result = results_dir and PathPatterns([results_dir]).overlaps(path)
+        is_written = path in self._written if self._is_private and path == name else self._written.overlaps(path)
+        return bool(is_result or is_written or self._produced.overlaps(path))
+
+    def _add_named_source(self, match: str, word: CommandWord) -> list[Entry]:
         if match in self._found and self._found[match].kind == "file":
             return [self._found[match]]
-        # A file in the workflow's directory is left over from elsewhere if it has the path of a produced one.
-        is_result = results_dir and PathPatterns([results_dir]).overlaps(path)
-        is_written = path in self._written if self._is_private and path == match else self._written.overlaps(path)
-        if is_result or is_written or self._produced.overlaps(path) or self._add_virtual_env(match):
+        if self._is_left_over(match) or self._add_virtual_env(match):
             return []
         is_directory = match in self._uploaded.entries and self._uploaded.entries[match].kind == "directory"
-        if not (is_directory or (self._directory and os.path.isdir(self._directory / match))):
+        if not (is_directory or "directory" in self._probe("type", match)):
             return self._add(self._list_sources(match, word.text))
         if not word.is_fragment and not self._declared.overlaps(match):
             # The command may not mean the directory, so one that is unusable is left out.
@@ -561,31 +619,43 @@ class InputResolver:
     def _add_virtual_env(self, name: str) -> bool:
         """If a path such as `.venv/bin/python` is in a virtual environment, which cannot be copied, link to that."""
         root = name.rpartition("/bin/")[0]
-        if not root or self._directory is None or not (self._directory / root / "pyvenv.cfg").is_file():
+        if not root or self._directory is None or "file" not in self._probe("type", f"{root}/pyvenv.cfg"):
             return False
+        self._is_traceable = False
         if not name.startswith("/"):
             path = str(self._reader.access.resolve(self._directory / root))
             self._add([Entry(root, "link", target=path, source=path)])
         return True
 
-    def _scan_script(self, script: Entry) -> Iterator[CommandWord]:
-        """Yield the possible paths in a shell script, or the local modules that a Python script imports."""
+    def _list_script_words(self, script: Entry) -> list[CommandWord]:
+        """Return the possible paths in a shell script, or the local modules that a Python script imports."""
         base = self._upload.scripts_dir if self._upload and not script.source else self._directory
         assert base is not None
-        name = script.path
+        key = script, self._spec.directory, self._spec.code, *self._spec.env.items()
+        if key not in self._reader.script_words:
+            self._reader.script_words[key] = self._scan_script(script, base)
+        words = self._reader.script_words[key]
+        if words is not None:
+            return words
+        is_source = bool(script.source)
+        modules = self._probe("imports", script.path) if is_source else self._reader.probe("imports", script.path, base)
+        return [CommandWord(module) for module in dict.fromkeys(modules)]
+
+    def _scan_script(self, script: Entry, base: Path) -> list[CommandWord] | None:
+        """Return the possible paths in a shell script, nothing for any other file, or None for a Python script."""
         path = script.source or _join(base, script.path)
         if script.kind != "file" or script.size_bytes > MAX_SCRIPT_BYTES:
-            return
+            return []
         with suppress(OSError):
             with open_regular_fd(path) as file:
                 first_line = os.read(file, 200).partition(b"\n")[0].decode(errors="replace").strip()
             first_line = first_line if first_line.startswith("#!") else ""
-            if name.endswith(".sh") or first_line.endswith("sh"):
+            if script.path.endswith(".sh") or first_line.endswith("sh"):
                 text = read_regular_file(path, MAX_SCRIPT_BYTES).decode(errors="replace")
-                yield from list_script_words(text, self._spec.env)
-            elif name.endswith(".py") or "python" in first_line:
-                for module in find_local_imports(base / name, [base]):
-                    yield CommandWord(str(module if name.startswith("/") else module.relative_to(base)))
+                return [*dict.fromkeys(list_script_words(text, self._spec.env))]
+            if script.path.endswith(".py") or "python" in first_line:
+                return None
+        return []
 
 
 def _is_code(file: Entry) -> bool:

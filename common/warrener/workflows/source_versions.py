@@ -91,17 +91,10 @@ class SourceVersions:
         Raises:
             TaskFailedError: If a source has changed since the run first used it, and that version has not been kept.
         """
-        sources = _select_sources(spec, entries, code, is_private=is_private)
+        sources = select_sources(spec, entries, code, is_private=is_private)
         sources += _describe_directories(spec, entries) if is_private else ()
-        if not sources:
+        if not (versions := self._use(task, store, sources, code)):
             return [*entries]
-        with self._lock:
-            self._read_log()
-            if self._writers:
-                return [*entries]
-            sources = [entry for entry in sources if entry.kind == "file" or not self._has_had_project_jobs]
-            self._record(task, sources, [e for e in sources if e.path in code and e.path[0] != "/"], store)
-            versions = {entry: self._versions.get(entry.source) for entry in sources}
         found = {entry.path: entry for entry in entries}
         for entry, version in versions.items():
             if version is None or version.matches(entry):
@@ -115,6 +108,25 @@ class SourceVersions:
                 )
             found = kept | found | {entry.path: kept[entry.path]}  # The kept version may import other modules.
         return [found[path] for path in sorted(found)]
+
+    def confirm(self, task: int, store: DirectoryStore, sources: Sequence[Entry], code: Collection[str]) -> bool:
+        """Return whether the run uses these versions of some files. The arguments are like those of `fix`."""
+        versions = self._use(task, store, sources, code)
+        return all(version is None or version.matches(entry) for entry, version in versions.items())
+
+    def _use(
+        self, task: int, store: DirectoryStore, sources: Sequence[Entry], code: Collection[str]
+    ) -> dict[Entry, _Version | None]:
+        """Record that a task uses some sources, and return the version that the run has of each."""
+        if not sources:
+            return {}
+        with self._lock:
+            self._read_log()
+            if self._writers:
+                return {}
+            sources = [entry for entry in sources if entry.kind == "file" or not self._has_had_project_jobs]
+            self._record(task, sources, [e for e in sources if e.path in code and e.path[0] != "/"], store)
+            return {entry: self._versions.get(entry.source) for entry in sources}
 
     def check_outputs(
         self, written: Iterable[Entry], present: Iterable[Entry], journal: Journal, directory: Path
@@ -213,7 +225,7 @@ def _describe_directories(spec: JobSpec, entries: Sequence[Entry]) -> list[Entry
     return found
 
 
-def _select_sources(spec: JobSpec, entries: Sequence[Entry], code: Collection[str], *, is_private: bool) -> list[Entry]:
+def select_sources(spec: JobSpec, entries: Sequence[Entry], code: Collection[str], *, is_private: bool) -> list[Entry]:
     """Return the inputs that have a fixed version.
 
     A file that a job merely names, and uses in place, does not. It may be a log or a database that jobs share. Nor

@@ -1,7 +1,7 @@
 """Predicts which tasks of a run would run and which are cached, without storing or running anything.
 
 The tasks are visited in dependency order, on the assumption that each one that runs succeeds. Joins, conditions, items,
-templates, layers, input digests, cache keys and miss reasons all come from the functions that real runs use. A cached
+templates, layers and keys come from the functions that real runs use, and `resolve` decides what is reused. A cached
 task provides its output and its manifest to the tasks after it. A task that would run provides neither, so whatever
 uses them *depends on* it. The lookups of tasks that do not depend on each other are done together.
 """
@@ -17,32 +17,40 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from typing import Any, NamedTuple
 
 from pydantic import ValidationError
 
 from warrener.api.runs import DryRunAction, DryRunTaskView, DryRunView
 from warrener.cache.cache_keys import (
-    CacheKey,
     PickleScope,
-    compute_cache_key,
+    WorkKey,
     compute_task_id,
+    compute_work_key,
     needs_input_digests,
     render_cached_spec,
 )
-from warrener.cache.result_cache import FORCED_REASON, find_miss_reason, select_entry
+from warrener.cache.resolve import (
+    FORCED_REASON,
+    Execute,
+    Follow,
+    Reuse,
+    build_work,
+    explain_miss,
+    list_entry_keys,
+    resolve,
+)
 from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, NO_RESULT_REASON, TaskRole, TaskState
-from warrener.core.timezones import SECOND
+from warrener.core.task_states import NO_RESULT_REASON, TaskRole, TaskState
 from warrener.core.validation_messages import has_scheme
 from warrener.db.base import Transaction
-from warrener.db.rows.events import ResultCacheEntryRow
+from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.files.manifest import matches_glob
 from warrener.messages.files import MAX_COPIED_BYTES, MAX_LAYERS, InputDigests, InputQuery, Layer, parse_task_files
@@ -683,15 +691,24 @@ class _RunPredictor:
         def predict(start: int, tx: Transaction) -> None:
             batch = [*enumerate(lookups[start : start + _MAX_LOOKUPS_PER_READ], start)]
             keys = [self._compute_key(lookup, answers.setdefault(n, no_files)) for n, lookup in batch]
-            entries = tx.events.results.get(key.digest for key in keys if isinstance(key, CacheKey))
+            scope = PickleScope(self._run.owner or "", "")
+            entry_keys = {
+                n: list_entry_keys(key.digest, key.add_inputs(answers[n].digest), scope)
+                for (n, _), key in zip(batch, keys, strict=True)
+                if isinstance(key, WorkKey)
+            }
+            entries = tx.events.results.get(chain.from_iterable(entry_keys.values()))
             for (n, lookup), key in zip(batch, keys, strict=True):
                 own = lookup.prediction
                 if isinstance(key, _Prediction):
                     found = key
-                elif (first := self._computed.get(key.digest, own)) is not own:
+                elif (first := self._computed.get(entry_keys[n][0], own)) is not own:
                     found = _predict_dependent(own.name, first)
-                elif (found := self._check_entry(tx, lookup, key, entries.get(key.digest), answers[n])).action == "run":
-                    self._computed[key.digest] = own
+                else:
+                    own_entries = [entries[name] for name in entry_keys[n] if name in entries]
+                    found = self._resolve(tx, lookup, key, own_entries, answers[n])
+                    if found.action == "run":
+                        self._computed[entry_keys[n][0]] = own
                 own.action = found.action
                 own.reason = found.reason
                 own.depends_on = found.depends_on
@@ -718,7 +735,7 @@ class _RunPredictor:
                 for lookup in (hits[layer] for layer in page if layer.task in deleted):
                     lookup.prediction.missing = lookup.body["temporary"]
 
-    def _compute_key(self, lookup: _Lookup, inputs: InputDigests) -> CacheKey | _Prediction:
+    def _compute_key(self, lookup: _Lookup, inputs: InputDigests) -> WorkKey | _Prediction:
         name = lookup.prediction.name
         if inputs.missing:
             return _Prediction(name, "unknown", "the outputs of an upstream task are no longer stored")
@@ -729,10 +746,7 @@ class _RunPredictor:
             )
         try:
             with CpuTimeLimit(self._gateway.cpu_clock):
-                return compute_cache_key(
-                    lookup.spec, lookup.body, lookup.results, self._run, upstream=lookup.tickets,
-                    input_digest=inputs.digest, input_parts=inputs.parts,
-                )  # fmt: skip
+                return compute_work_key(lookup.spec, lookup.body, lookup.results, self._run, lookup.tickets)
         except TaskFailedError as error:
             return _predict_failure(name, error)
 
@@ -751,37 +765,27 @@ class _RunPredictor:
             if other is task or other.n in upstream
         )
 
-    def _check_entry(
-        self, tx: Transaction, lookup: _Lookup, key: CacheKey, entry: ResultCacheEntryRow | None, inputs: InputDigests
+    def _resolve(
+        self,
+        tx: Transaction,
+        lookup: _Lookup,
+        key: WorkKey,
+        entries: Sequence[ResultCacheEntryRow],
+        inputs: InputDigests,
     ) -> _Prediction:
         name = lookup.prediction.name
-        cache = lookup.spec["data"]["cache"]
-        if entry is not None:  # The pool of a run is not known before it starts.
-            key, entry = select_entry(tx, key, entry, PickleScope(self._run.owner or "", entry.pool or ""))
-        if entry is not None and entry.output is None:
-            leader = tx.tasks.load([TaskRef(entry.run, entry.n)]).get(TaskRef(entry.run, entry.n))
-            if leader is not None and leader.state not in FINAL_TASK_STATES:
-                return _Prediction(name, "unknown", f"{entry.run}/{entry.task} is computing the same result")
-            # The task has ended, but the event processor has not stored or discarded its result yet.
-            will_be_cached = leader is not None and not leader.wait_state.is_uncacheable and not entry.is_invalidated
-            entry = (
-                entry._replace(output=leader.output, files=leader.files)
-                if leader is not None and will_be_cached and leader.state is TaskState.SUCCEEDED
-                else None
-            )
-        ttl = cache["ttl"] * SECOND if "ttl" in cache else None
-        reason = find_miss_reason(
-            tx,
-            entry,
-            key.task_id,
-            key.parts,
-            ttl=ttl,
-            now=self._gateway.clock.now(),
-            project_outputs=inputs.project_outputs,
-        )
-        if entry is None or reason is not None:
-            return _Prediction(name, "run", reason or "")
-        return _Prediction(name, "cached", f"computed by {entry.run}/{entry.task}", output=entry.output, entry=entry)
+        pool = next((entry.pool for entry in entries if entry.pool), "")  # That of a run is not known before it starts.
+        work = build_work(key, PickleScope(self._run.owner or "", pool), lookup.spec["data"]["cache"], is_forced=False)
+        match resolve(work, inputs, entries, self._gateway.clock.now()):
+            case Reuse(result):
+                reason = f"computed by {result.run}/{result.task}"
+                return _Prediction(name, "cached", reason, output=result.output, entry=result)
+            case Follow(lease):
+                return _Prediction(name, "unknown", f"{lease.run}/{lease.task} is computing the same result")
+            case Execute(reason) if reason:
+                return _Prediction(name, "run", reason)
+            case _:
+                return _Prediction(name, "run", explain_miss(key, inputs, tx.events.get_latest_result(key.task_id)))
 
 
 def _load_holder(tx: Transaction, entry: ResultCacheEntryRow | None) -> RunRow | None:

@@ -18,6 +18,7 @@ from pydantic import ValidationError
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import is_url
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
@@ -46,11 +47,14 @@ from warrener.messages.files import (
     InputDigests,
     InputQuery,
     Layer,
+    hash_layers,
 )
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.sdk.journal import Writes
 from warrener.targets.host_checks import INHERITED_ENV_VARS
 from warrener.targets.shell_setup import wrap_with_setup
+from warrener.worker.executor import AssignedAttempt
+from warrener.worker.results import KnownInputsError
 from warrener.workflows.item_sources import (
     list_remote_glob_items,
     read_page,
@@ -58,10 +62,17 @@ from warrener.workflows.item_sources import (
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
 from warrener.workflows.source_digests import hash_sources, list_sources
-from warrener.workflows.source_versions import SourceVersions
+from warrener.workflows.source_versions import SourceVersions, select_sources
 from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
 from warrener_services.job_submission.changed_inputs import ChangeFinder
 from warrener_services.job_submission.errors import translate_os_errors
+from warrener_services.job_submission.input_traces import (
+    InputTrace,
+    RepeatedTrace,
+    Software,
+    hash_answers,
+    repeat_trace,
+)
 
 if TYPE_CHECKING:
     from warrener.targets.sandbox import Sandbox
@@ -74,6 +85,7 @@ _MAX_SELECTION_S = 0.05
 """How long a thread works ahead on a batch. What no longer fits into the report is wasted."""
 _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
+_IMAGE_PART = "the target's image"
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 
 
@@ -85,9 +97,10 @@ class SelectedInputs(NamedTuple):
     upstream: FileView
     project_dir: Path | None
     project_outputs: str | None
-    program_names: set[str]
+    software: Software
     fix_versions: Callable[..., list[Entry]] | None
     copied_bytes: int
+    layers_digest: str
 
 
 class ResolvedInputs(NamedTuple):
@@ -97,6 +110,7 @@ class ResolvedInputs(NamedTuple):
     entries: Sequence[Entry]
     parts: dict[str, str]
     digest: str
+    trace: str
 
     def to_answer(self, n: int, digest: str | None = None) -> InputDigests:
         digest = self.digest if digest is None else digest
@@ -106,8 +120,13 @@ class ResolvedInputs(NamedTuple):
             parts=_group(self.parts),
             project_outputs=self.selected.project_outputs,
             copied_bytes=self.selected.copied_bytes,
-            missing=[],
+            trace=self.trace,
+            layers_digest=self.selected.layers_digest,
         )
+
+
+_Prepared = SelectedInputs | RepeatedTrace | Exception | None
+"""The result of the blocking work for one query."""
 
 
 class _Batch:
@@ -126,6 +145,8 @@ class _Batch:
         """The versions of the run's sources, unless there is no run yet."""
         self.program_names: set[str] = set()
         """The possible programs of the jobs that have been selected. The host is asked about them together."""
+        self.expected: set[int] = set()
+        """The queries whose answers have turned out as they expected."""
         self._programs: dict[tuple[str, ...], dict[str, str]] = {}
 
     async def load(self, layers: Iterable[Layer], uploads: Iterable[object]) -> None:
@@ -139,11 +160,11 @@ class _Batch:
                 self.uploads[digest] = error
 
     async def hash_programs(
-        self, host: JobHost, spec: JobSpec, names: set[str], sandbox: Sandbox | None
+        self, host: JobHost, software: Software, setup: Sequence[str], sandbox: Sandbox | None
     ) -> dict[str, str]:
         """Return the digests of the programs that a job's commands name, and that its host has."""
-        path = spec.env.get("PATH") or self.env.get("PATH", "")
-        setup = wrap_with_setup((), spec.setup.init, spec.setup.modules) if spec.setup else ()
+        path = software.path or self.env.get("PATH", "")
+        names = {*software.programs}
         known = self._programs.setdefault((path, *setup), {})
         if not known.keys() >= names:
             new = sorted(self.program_names.difference(known))
@@ -193,13 +214,25 @@ class InputExaminer:
         self._copies = _CopyMeter(files.host)
 
     async def resolve(
-        self, dispatch: Dispatch, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter
+        self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter
     ) -> ResolvedInputs:
-        """Return the inputs of a job that is about to be staged. `env` has the variables that it inherits."""
+        """Return the inputs of a job that is about to be staged, and set `assignment.inputs` if it is cached.
+
+        `env` has the variables that the job inherits.
+
+        Raises:
+            KnownInputsError: If the cache has a result for these inputs.
+        """
+        dispatch = assignment.dispatch
         batch = self._start_batch(dispatch, env, report_wait)
         await batch.load(dispatch.layers, [spec.code])
         selected = await run_in_thread(self._select, batch, spec, dispatch)
-        return await self._resolve(batch, selected, report_wait)
+        resolved = await self._resolve(batch, selected, report_wait)
+        if resolved.digest in dispatch.known_inputs:
+            raise KnownInputsError(resolved.to_answer(dispatch.n))
+        if dispatch.is_cached:
+            assignment.inputs = resolved.to_answer(dispatch.n)
+        return resolved
 
     async def answer(
         self, dispatch: Dispatch, queries: Sequence[InputQuery], env: Mapping[str, str], report_wait: WaitReporter
@@ -212,9 +245,11 @@ class InputExaminer:
         with translate_os_errors("cannot read the lists of upstream outputs"):
             layers = (layer for query in queries for layer in query.layers)
             await batch.load(layers, (query.job.get("code") for query in filter(_is_new_job, queries)))
-        ahead = deque[SelectedInputs | Exception | None]()
+        ahead = deque[_Prepared]()
         for position, query in enumerate(queries):
-            ahead = ahead or await run_in_thread(self._select_some, batch, queries[position:])
+            if not batch.expected.issuperset(query.after):
+                continue
+            ahead = ahead or await run_in_thread(self._prepare_some, batch, queries[position:])
             try:
                 with translate_os_errors("cannot read the job's inputs"):
                     found = await self._answer(batch, query, _unwrap(ahead.popleft()), report_wait)
@@ -224,6 +259,8 @@ class InputExaminer:
                 found = InputDigests(
                     n=query.n, problem=str(error)[:_MAX_PROBLEM_LENGTH], is_task_error=_is_task_error(error)
                 )
+            if query.expected is not None and found.matches(query.expected):
+                batch.expected.add(query.n)
             size_bytes += len(found.model_dump_json(exclude_defaults=True).encode()) + 1
             if size_bytes > MAX_OUTPUT_BYTES:
                 break
@@ -257,23 +294,62 @@ class InputExaminer:
         batch.versions = self._files.open_versions(dispatch) if "run" in dispatch.model_fields_set else None
         return batch
 
-    def _select_some(self, batch: _Batch, queries: Sequence[InputQuery]) -> deque[SelectedInputs | Exception | None]:
-        """Return the result or the error of `_select` for the first few queries. This blocks."""
-        found = deque[SelectedInputs | Exception | None]()
+    def _prepare_some(self, batch: _Batch, queries: Sequence[InputQuery]) -> deque[_Prepared]:
+        """Do the blocking work for the first few queries, up to one that depends on an answer to come."""
+        found = deque[_Prepared]()
         until_s = time.monotonic() + _MAX_SELECTION_S
         for query in queries:
+            if not batch.expected.issuperset(query.after):
+                break
             try:
-                is_new = _is_new_job(query) and not query.is_size_only
-                found.append(self._select(batch, JobSpec.model_validate(query.job), query) if is_new else None)
+                found.append(self._prepare(batch, query))
             except (OSError, TaskFailedError, ValidationError) as error:
-                found.append(error)
+                found.append(None if query.trace else error)
             if time.monotonic() > until_s:
                 break
         return found
 
+    def _prepare(self, batch: _Batch, query: InputQuery) -> SelectedInputs | RepeatedTrace | None:
+        if query.trace:
+            repeated = repeat_trace(query.trace, batch.reader)
+            batch.program_names.update(repeated.trace.software.programs)
+            return repeated if self._confirm_versions(batch, query, repeated.trace, repeated.files) else None
+        if _is_new_job(query) and not query.is_size_only:
+            return self._select(batch, JobSpec.model_validate(query.job), query)
+        return None
+
+    def _confirm_versions(self, batch: _Batch, query: InputQuery, trace: InputTrace, files: Sequence[Entry]) -> bool:
+        """Return whether the run uses these versions of the files of a trace. This blocks."""
+        sources = [entry for entry in files if entry.path in trace.fixed]
+        return batch.versions is None or batch.versions.confirm(query.n, batch.files.local, sources, trace.code)
+
+    async def _check_trace(self, batch: _Batch, query: InputQuery, repeated: RepeatedTrace) -> bool:
+        """Return whether a trace still holds."""
+        trace = repeated.trace
+        absolute: Sequence[Entry] = []
+        if trace.absolute.declared or trace.absolute.named:
+            try:
+                absolute = await self._files.host.inspect(batch.dispatch.project, trace.absolute)
+            except TaskFailedError:
+                return False
+        software = await self._list_software(batch, trace.software, ())
+        software[_IMAGE_PART] = self._files.default_image
+        if hash_answers(repeated.answers, [*repeated.files, *absolute], software) != trace.digest:
+            return False
+        return not trace.absolute.declared or await run_in_thread(self._confirm_versions, batch, query, trace, absolute)
+
     async def _answer(
-        self, batch: _Batch, query: InputQuery, selected: SelectedInputs | None, report_wait: WaitReporter
-    ) -> InputDigests:
+        self, batch: _Batch, query: InputQuery, selected: SelectedInputs | RepeatedTrace | None,
+        report_wait: WaitReporter,
+    ) -> InputDigests:  # fmt: skip
+        if query.trace or isinstance(selected, RepeatedTrace):
+            if (
+                query.expected
+                and isinstance(selected, RepeatedTrace)
+                and await self._check_trace(batch, query, selected)
+            ):
+                return InputDigests(n=query.n, digest=query.expected.input_digest)
+            return InputDigests(n=query.n, is_outdated=True)
         if query.is_size_only:
             return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
         if selected is not None:
@@ -284,7 +360,7 @@ class InputExaminer:
             is_hidden = change and now.digest == query.recorded.input_digest  # The file is not an input.
             digest = _hash(change) if is_hidden else now.digest if change else query.recorded.input_digest
             outputs = await self._discount_own_changes(batch, query, selected)
-            fields = {"change": change[:_MAX_PROBLEM_LENGTH], "project_outputs": outputs}
+            fields = {"change": change[:_MAX_PROBLEM_LENGTH], "project_outputs": outputs, "trace": ""}
             return now.to_answer(query.n, digest).model_copy(update=fields)
         assert query.time_s is not None
         try:
@@ -390,21 +466,40 @@ class InputExaminer:
             written = [entry for pattern in {*patterns} for entry in upstream.select(pattern) if entry.is_in_project]
             batch.versions.check_outputs(written, inputs.entries, journal, Path(spec.directory or "/"))
             fix_versions = partial(batch.versions.fix, job.n, spec, batch.files.local, is_private=is_private)
-            inputs = inputs._replace(entries=fix_versions(inputs.entries, inputs.code))
+            entries = fix_versions(inputs.entries, inputs.code)
+            if entries != inputs.entries:  # The job gets a script that the directory no longer has.
+                inputs = inputs._replace(entries=entries, probes=None)
         outputs = hash_project_outputs(project_dir, spec, batch.reader) if project_dir and spec.outputs else None
         if project_dir and spec.function:
             outputs = self._files.writes.digest_left(spec, outputs or "") or outputs
-        names = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
-        batch.program_names |= names
-        is_measured = project_dir is None and isinstance(job, InputQuery)
+        software = self._name_software(spec, inputs)
+        batch.program_names.update(software.programs)
+        is_measured = project_dir is None and (isinstance(job, InputQuery) or job.is_cached)
         copied_bytes = self._copies.measure(spec, inputs.entries, batch.files.local) if is_measured else 0
-        return SelectedInputs(spec, inputs, upstream, project_dir, outputs, names, fix_versions, copied_bytes)
+        return SelectedInputs(
+            spec, inputs, upstream, project_dir, outputs, software, fix_versions, copied_bytes, hash_layers(job.layers)
+        )
+
+    def _name_software(self, spec: JobSpec, inputs: JobInputs) -> Software:
+        """Return the inherited variables that a job's commands may expand, and the programs that no task has built."""
+        text = " ".join([word for command in (spec, spec.before, spec.after) if command for word in command.argv])
+        variables = {*_VARIABLE_PATTERN.findall(text)}
+        variables.difference_update(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
+        programs = set[str]()
+        if not (self._uses_default_image(spec) or spec.is_in_container or spec.function):
+            programs = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
+        return Software(sorted(variables), sorted(programs), spec.env.get("PATH", ""))
+
+    def _uses_default_image(self, spec: JobSpec) -> bool:
+        return spec.environment is None and bool(self._files.default_image)
 
     async def _resolve(self, batch: _Batch, selected: SelectedInputs, report_wait: WaitReporter) -> ResolvedInputs:
         """Add what only the job's host and the object stores know about its inputs."""
         spec = selected.spec
         inputs = selected.inputs
-        parts = await self._list_other_parts(batch, spec, selected.program_names)
+        setup = wrap_with_setup((), spec.setup.init, spec.setup.modules) if spec.setup else ()
+        software = await self._list_software(batch, selected.software, setup)
+        found: Sequence[Entry] = []
         if not self._files.host.is_local and (
             local := [entry.path for entry in inputs.entries if entry.path[0] == "/"]
         ):
@@ -423,11 +518,33 @@ class InputExaminer:
                 raise
             if selected.fix_versions is not None and inputs.absolute.declared:
                 await run_in_thread(selected.fix_versions, found, ())
-            inputs = inputs._replace(entries=[*inputs.entries, *found])
-        relevant = drop_volatile(inputs.entries)
-        parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in relevant}
+        entries = [*inputs.entries, *found]
+        parts = software | ({_IMAGE_PART: self._files.default_image} if self._uses_default_image(spec) else {})
+        parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in drop_volatile(entries)}
         parts |= await self._files.url_inputs.list_versions(spec, report_wait)
-        return ResolvedInputs(selected, inputs.entries, parts, _hash(sorted(parts.items())))
+        trace = self._record_trace(selected, found, software)
+        return ResolvedInputs(selected, entries, parts, _hash(sorted(parts.items())), trace)
+
+    def _record_trace(self, selected: SelectedInputs, absolute: Sequence[Entry], software: Mapping[str, str]) -> str:
+        """Return the trace of a job's inputs in its stored form, or nothing if the job has none."""
+        spec = selected.spec
+        inputs = selected.inputs
+        if inputs.probes is None or spec.setup or any(map(is_url, spec.inputs)):
+            return ""
+        files = [entry for entry in inputs.entries if entry.source]
+        fixed = select_sources(spec, [*inputs.entries, *absolute], inputs.code, is_private=True)
+        versions = {**software, _IMAGE_PART: self._files.default_image}
+        return InputTrace(
+            directory=spec.directory,
+            inode=spec.directory_inode,
+            probes=[*inputs.probes],
+            files=[entry.path for entry in files],
+            absolute=inputs.absolute,
+            software=selected.software,
+            fixed=[entry.path for entry in fixed],
+            code=sorted(inputs.code),
+            digest=hash_answers(inputs.probes.values(), [*files, *absolute], versions),
+        ).to_text()
 
     def explain_absence(self, paths: Sequence[str]) -> str:
         """Return a hint if one of the absolute paths that a remote host lacks exists on this one. This blocks."""
@@ -440,17 +557,10 @@ class InputExaminer:
                     )
         return ""
 
-    async def _list_other_parts(self, batch: _Batch, spec: JobSpec, names: set[str]) -> dict[str, str]:
-        """Return the inherited variables that a job's commands expand, and the software that no task has built."""
-        text = " ".join([word for command in (spec, spec.before, spec.after) if command for word in command.argv])
-        used = batch.env.keys() & _VARIABLE_PATTERN.findall(text)
-        used.difference_update(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
-        parts = {f"${name}": batch.env[name] for name in used}
-        if spec.environment is None and self._files.default_image:
-            parts["the target's image"] = self._files.default_image
-        elif not spec.is_in_container and spec.function is None:
-            parts |= await batch.hash_programs(self._files.host, spec, names, self._files.sandbox)
-        return parts
+    async def _list_software(self, batch: _Batch, software: Software, setup: Sequence[str]) -> dict[str, str]:
+        """Return the values of a job's variables, and the digests of its programs after the command `setup`."""
+        parts = {f"${name}": batch.env[name] for name in software.variables if name in batch.env}
+        return parts | await batch.hash_programs(self._files.host, software, setup, self._files.sandbox)
 
 
 def _is_new_job(query: InputQuery) -> bool:

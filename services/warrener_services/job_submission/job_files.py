@@ -170,7 +170,7 @@ class JobFiles:
         dispatch = assignment.dispatch
 
         async def fill() -> list[ContainerMount]:
-            resolved = await self.examiner.resolve(dispatch, spec, env, report_wait)
+            resolved = await self.examiner.resolve(assignment, spec, env, report_wait)
             return await self._fill(assignment, spec, resolved, self.open(dispatch, report_wait), support, report_wait)
 
         with translate_os_errors("cannot stage the job's inputs"):

@@ -173,15 +173,19 @@ def test_needs_without_a_file_invalidates_when_upstream_ran_again(harness: Cache
 
 
 @pytest.mark.parametrize("is_changed_back", [False, True])
-def test_result_is_not_cached_if_an_input_changed_after_hashing(harness: CacheHarness, is_changed_back: bool) -> None:
-    harness.start(ONE_JOB)
-    harness.execute(harness.list_in_flight())
+def test_result_is_cached_under_the_inputs_that_the_job_got(harness: CacheHarness, is_changed_back: bool) -> None:
+    harness.write("genome", "0")
+    harness.run(ONE_JOB)
+    harness.write("genome", "1")
+    run = harness.start(ONE_JOB)
+    while harness.get_task(run).state == "deferred":
+        harness.execute(harness.list_in_flight())
     harness.write("genome", "2")
     if is_changed_back:
         harness.during_job = lambda _: harness.write("genome", "1")
     harness.finish()
     harness.write("genome", "1")
-    assert harness.run(ONE_JOB) == {"a": NEW}
+    assert harness.run(ONE_JOB) == {"a": "genome changed"}
 
 
 def test_missing_input_fails_the_first_attempt(harness: CacheHarness) -> None:
@@ -243,13 +247,14 @@ def test_many_input_files_are_compared_by_directory(harness: CacheHarness) -> No
 
 
 def test_job_that_waits_for_a_helper_is_explained_by_it(harness: CacheHarness) -> None:
-    run = harness.start({"a": ONE_JOB["a"] | {"target": "cluster"}})
+    harness.run(ONE_JOB)
+    run = harness.start({"a": ONE_JOB["a"] | {"requires": "cores > 9000"}})
     harness.advance(seconds=1)
     why = harness.client.explain_run(run)
     (task,) = why.tasks
     assert (task.task, task.is_stuck, why.wait_reason.task) == ("a", True, "a")
     assert task.explanation.startswith("It is waiting for a job worker to read its inputs for the result cache. That")
-    assert "cluster" in task.explanation
+    assert "cores > 9000" in task.explanation
     assert "1 unfinished task." in why.explanation
 
 
@@ -269,6 +274,7 @@ def test_provenance_links_tasks_by_their_files(harness: CacheHarness) -> None:
 
 @pytest.mark.slow
 def test_helpers_are_invisible(harness: CacheHarness) -> None:
+    harness.run(ONE_JOB)
     run = harness.start(ONE_JOB)
     (helper,) = harness.list_in_flight()
     harness.grant(harness.job_worker, helper)
@@ -399,9 +405,9 @@ def test_dry_run_predicts_the_run_and_results_are_those_of_a_fresh_run(rounds: l
                     tasks[subject]["argv"] = [*PIPELINE[subject]["argv"], value]
                 else:
                     tasks["align"]["for_each"] = subject
-            before = {*Path(directory).rglob("*")}, harness.list_runs(), harness.client.get_cache_stats()
+            before = {*Path(directory).rglob("*")}, harness.list_runs(), harness.client.list_cache_entries()
             predicted = harness.dry_run(tasks)
-            assert ({*Path(directory).rglob("*")}, harness.list_runs(), harness.client.get_cache_stats()) == before
+            assert ({*Path(directory).rglob("*")}, harness.list_runs(), harness.client.list_cache_entries()) == before
             harness.run(tasks)
             views = {name: view for name, view in harness.list_views(harness.last_run).items() if view.items is None}
             assert predicted.keys() == views.keys()

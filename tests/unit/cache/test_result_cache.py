@@ -1,8 +1,7 @@
-"""Tests for the result cache: of several tasks with one key, only the leader runs, and each request counts once."""
+"""Tests for the result cache: of several tasks with one key, only one runs."""
 
 from __future__ import annotations
 
-from itertools import groupby
 from typing import Any
 
 import pytest
@@ -16,12 +15,6 @@ from warrener.db.rows.limits import LimitRow
 
 def submit_cached(events_harness: EventsHarness, n: int = 0, **more: Any) -> str:
     return events_harness.start_run({"a": call(**{"cache": True, "args": {"n": n}, **more})})
-
-
-def counts(events_harness: EventsHarness) -> tuple[int, int, int]:
-    stats = events_harness.client.get_cache_stats()
-    assert stats.lookups == stats.hits + stats.waited + stats.executed
-    return stats.hits, stats.waited, stats.executed
 
 
 def test_only_leader_runs(events_harness: EventsHarness) -> None:
@@ -38,7 +31,7 @@ def test_only_leader_runs(events_harness: EventsHarness) -> None:
         events_harness.get_task(submit_cached(events_harness)).message,
     ) == ("7", f"cache hit, computed by {leader}/a")
     assert [events_harness.get_task(run).flags for run in (leader, follower)] == [TaskFlag.NONE, TaskFlag.CACHE_HIT]
-    assert counts(events_harness) == (1, 1, 2)
+    assert len(events_harness.dispatches) == 2
 
 
 def submit_as(events_harness: EventsHarness, owner: str) -> RunId:
@@ -79,19 +72,17 @@ def test_follower_takes_over_when_leader_produces_no_result(events_harness: Even
     events_harness.finish_attempts(leader, **({"cause": "error"} if how == "failed" else {}))
     assert len(events_harness.list_in_flight()) == 1
     events_harness.finish_attempts(output=2)
-    assert ([events_harness.get_task(run).output for run in followers], counts(events_harness)) == (
-        ["2", "2"],
-        (0, 1, 2),
-    )
+    assert [events_harness.get_task(run).output for run in followers] == ["2", "2"]
+    assert len(events_harness.dispatches) == 2
 
 
 def blocked_leader(events_harness: EventsHarness, obstacle: str) -> RunId:
-    """Start a run whose task `a` becomes leader of the key that `submit_cached` uses, but is subject to `obstacle`."""
+    """Start a run whose task `a` has the key that `submit_cached` uses, but is subject to `obstacle`."""
     cached = call(cache=True, args={"n": 0})
     if obstacle == "limit":
         events_harness.transact(lambda tx: tx.limits.set(LimitRow("tape", 1, "anna", "", events_harness.now)))
         events_harness.crash()
-        return events_harness.start_run({"a": {**cached, "limits": "tape"}, "holder": call(limits="tape")})
+        return events_harness.start_run({"a": {**cached, "limits": "tape"}, "holder": call(limits="tape", priority=9)})
     if obstacle == "worker":
         return events_harness.start_run({"a": {**cached, "requires": "gpu == 'large'"}})
     if obstacle == "retry":
@@ -103,19 +94,15 @@ def blocked_leader(events_harness: EventsHarness, obstacle: str) -> RunId:
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("obstacle", ["max_parallel", "limit", "worker", "retry", "pause"])
-def test_follower_takes_over_from_blocked_leader(events_harness: EventsHarness, obstacle: str) -> None:
+def test_task_that_cannot_start_holds_up_no_other(events_harness: EventsHarness, obstacle: str) -> None:
     leader, follower = blocked_leader(events_harness, obstacle), submit_cached(events_harness)
-    assert events_harness.get_task(follower).state == "deferred"
     if obstacle == "pause":
         events_harness.send_command(leader, "pause")
     if obstacle in ("retry", "pause"):  # In these cases the follower has already seen the leader running.
         events_harness.finish_attempts(leader, cause="error" if obstacle == "retry" else "lost")
-    events_harness.advance_and_settle(seconds=6)
     assert [attempt.run for attempt in events_harness.list_in_flight() if attempt.task_name == "a"] == [follower]
     events_harness.finish_attempts(follower, output=7)
-    if obstacle == "retry":
-        events_harness.advance_and_settle(minutes=2)
-    assert (events_harness.get_task(leader).output, counts(events_harness)) == ("7", (0, 1, 1))
+    assert events_harness.get_task(follower).output == "7"
 
 
 def test_follower_holding_limit_that_leader_needs_takes_over(events_harness: EventsHarness) -> None:
@@ -132,43 +119,42 @@ def test_follower_holding_limit_that_leader_needs_takes_over(events_harness: Eve
     assert [events_harness.get_run(run).state for run in runs] == ["succeeded"] * 2
 
 
-@pytest.mark.parametrize("has_worker", [True, False])
-def test_leader_keeps_key_if_follower_would_also_have_to_wait(events_harness: EventsHarness, has_worker: bool) -> None:
-    if has_worker:
-        events_harness.add_workers(FakeWorker("other", app="other", slots=1))
-        events_harness.start_run({f"busy{n}": call("other.f", priority=9, once=True) for n in range(20)})
-    leader = events_harness.start_run({"a": call("other.f", cache=True)})
-    follower = events_harness.start_run({"a": call("other.f", cache=True)}, owner="other" if has_worker else "me")
-    for _ in range(2):
-        events_harness.advance_and_settle(seconds=6)
-        assert (events_harness.get_task(leader).state, events_harness.get_task(follower).state) == ("ready", "deferred")
-
-
-def test_blocked_tasks_alternate_at_growing_intervals_and_keep_their_age(events_harness: EventsHarness) -> None:
-    began, runs = (
-        events_harness.now,
-        [events_harness.start_run({"a": call("other.f", cache=True)}, owner=owner) for owner in ("me", "other")],
-    )
-    leaders = []
-    for _ in range(12):
-        events_harness.advance_and_settle(seconds=5)
-        (leader,) = (row for row in map(events_harness.get_task, runs) if row.state == "ready")
-        leaders.append(leader.run)
-        assert leader.ready_at == began
-    assert [len([*same]) for _, same in groupby(leaders)] == [2, 2, 4, 4]
+def test_tasks_that_were_ready_together_compute_once_and_keep_their_age(events_harness: EventsHarness) -> None:
+    began = events_harness.now
+    runs = [events_harness.start_run({"a": call("other.f", cache=True)}) for _ in range(3)]
+    events_harness.advance_and_settle(seconds=60)
+    assert [events_harness.get_task(run).state for run in runs] == ["ready"] * 3
     events_harness.workers.clear()
     events_harness.add_workers(FakeWorker("other", app="other"))
-    events_harness.finish_attempts()
-    assert [events_harness.get_run(run).state for run in runs] == ["succeeded"] * 2
+    events_harness.settle()
+    assert sorted(events_harness.get_task(run).state for run in runs) == ["deferred", "deferred", "dispatched"]
+    events_harness.finish_attempts(cause="error")
+    (second,) = events_harness.list_in_flight()
+    assert events_harness.get_task(second.run).ready_at == began
+    events_harness.finish_attempts(output=7)
+    assert sorted(str(events_harness.get_task(run).output) for run in runs) == ["7", "7", "None"]
+    assert len(events_harness.dispatches) == 2
 
 
-def test_leader_keeps_key_after_lost_attempt_which_is_counted_separately(events_harness: EventsHarness) -> None:
-    leader, _ = submit_cached(events_harness), submit_cached(events_harness)
+def test_follower_gets_the_result_after_a_lost_attempt_and_a_crash(events_harness: EventsHarness) -> None:
+    runs = [submit_cached(events_harness), submit_cached(events_harness)]
     events_harness.finish_attempts(cause="lost")
     events_harness.crash()
-    assert [attempt.run for attempt in events_harness.list_in_flight()] == [leader]
-    events_harness.finish_attempts()
-    assert (counts(events_harness), events_harness.client.get_cache_stats().lost) == ((0, 1, 1), 1)
+    assert len(events_harness.list_in_flight()) == 1
+    events_harness.finish_attempts(output=7)
+    events_harness.advance_and_settle(seconds=15)
+    assert [events_harness.get_task(run).output for run in runs] == ["7", "7"]
+
+
+def test_claim_is_refused_if_another_scheduler_has_given_the_lease_away(events_harness: EventsHarness) -> None:
+    other = submit_cached(events_harness, 1)
+    run = submit_cached(events_harness)
+    rival, own = sorted(events_harness.transact(lambda tx: tx.events.results.find(9)), key=lambda row: row.run == run)
+    events_harness.transact(lambda tx: tx.events.results.put(own._replace(run=rival.run, ticket=rival.ticket)))
+    events_harness.deliver(events_harness.worker.claim(*events_harness.list_in_flight(run)))
+    events_harness.settle()
+    assert events_harness.get_task(run).state == "deferred"
+    assert f"the result of {other}/a" in str(events_harness.get_task(run).message)
 
 
 @pytest.mark.sampled
@@ -273,4 +259,5 @@ def test_equal_map_items_share_one_attempt_and_approval_is_requested_once(events
     )
     events_harness.send_command(run, "approve", tasks=["b"])
     events_harness.finish_attempts()
-    assert (events_harness.get_run(run).state, counts(events_harness)) == ("succeeded", (0, 2, 3))
+    assert events_harness.get_run(run).state == "succeeded"
+    assert len(events_harness.dispatches) == 3

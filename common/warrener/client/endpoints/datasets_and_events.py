@@ -122,10 +122,6 @@ class DatasetAndEventApi(ClientApiBase):
             {"output": output, "error": error},
         )
 
-    async def get_cache_stats(self, *, project: str | None = None) -> api.datasets_and_events.ResultCacheStatsView:
-        """Return the statistics of a project's result cache."""
-        return await self._get(api.datasets_and_events.ResultCacheStatsView, "/cache", project=project)
-
     async def list_cache_entries(
         self, *, project: str | None = None, after: str = ""
     ) -> list[api.datasets_and_events.ResultCacheEntryView]:

@@ -55,14 +55,13 @@ from warrener.db.rows.events import (
     EventProcessorInboxRow,
     EventSubscriptionRow,
     PendingEventBatchRow,
-    ResultCacheEntryRow,
-    ResultCacheStatsRow,
     RunWithLogicalTime,
     TaskWaitRow,
     TaskWaitTopicRow,
     TaskWakeupRow,
     WorkflowTopicLinkRow,
 )
+from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.runs import RunExclusionFilter
 from warrener.db.tables import (
     IS_LINKED,
@@ -236,6 +235,7 @@ _SELECT_LATEST_RESULT = (
     .order_by(results.c.used_at.desc(), results.c.key)
     .limit(1)
 )
+_SELECT_WORK_ENTRIES = select(results).where(results.c.work_key == bindparam("work_key")).limit(LIMIT_PARAMETER)
 _SELECT_WAKEUPS = select(wakeups)
 _RUN_COLUMNS = runs.c.id, runs.c.state, runs.c.finished_at
 _NOMINAL_TIME = func.coalesce(runs.c.logical_time, runs.c.first_accepted_at, runs.c.accepted_at)
@@ -266,7 +266,6 @@ class EventQueries(BaseQueries):
     waits: KeyedTableAccessor[TaskWaitRow]
     interests: KeyedTableAccessor[TaskWaitTopicRow]
     results: KeyedTableAccessor[ResultCacheEntryRow]
-    cache_stats: KeyedTableAccessor[ResultCacheStatsRow]
     circuits: KeyedTableAccessor[Circuit]
     subscriptions: KeyedTableAccessor[EventSubscriptionRow]
 
@@ -295,10 +294,15 @@ class EventQueries(BaseQueries):
         """Return the cache entry that a task has computed or used most recently, in any run."""
         return next(iter(self.results.read(_SELECT_LATEST_RESULT, {"task_id": task_id})), None)
 
-    def mark_results_used(self, run: RunId, uses: Sequence[Sequence[str]], now: datetime) -> None:
-        """Make a run the holder of some computed results. Each use has a key, a ticket and a `task_id`."""
-        statement, bound = _build_mark_used(self._dialect)
-        self._connection.execute(statement, {"holder": run, "now": now, **bound.bind(uses)})
+    def get_traced_results(self, trace_ids: Collection[str]) -> dict[str | None, ResultCacheEntryRow]:
+        """Return the most recently used result for each of these trace IDs that has one."""
+        query, bound = _build_select_traced(self._dialect)
+        found = self.results.read(query, bound.bind_values(trace_ids)) if trace_ids else []
+        return {result.trace_id: result for result in found}
+
+    def list_work_entries(self, work_key: str, limit: int) -> list[ResultCacheEntryRow]:
+        """Return some of the results and leases that have a work key."""
+        return self.results.read(_SELECT_WORK_ENTRIES, {"work_key": work_key, "limit": limit})
 
     def list_lineage_links(
         self, offsets: Collection[int], limit: int, *, is_upstream: bool
@@ -460,14 +464,12 @@ def _build_select_latest(dialect: str) -> tuple[Select[Any], SqlRowListParameter
 
 
 @lru_cache
-def _build_mark_used(dialect: str) -> tuple[Executable, SqlRowListParameter]:
-    bound = SqlRowListParameter(dialect, {"key": Text(), "ticket": Text(), "task_id": Text()})
-    use = bound.table.c
-    now = bindparam("now", type_=results.c.used_at.type)
-    is_used = results.c.key == use["key"], results.c.ticket == use.ticket, results.c.output.is_not(None)
-    return update(results).where(*is_used).values(
-        task_id=use.task_id, used_at=now, holder_run=bindparam("holder")
-    ), bound
+def _build_select_traced(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    bound = SqlRowListParameter(dialect, {"trace_id": Text()})
+    inner = results.alias()
+    last = select(inner.c.key).where(inner.c.trace_id == bound.table.c.trace_id)
+    last = last.order_by(inner.c.used_at.desc()).limit(1).correlate(bound.table)
+    return select(results).where(results.c.key.in_(select(last.scalar_subquery()).select_from(bound.table))), bound
 
 
 @lru_cache

@@ -1,6 +1,6 @@
 """Row types for the event processor.
 
-Its tables hold the journal, datasets, consumers, waits, the result cache, circuit breakers and subscriptions. They are
+Its tables hold the journal, datasets, consumers, waits, circuit breakers and subscriptions. They are
 written only under one lock, `EventQueries.lock`. Journal offsets are therefore committed in order, and a wait cannot
 miss a concurrent announcement. Scheduler ticks never take that lock. They only add inbox items and delete wakeups.
 
@@ -17,7 +17,6 @@ from typing import NamedTuple
 
 from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import RunId, get_creation_key
-from warrener.core.timezones import MIN_DATETIME
 
 EVENT_PROCESSOR_SHARD = 0
 """The leader of this shard runs the event processor."""
@@ -31,10 +30,6 @@ class EventProcessorInboxType(StrEnum):
     WAIT = "wait"  # A task has started to wait.
     STOP = "stop"  # A task was cancelled, and its external job must be stopped.
     TASK_ENDED = "task_ended"  # A task has ended or is restarting.
-    RESULT_COMPUTED = "result_computed"  # A task has computed a result that other tasks are waiting for.
-    RESULTS_USED = "results_used"  # Tasks of a run have succeeded with cached results.
-    RESULT_RECREATED = "result_recreated"  # The files of a cached result were created again.
-    RELEASED = "released"  # A task is no longer the leader for its cache key.
     PROMISE = "promise"  # A task will produce datasets.
     PRODUCED = "produced"  # A task has produced datasets.
     RUNS = "runs"  # Runs have started, ended or acquired a limit, or occurrences were decided.
@@ -48,9 +43,6 @@ class TaskWakeReason(StrEnum):
     """The reason why a waiting task is woken."""
 
     MET = "met"
-    LEAD = "lead"
-    HIT = "hit"
-    HAND_OVER = "hand_over"  # The wait continues, but a follower wants the cache key's leader to release it.
     FAILED = "failed"
     TIMEOUT = "timeout"
     TEMPLATE = "template"
@@ -264,53 +256,6 @@ class TaskWaitTopicRow(NamedTuple):
     topic: str
     key: str
     wait: str
-
-
-class ResultCacheEntryRow(NamedTuple):
-    """An entry in the result cache, which names the task that has computed or is computing the result.
-
-    `output` is set once the result is computed, and is valid until `due_at`. An entry without `due_at` is deleted
-    together with its holder's run.
-    """
-
-    key: str
-    project: str
-    workflow: str
-    task: str
-    run: RunId
-    n: int
-    ticket: str
-    at: datetime
-    output: str | None = None
-    due_at: datetime | None = None
-    is_invalidated: bool = False
-    """Whether the entry was invalidated while its result was being computed."""
-    attempt: int = 0
-    """The attempt that computed the result."""
-    task_id: str = ""
-    """The `CacheKey.task_id` of the task that last computed or used the result, which was at `used_at`."""
-    used_at: datetime = MIN_DATETIME
-    parts: str = "{}"
-    """The `CacheKey.parts`, as JSON."""
-    holder_run: RunId | None = None
-    """The run that last computed or used the result."""
-    files: str | None = None
-    """The `TaskFiles` of the result, as JSON."""
-    owner: str | None = None
-    pool: str | None = None
-    """The `PickleScope` of the run that computes the result. Version 0.2 did not record it."""
-
-
-class ResultCacheStatsRow(NamedTuple):
-    """The counters of a project's result cache. `lookups` is the sum of `hits`, `waited` and `executed`."""
-
-    project: str
-    lookups: int = 0
-    hits: int = 0
-    waited: int = 0
-    executed: int = 0
-    failed: int = 0
-    lost: int = 0
 
 
 class EventSubscriptionRow(NamedTuple):

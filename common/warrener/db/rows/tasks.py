@@ -169,6 +169,13 @@ class TaskRow:
         return self.attempt > 0 or self.state is TaskState.SUCCEEDED
 
     @property
+    def holds_cache_lease(self) -> bool:
+        """Whether the task is computing a result that other tasks can wait for."""
+        miss = self.wait_state.miss
+        is_working = self.state in IN_FLIGHT_STATES or self.wait_type is DeferredWaitType.CALLBACK
+        return is_working and miss is not None and bool(miss.lease)
+
+    @property
     def attempt_ref(self) -> AttemptRef:
         return AttemptRef(self.run, self.n, self.attempt)
 

@@ -253,6 +253,8 @@ class HeartbeatSender:
                 held = held.model_copy(
                     update={"progress": to_progress_report(assignment.progress), "job": assignment.job}
                 )
+            if assignment.inputs is not None:
+                held = held.model_copy(update={"input_digest": assignment.inputs.digest})
             listed[attempt.ref] = held
         return list(listed.values())
 

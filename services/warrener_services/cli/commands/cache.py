@@ -10,8 +10,6 @@ from warrener_services.cli.command_groups import create_group
 from warrener_services.cli.formatting.terminal import (
     format_age,
     format_one_line,
-    print_json,
-    print_line,
     print_list,
     print_result,
 )
@@ -21,31 +19,12 @@ _EPILOG = """\
 A job that declares outputs, or a task with [bold]cache: true[/bold], reuses the result of an identical task.
 
 [bold]Examples[/bold]
-  warrener data cache stats
+  warrener data cache list
   warrener data cache invalidate --dataset sst/2026-03-01
 """
 
 
 cache = create_group("Inspect and invalidate cached task results.", _EPILOG)
-
-
-@cache.command()
-def stats(*, project: ProjectOption = None, as_json: JsonOption = False) -> None:
-    """Show cache statistics.
-
-    Each lookup is a hit, waits for an identical task, or executes the task.
-
-    Example: warrener data cache stats
-    """
-    with open_client() as client:
-        totals = client.get_cache_stats(project=project)
-    if as_json:
-        print_json(totals)
-        return
-    print_line(
-        f"{totals.lookups:,} lookups = {totals.hits:,} hits + {totals.waited:,} waited + {totals.executed:,} executed"
-    )
-    print_line(f"Keys: {totals.keys:,}. Failed executions: {totals.failed:,}. Lost attempts: {totals.lost:,}.")
 
 
 @cache.command("list")

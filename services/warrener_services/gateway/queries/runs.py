@@ -56,7 +56,6 @@ from warrener.db.rows.tasks import (
 )
 from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
 from warrener.scheduling.alerts import summarize_params
-from warrener.scheduling.wait_state import CHECKING_CACHE
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params
 from warrener_services.gateway.explanation_formatting import format_list
@@ -427,7 +426,7 @@ def get_latest_progress(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[Tas
 def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: AttemptUsageRow | None = None) -> TaskView:
     """Build the summary view of a task. `items` is given for a map."""
     is_checking = row.visible_state is not row.state
-    hidden: dict[str, object] = {"message": CHECKING_CACHE, "due_at": None} if is_checking else {}
+    hidden: dict[str, object] = {"due_at": None} if is_checking else {}
     if row.policy.is_driver and row.finished_at is None:  # These times are those of its latest turn.
         hidden |= dict.fromkeys(("ready_at", "dispatched_at", "started_at"))
     return TaskView.from_row(

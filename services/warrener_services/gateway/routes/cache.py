@@ -10,12 +10,10 @@ from warrener.api.datasets_and_events import (
     AffectedCountResponse,
     InvalidateCacheRequest,
     ResultCacheEntryView,
-    ResultCacheStatsView,
 )
-from warrener.core.field_types import MAX_INT32, SanitizeForStorage
+from warrener.core.field_types import SanitizeForStorage
 from warrener.core.timezones import SECOND
-from warrener.db.base import Transaction
-from warrener.db.rows.events import ResultCacheEntryRow, ResultCacheStatsRow
+from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.events.journal import EventJournal, find_derived_results, invalidate_results
 from warrener_services.gateway.queries.datasets import get_version
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
@@ -25,28 +23,13 @@ router = create_router(tags=["cache"])
 _BATCH_SIZE = 200
 
 
-@router.get("/cache", summary="Get cache statistics")
-async def get_cache_stats(project: ProjectDep, gateway: GatewayDep) -> ResultCacheStatsView:
-    """Return the statistics of a project's result cache.
-
-    Each lookup is counted once. A task that waits for an identical task, but then has to compute the result itself,
-    counts as executed.
-    """
-
-    def read(tx: Transaction) -> ResultCacheStatsView:
-        stats = tx.events.cache_stats.get_one(project) or ResultCacheStatsRow(project)
-        return ResultCacheStatsView.from_row(stats, keys=tx.events.results.count(MAX_INT32, project=project))
-
-    return await gateway.read(read)
-
-
 @router.get("/cache/entries", summary="List cache entries")
 async def list_cache_entries(
     project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
 ) -> list[ResultCacheEntryView]:
     """List one page of a project's cache entries, ordered by key and starting after the key `after`."""
     rows = await gateway.read(lambda tx: tx.events.results.find(_BATCH_SIZE, after=after, project=project))
-    return [ResultCacheEntryView.from_row(row, is_done=row.output is not None) for row in rows]
+    return [ResultCacheEntryView.from_row(row, is_done=not row.is_lease) for row in rows]
 
 
 @router.post("/cache/invalidations", summary="Invalidate cached results")

@@ -38,6 +38,7 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
     has_attempt_spec,
 )
 from warrener_services.scheduler.lifecycle.history import serialize_page
+from warrener_services.scheduler.lifecycle.reuse import list_known_inputs
 from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
 from warrener_services.scheduler.lifecycle.upstream_files import list_layers
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
@@ -89,6 +90,8 @@ def is_direct(tick: Tick, row: TaskRow) -> bool:
     if not _is_batchable_call(row) or (row.limits and tick.state.limits.are_strict(row.limits)):
         return False
     if row.policy.is_call:  # It needs the key for its pickles, which comes with the grant.
+        return False
+    if row.wait_state.miss is not None:  # Its claim confirms that no other task computes the same result.
         return False
     # Only a refused claim can stop a call from starting after its start deadline.
     deadline = get_start_deadline(tick, row)
@@ -191,12 +194,19 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += _serialize_secrets(tick, row, body)
         if not row.spec.has_fast_inputs:
             own_fields += ',"is_fast":false'
-        own_fields += ',"is_cached":true' if row.wait_state.leader_ticket else ""
+        own_fields += _serialize_cache_fields(tick, row)
         own_fields += ',"check_inputs":true' if tick.runs.read_many({row.run})[row.run].check_inputs else ""
         own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
+
+
+def _serialize_cache_fields(tick: Tick, row: TaskRow) -> str:
+    if row.wait_state.miss is None:
+        return ""
+    known_inputs = list_known_inputs(tick, row)
+    return ',"is_cached":true' + (f',"known_inputs":{dump_json(known_inputs)}' if known_inputs else "")
 
 
 def _serialize_call_signature(row: TaskRow) -> str:

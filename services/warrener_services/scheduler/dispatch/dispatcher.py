@@ -45,6 +45,7 @@ from warrener_services.scheduler.lifecycle.attempt_specs import (
     get_auto_memory_bytes,
     has_attempt_spec,
 )
+from warrener_services.scheduler.lifecycle.reuse import is_still_miss, recall, take_lease
 from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
 from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
 from warrener_services.scheduler.state.attempts import TaskQueueLoad
@@ -288,6 +289,10 @@ class _QueueDispatcher:
             return self._wait_for_unreserved_slots(ready_queue, row)
         if self._backfill is not None and not self._try_backfill(self._backfill, row, scheduling_key):
             self._wait_behind_large_task(ready_queue, row)
+            return True
+        if not is_still_miss(tick, row):
+            recall(tick, row)
+            self._steps += 1
             return True
         worker: WorkerName | PlacementFailure | None = None
         if reserved_worker is not None or not self._placer.can_use_shared_queue(row, scheduling_key, seconds):
@@ -544,6 +549,7 @@ class _QueueDispatcher:
             due_at=due_at,
             scheduling_key=scheduling_key,
         )
+        take_lease(tick, row)
         if has_start_timeout:
             row.due_at = cap_to_start_deadline(tick, row, due_at)
             state.schedule_poll(row.due_at)

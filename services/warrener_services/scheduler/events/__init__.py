@@ -1,4 +1,4 @@
-"""The event processor, which handles data sets, events, waits and the result cache.
+"""The event processor, which handles data sets, events and waits.
 
 All decisions are made sequentially, while holding the lock on the event journal (`warrener.events.journal`).
 

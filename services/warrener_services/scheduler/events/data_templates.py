@@ -12,7 +12,6 @@ from warrener.core.timezones import SUPPORTED_YEARS, get_timezone
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
 from warrener.events.wait_conditions import (
-    CacheCondition,
     CallbackCondition,
     Condition,
     DatasetCondition,
@@ -177,8 +176,6 @@ def _describe_condition(condition: Condition) -> str:
             return f"the event {_name_first(condition.names)}"
         case SensorCondition():
             return condition.display_location
-        case CacheCondition():
-            return "the cache"
         case CallbackCondition():
             return f"the job {condition.job.id}" if condition.job else "the deferred result"
 

@@ -16,10 +16,8 @@ from random import Random
 
 import structlog
 
-from warrener.cache.result_cache import ResultUse, finish_leader, record_uses, release_leader, replace_result_files
 from warrener.core.cpu_limit import LONG_S, CpuClock, stopped_cpu_clock
 from warrener.core.errors import UnavailableError, describe_error
-from warrener.core.ids import RunId
 from warrener.core.task_states import DeferredWaitType
 from warrener.db.base import Store, Transaction
 from warrener.db.rows.events import (
@@ -60,12 +58,7 @@ from warrener_services.scheduler.events.consumer_actions import RunCreationConte
 from warrener_services.scheduler.events.wait_changes import WaitChangeSet
 from warrener_services.scheduler.events.wait_checks import check_waits, end_wait
 
-_TASK_ITEM_TYPES = (
-    EventProcessorInboxType.STOP,
-    EventProcessorInboxType.TASK_ENDED,
-    EventProcessorInboxType.RESULT_COMPUTED,
-    EventProcessorInboxType.RELEASED,
-)
+_TASK_ITEM_TYPES = (EventProcessorInboxType.STOP, EventProcessorInboxType.TASK_ENDED)
 
 
 class EventInboxHandler:
@@ -113,16 +106,8 @@ class EventInboxHandler:
                 self._start_wait(item)
             case EventProcessorInboxType.STOP:
                 self._cancel_external_job(self._waits.current.get(f"{subject}/{DeferredWaitType.CALLBACK}"))
-            case EventProcessorInboxType.TASK_ENDED | EventProcessorInboxType.RESULT_COMPUTED:
-                self._end_task_waits(
-                    subject, **(json.loads(item.body) if item.type == EventProcessorInboxType.RESULT_COMPUTED else {})
-                )
-            case (
-                EventProcessorInboxType.RELEASED
-                | EventProcessorInboxType.RESULTS_USED
-                | EventProcessorInboxType.RESULT_RECREATED
-            ):
-                self._update_cache_entry(item)
+            case EventProcessorInboxType.TASK_ENDED:
+                self._end_task_waits(subject)
             case EventProcessorInboxType.PROMISE:
                 self._expected_partitions[subject] = [
                     TaskWaitTopicRow(EXPECTED_TOPIC_PREFIX + name, key, subject) for name, key in json.loads(item.body)
@@ -141,15 +126,6 @@ class EventInboxHandler:
                 close_circuit(journal, subject)
             case EventProcessorInboxType.PROBE:
                 grant_probe(journal, journal.rows.circuits.get_one(subject), int(item.body))
-
-    def _update_cache_entry(self, item: EventProcessorInboxRow) -> None:
-        if item.type == EventProcessorInboxType.RESULTS_USED:
-            project, uses = json.loads(item.body)
-            record_uses(self._journal, RunId(item.subject), project, [*map(ResultUse._make, uses)])
-        elif item.type == EventProcessorInboxType.RESULT_RECREATED:
-            replace_result_files(self._journal, RunId(item.subject), *json.loads(item.body))
-        elif (wait := self._waits.current.get(f"{item.subject}/{DeferredWaitType.CACHE}")) is not None:
-            self._waits.current[wait.name] = release_leader(self._journal, wait)
 
     def _flush_announcements(self) -> None:
         while self._announcements:
@@ -189,7 +165,7 @@ class EventInboxHandler:
                 return True
         return False
 
-    def _end_task_waits(self, task: str, output: str | None = None, attempt: int = 0, files: str | None = None) -> None:
+    def _end_task_waits(self, task: str) -> None:
         self._expected_partitions[task] = []
         name = f"{task}/{DeferredWaitType.AWAITS}"
         if self._waits.is_open(name):
@@ -198,8 +174,6 @@ class EventInboxHandler:
             wait = self._waits.current.get(f"{task}/{wait_type}")
             if wait is not None and wait.is_open and not self._cancel_external_job(wait):
                 self._waits.close(wait._replace(message=f"stopped waiting for {wait.message or 'the first check'}"))
-            elif wait is not None and wait_type == DeferredWaitType.CACHE:
-                finish_leader(self._journal, wait, output, attempt, files)
 
 
 log = structlog.get_logger(__name__)

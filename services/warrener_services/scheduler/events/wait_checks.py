@@ -11,7 +11,6 @@ from warrener.core.json_utils import dump_json
 from warrener.db.rows.events import DatasetReadRow, TaskWaitRow, TaskWakeReason, TaskWakeupRow
 from warrener.events.journal import EventJournal
 from warrener.events.wait_conditions import (
-    CacheCondition,
     CallbackCondition,
     Condition,
     DatasetCondition,
@@ -26,12 +25,10 @@ from warrener.scheduling.alerts import Alert, AlertKind, to_single_line
 from warrener.scheduling.retries import format_duration
 from warrener_services.scheduler.events.conditions.base import SensorCache, WaitCheckContext, WaitConditionResult
 from warrener_services.scheduler.events.conditions.events import check_events, check_partitions
-from warrener_services.scheduler.events.conditions.result_cache_lookup import check_cache
 from warrener_services.scheduler.events.conditions.run_windows import check_run_window
 from warrener_services.scheduler.events.conditions.sensors import check_deferred_result, check_sensor
 from warrener_services.scheduler.events.wait_changes import WaitChangeSet
 
-_SUCCESS_REASONS = (TaskWakeReason.MET, TaskWakeReason.LEAD, TaskWakeReason.HIT)
 _MAX_MESSAGE_LENGTH = 900
 _MAX_VALUE_LENGTH = 512 * 1024
 _MAX_SEARCHES = 20_000
@@ -80,7 +77,7 @@ def check_waits(
         started_s = journal.cpu_clock()
         conditions = load_conditions(wait)
         results = _check_conditions(check_context, wait, conditions)
-        failure = next((item for item in results if item.reason not in (None, *_SUCCESS_REASONS)), None)
+        failure = next((item for item in results if item.reason not in (None, *[TaskWakeReason.MET])), None)
         if failure is not None or all(item.reason for item in results):
             combined = WaitConditionResult(
                 results[0].reason, "; ".join(item.message for item in results), [item.value for item in results]
@@ -180,8 +177,6 @@ def _run_check(
             return check_events(check_context, wait, condition, taken)
         case SensorCondition():
             return check_sensor(check_context, wait, condition)
-        case CacheCondition():
-            return check_cache(check_context, wait, condition)
         case CallbackCondition():
             return check_deferred_result(check_context, wait, condition)
 

@@ -15,6 +15,7 @@ from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
 from warrener_services.scheduler.handlers.worker_authentication import is_task_of_pool
 from warrener_services.scheduler.handlers.worker_failures import record_silence
+from warrener_services.scheduler.lifecycle.reuse import is_still_miss, recall
 from warrener_services.scheduler.lifecycle.site_pinning import (
     get_cross_site_origin,
     get_required_location,
@@ -78,7 +79,7 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
         message.site, worker.row.site_dir_id if worker.instance_id == message.instance_id else ""
     )
     for claim in message.claims:
-        refusal = _check_claim(tick, worker, message, claim)
+        refusal = _check_claim(tick, worker, message, claim) or _check_cache_lease(tick, claim)
         if refusal is not None:
             replies.refusals.append(_build_refusal(message, claim, refusal))
             continue
@@ -170,6 +171,15 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: A
         qualifier = "another directory that is also called " if required.site == message.site else ""
         return f"{subject} is bound to {qualifier}site {required.site}"
     return None
+
+
+def _check_cache_lease(tick: Tick, claim: AttemptClaim) -> str | None:
+    """Return why a valid claim must be refused after all, if another scheduler has dispatched the same work."""
+    row = tick.state.attempts.in_flight[claim.task]
+    if row.state is not TaskState.DISPATCHED or is_still_miss(tick, row):
+        return None
+    recall(tick, row)
+    return "another task has begun to compute the same result"
 
 
 def can_be_claimed(tick: Tick, row: TaskRow) -> bool:

@@ -1,4 +1,4 @@
-"""Connects ticks with the event processor, which manages waits, the result cache, circuits and subscriptions.
+"""Connects ticks with the event processor, which manages waits, circuits and subscriptions.
 
 The event processor ends a task's wait by writing a wakeup row. Each wait has a unique ticket, and a wakeup with an
 outdated ticket is ignored. At its start, a tick reloads the circuits and subscriptions. At its end, it writes inbox
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from functools import lru_cache
@@ -18,7 +18,7 @@ from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import dump_json, dump_json_unicode
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
-from warrener.core.task_states import AWAITED_RUN_FAILED, IN_FLIGHT_STATES, DeferredWaitType, TaskState, TaskTransition
+from warrener.core.task_states import AWAITED_RUN_FAILED, DeferredWaitType, TaskState, TaskTransition
 from warrener.db.rows.events import (
     EVENT_PROCESSOR_SHARD,
     EventProcessorInboxType,
@@ -27,16 +27,13 @@ from warrener.db.rows.events import (
     format_task_numbers,
 )
 from warrener.db.rows.tasks import TaskRow
-from warrener.events.topics import CACHE_TOPIC, format_task_key, format_topic
+from warrener.events.topics import format_topic
 from warrener.messages.control import SchedulerWakeupMessage
-from warrener.messages.files import MAX_COPIED_BYTES
 from warrener.scheduling.wait_state import TaskWaitState, parse_wait_state
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_task
-from warrener_services.scheduler.lifecycle.priorities import restore_queue_time
 from warrener_services.scheduler.lifecycle.successors import start_task
-from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, get_block_condition
 from warrener_services.scheduler.tick.outbox import format_event_prefix
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -104,8 +101,6 @@ def _apply_wakeup(tick: Tick, wakeup: TaskWakeupRow, rows: Mapping[TaskRef, Task
             row = tick.tasks.get_current(rows[ref])
             if is_postponed := not tick.cpu.allows(row):
                 remaining.append(n)
-            elif wakeup.reason == TaskWakeReason.HAND_OVER:
-                _release_cache_lead(tick, row, wakeup.ticket)
             elif row.state is TaskState.DEFERRED:
                 _wake_task(tick, row, wakeup)
     if not remaining:
@@ -123,19 +118,6 @@ def _wake_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
         return
     if row.wait_type is DeferredWaitType.CALLBACK:
         _complete_deferred_task(tick, row, wakeup)
-    elif reason is TaskWakeReason.HIT:
-        _resume_after_wait(tick, row, replace(state, ticket=None))
-    elif reason is TaskWakeReason.LEAD:
-        (lead,) = json.loads(wakeup.value)
-        tick.tasks.mark_dirty(row)
-        row.cache_miss = lead["reason"]
-        if state.copied_bytes and (run := tick.runs.get_for_update(row.run)) is not None:
-            run.copied_bytes = min((run.copied_bytes or 0) + state.copied_bytes, MAX_COPIED_BYTES)
-            tick.runs.mark_dirty(run)
-        _resume_after_wait(tick, row, replace(state, ticket=None, leader_ticket=wakeup.ticket, copied_bytes=0))
-        if lead["has_followed"]:
-            # Otherwise each handover would send the task to the back of the queue.
-            restore_queue_time(tick, row, state.first_lookup_at, state.first_lookup_at)
     elif reason is TaskWakeReason.MET:
         _resume_after_wait(tick, row, _build_met_state(str(state.text), wakeup.value))
     elif reason is TaskWakeReason.UPSTREAM_FAILED:
@@ -156,30 +138,6 @@ def _build_met_state(text: str, awaited: str) -> TaskWaitState:
 def _resume_after_wait(tick: Tick, row: TaskRow, state: TaskWaitState) -> None:
     tick.transition(row, TaskTransition.UNDEFER, message=None, wait_state=state)
     start_task(tick, row)
-
-
-def _release_cache_lead(tick: Tick, row: TaskRow, ticket: str) -> None:
-    """Let another task compute a cached result, if the task that was chosen to compute it cannot start.
-
-    The replaced task looks up its cache key again, and waits for the other task's result.
-    """
-    if not _is_held_back(tick, row) or row.wait_state.leader_ticket != ticket:
-        return
-    tick.update_wait_state(row, leader_ticket=None, released_ticket=ticket, handovers=row.wait_state.handovers + 1)
-    tick.add_inbox_item(EventProcessorInboxType.RELEASED, format_task_key(row.ref))
-    if row.state is TaskState.READY:
-        tick.transition(row, TaskTransition.HOLD, due_at=None)
-    if row.due_at is None:  # After a failed attempt, the task first waits for its retry delay.
-        start_task(tick, row)
-
-
-def _is_held_back(tick: Tick, row: TaskRow) -> bool:
-    """Return whether something other than busy workers, such as a pause or a limit, keeps a task from starting."""
-    if row.state is not TaskState.READY:
-        return row.state is TaskState.WAITING and not row.unmet_needs and (row.due_at is None or row.due_at > tick.now)
-    ready_queue = tick.state.ready_queues.get(row.scheduling_key)
-    is_blocked = ready_queue is not None and get_block_condition(ready_queue) not in ("", BLOCKED_BY_CAPACITY)
-    return is_blocked or not tick.state.fleet.list_available_for(row.project, row.task_queue, tick.now)
 
 
 def _complete_deferred_task(tick: Tick, row: TaskRow, wakeup: TaskWakeupRow) -> None:
@@ -222,31 +180,13 @@ def notify_event_processor(tick: Tick) -> bool:
         for project, name, time in {*tick.outbox.changed_runs, *occurrences}
     }:
         tick.add_inbox_item(EventProcessorInboxType.RUNS, "", dump_json(sorted(updates)))
-    if keys := {*_iter_stopped_leader_keys(tick)}:
-        tick.add_inbox_item(EventProcessorInboxType.RUNS, "", dump_json([(CACHE_TOPIC, key) for key in sorted(keys)]))
     if tick.outbox.subscription_events:
         _save_subscription_events(tick, tick.outbox.subscription_events)
-    types = {item.type for item in tick.changes.events.inbox_items}.difference(_NON_URGENT_ITEM_TYPES)
-    finished = [row for row in tick.tasks.finished if row.policy.uses_events]
-    if finished and all(row.state is TaskState.SUCCEEDED and tick.state.maps.has_backlog(row) for row in finished):
-        is_urgent = bool(types - {EventProcessorInboxType.RESULT_COMPUTED, EventProcessorInboxType.TASK_ENDED})
-    else:
-        is_urgent = bool(types or finished)
+    is_urgent = any(item.type not in _NON_URGENT_ITEM_TYPES for item in tick.changes.events.inbox_items)
     if is_urgent and not tick.state.owns(EVENT_PROCESSOR_SHARD):
         tick.outbox.send_hint("wake", SchedulerWakeupMessage(shards=[EVENT_PROCESSOR_SHARD], event_processor=True))
     is_signalled, tick.state.events.is_signalled = tick.state.events.is_signalled, False
     return is_urgent or is_signalled
-
-
-def _iter_stopped_leader_keys(tick: Tick) -> Iterator[str]:
-    """Yield the cache keys whose computing task is waiting again or lost its attempt, so that another can take over."""
-    for change in tick.tasks.changed.values():
-        row = change.row
-        state = change.row.wait_state
-        if state.leader_ticket is None or state.cache_key is None:
-            continue
-        if row.state is TaskState.WAITING or (row.state is TaskState.READY and change.old_state in IN_FLIGHT_STATES):
-            yield state.cache_key
 
 
 def _save_subscription_events(tick: Tick, events: Sequence[tuple[str, RunId, str, str]]) -> None:

@@ -34,6 +34,7 @@ from warrener_services.scheduler.handlers.worker_failures import (
 )
 from warrener_services.scheduler.lifecycle.driver_processes import reconcile_processes
 from warrener_services.scheduler.lifecycle.requeue import requeue
+from warrener_services.scheduler.lifecycle.reuse import narrow_lease
 from warrener_services.scheduler.state.workers.models import DuplicateWorkerName
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -65,6 +66,7 @@ def handle_heartbeat(tick: Tick, heartbeat: Heartbeat) -> None:
         if row.state is TaskState.CANCELLING:
             tick.outbox.stop(row, "cancelled")
         tick.state.attempts.leases[row.ref] = lease
+        narrow_lease(tick, row, held.input_digest)
         if held.progress is not None:
             record_progress(tick, row, held.progress)
             record_reachability(tick, row, held.progress)

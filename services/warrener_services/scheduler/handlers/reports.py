@@ -46,6 +46,7 @@ from warrener_services.scheduler.lifecycle.environments import rebuild_missing_e
 from warrener_services.scheduler.lifecycle.file_requests import handle_missing_files, set_files
 from warrener_services.scheduler.lifecycle.map_item_readers import save_page
 from warrener_services.scheduler.lifecycle.requeue import requeue
+from warrener_services.scheduler.lifecycle.reuse import handle_known_inputs, record_reported_inputs
 from warrener_services.scheduler.lifecycle.turns import apply_turn
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
@@ -183,11 +184,13 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
 def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Handle the report of an attempt that does not count against the task's retries, and return whether it was one.
 
-    Such an attempt found either its target down, or outputs of upstream tasks missing.
+    Such an attempt found its target down, outputs of upstream tasks missing, or inputs that have a cached result.
     """
     if report.cause is FailureCause.TARGET_DOWN and report.outcome is AttemptOutcome.FAILED:
         return handle_target_down(tick, row, report.message)
     if report.cause is FailureCause.MISSING and handle_missing_files(tick, row, report):
+        return True
+    if handle_known_inputs(tick, row, report):
         return True
     if tick.state.events.circuits and report.cause in (None, FailureCause.EXIT, FailureCause.ERROR):
         record_target_response(tick, row)
@@ -200,8 +203,7 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
     """Mark a task as succeeded, unless it defers, or has read one page of a map's items."""
     if report.files is not None and (row.kind in (TaskKind.JOB, TaskKind.STAGE) or row.is_worker_call):
         set_files(tick, row, report.files.text)
-    if report.is_uncacheable and row.wait_state.leader_ticket is not None:
-        tick.update_wait_state(row, is_uncacheable=True)
+    record_reported_inputs(tick, row, report)
     if row.role is TaskRole.READER:
         save_page(tick, row, output)
         return

@@ -11,7 +11,7 @@ from datetime import timedelta
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import dump_json
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import MONITORED_STATES, TaskFlag, TaskRole, TaskState, TaskTransition
+from warrener.core.task_states import MONITORED_STATES, DeferredWaitType, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
@@ -51,6 +51,9 @@ def handle_due_task(tick: Tick, loaded: TaskRow) -> None:
             start_task(tick, row)
         case TaskState.DEFERRED if row.kind == TaskKind.DRIVER:
             expire_driver(tick, row)
+        case TaskState.DEFERRED if row.wait_type is DeferredWaitType.CACHE:
+            tick.transition(row, TaskTransition.UNDEFER, message=None, due_at=None)
+            start_task(tick, row)
         case TaskState.DEFERRED:
             _handle_approval_timeout(tick, row)
         case TaskState.READY:

@@ -18,14 +18,12 @@ from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag, TaskState, Ta
 from warrener.db.rows.events import ANY_KEY, EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import format_task_key, split_data_path
-from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
 from warrener.workflows.planning.unresolved_spec import build_context, get_unresolved_spec
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget
 from warrener_services.scheduler.events.data_templates import render_announcement, render_line
 from warrener_services.scheduler.lifecycle.file_requests import set_files
-from warrener_services.scheduler.lifecycle.waits import is_cache_key_unchanged
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -63,7 +61,7 @@ def succeed_task(
         try:
             unresolved_spec = get_unresolved_spec(row)
             with tick.cpu.step(row):
-                _publish_results(tick, row, unresolved_spec, fields.get("output") or "null")
+                _announce_datasets(tick, row, unresolved_spec, fields.get("output") or "null")
             if row.spec.defer is not None and transition is TaskTransition.SUCCEED:
                 fields["message"] = (
                     "note: the task has `defer`, but finished without deferring (see `warrener tasks defer`)"
@@ -89,14 +87,13 @@ def succeed_from_cache(tick: Tick, row: TaskRow, hit: CacheHit, *, is_announced:
     if row.state is TaskState.SUCCEEDED:
         tick.tasks.set_flag(row, TaskFlag.CACHE_HIT)
         tick.activity.cache_hits += 1
-        tick.update_wait_state(
-            row, cache_hit=replace(hit, output="", files=None), input_parts=None
-        )  # The row has them.
+        hit = replace(hit, output="", files=None)  # The row has them.
+        tick.update_wait_state(row, cache_hit=hit, inputs=None, first_lookup_at=None)
         row.cache_miss = None
 
 
-def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> None:
-    """Send a task's data sets and cacheable result to the event processor."""
+def _announce_datasets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], output: str) -> None:
+    """Send a task's data sets to the event processor."""
     if products := unresolved_spec.get("data", {}).get("produces"):
         context = {
             **build_context(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)),
@@ -117,15 +114,3 @@ def _publish_results(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any
             for n, product in enumerate(products)
         ]
         tick.add_inbox_item(EventProcessorInboxType.PRODUCED, row.project, dump_json(produced))
-    state = row.wait_state
-    if (
-        state.leader_ticket is not None
-        and not state.is_uncacheable
-        and state.input_digest in (None, parse_task_files(row.files).input_digest)
-        and is_cache_key_unchanged(tick, row, unresolved_spec)
-    ):
-        tick.add_inbox_item(
-            EventProcessorInboxType.RESULT_COMPUTED,
-            format_task_key(row.ref),
-            dump_json({"output": output, "attempt": row.attempt, "files": row.files}),
-        )

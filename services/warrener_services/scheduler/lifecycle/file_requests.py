@@ -1,6 +1,5 @@
 """Makes tasks wait for the work on files that must precede them, which *helper* tasks do on workers.
 
-- `T[inputs][]` computes the digests of the inputs of a batch of cached jobs, from which the scheduler gets their keys.
 - `T[merge][]` combines manifests (see `upstream_files.py`).
 - `P[recreate]` runs the job of a *producer* again, because a worker has reported that its outputs are in no store. This
   one rule covers temporary outputs, cleanups, purged scratch directories and damaged files.
@@ -15,27 +14,22 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
-from datetime import datetime, timedelta
-from typing import Any
-
-from pydantic import TypeAdapter, ValidationError
+from collections.abc import Sequence
+from datetime import timedelta
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.json_utils import Json, dump_json
+from warrener.core.json_utils import Json
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskFlag, TaskRole, TaskState, TaskTransition
-from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
 from warrener.files.manifest import NO_TASK
-from warrener.messages.base import split_into_batches
-from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, MAX_QUERIES, InputDigests, Layer, parse_task_files
+from warrener.messages.files import FILES_FIELD, MAX_MISSING_TASKS, Layer, parse_task_files
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.limits import KEEP_FOR_ATTEMPT
 from warrener.scheduling.stored_spec import StoredSpec
-from warrener.scheduling.wait_state import CHECKING_CACHE, MergedManifest, MissingFiles
+from warrener.scheduling.wait_state import MergedManifest, MissingFiles
 from warrener.workflows.planning.unresolved_spec import get_unresolved_spec, resolve_spec
 from warrener.workflows.spec.task_kinds import prefers_project_dir
 from warrener_services.scheduler.lifecycle.attempt_specs import build_attempt_spec
@@ -43,7 +37,6 @@ from warrener_services.scheduler.lifecycle.environments import check_environment
 from warrener_services.scheduler.lifecycle.helper_tasks import (
     add_file_helper,
     add_helper,
-    build_file_helper_policy,
     can_add_helpers,
     load_task,
     load_tasks,
@@ -51,19 +44,17 @@ from warrener_services.scheduler.lifecycle.helper_tasks import (
 from warrener_services.scheduler.lifecycle.upstream_files import PendingMerge, list_layers, reads_upstream_files
 from warrener_services.scheduler.tick.tick import Tick
 
-_MAX_BATCH_BYTES = 256 * 1024
 _MAX_RECREATIONS = 5
 """How often a task's outputs are created again before its readers fail, in case something keeps deleting them."""
 _MAX_MISSING_ROUNDS = 100
 _MAX_REASON_LENGTH = 500
-_ENDED_REQUEST = StoredSpec.from_fields({FILES_FIELD: {}})
+ENDED_REQUEST = StoredSpec.from_fields({FILES_FIELD: {}})
 _RECHECK_DELAY = timedelta(seconds=1)
 _RECREATE_POLICY = {
     "allow_failure": True, "has_temporary_outputs": False, "uses_events": False, "handles_failure": False,
     "is_call": False, "is_finally": False, "approve": None, "delay_s": None, "start_timeout_s": None,
 }  # fmt: skip
 """What distinguishes the policy of a recreating helper from that of its producer."""
-_ANSWERS: TypeAdapter[list[InputDigests]] = TypeAdapter(list[InputDigests], config={"defer_build": True})
 
 
 def set_files(tick: Tick, row: TaskRow, files: str | None) -> None:
@@ -76,20 +67,24 @@ def set_files(tick: Tick, row: TaskRow, files: str | None) -> None:
 
 
 def _update_cache_entry(tick: Tick, row: TaskRow, files: str | None) -> None:
-    """Tell the event processor which files a succeeded task's cache entry now has."""
+    """Give a succeeded task's cached result the files that were created again. Without any, it no longer holds."""
     state = row.wait_state
-    if state.cache_key and (ticket := state.cache_hit.ticket if state.cache_hit else state.leader_ticket):
-        tick.add_inbox_item(
-            EventProcessorInboxType.RESULT_RECREATED, row.run, dump_json([state.cache_key, ticket, files])
-        )
+    result = tick.results.load([state.cache_key]).get(state.cache_key) if state.cache_key else None
+    if result is None or result.ticket != (state.cache_hit.ticket if state.cache_hit else state.leader_ticket):
+        return
+    if files is None:
+        tick.results.delete(result)
+    else:
+        tick.results.save(result._replace(files=files, used_at=tick.now, holder_run=row.run))
 
 
 def check_upstream_files(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task can get the files of its upstream tasks. If not, make it wait for them, or fail it."""
-    return _provide_layers(tick, row) is not None
+    return provide_layers(tick, row) is not None
 
 
-def _provide_layers(tick: Tick, row: TaskRow) -> list[Layer] | None:
+def provide_layers(tick: Tick, row: TaskRow) -> list[Layer] | None:
+    """Return the layers of a task, or else make it wait for the work on files that they need, or fail it."""
     if not reads_upstream_files(row):
         return []
     try:
@@ -102,7 +97,7 @@ def _provide_layers(tick: Tick, row: TaskRow) -> list[Layer] | None:
             helpers = [_start_merge(tick, row, merge) for merge in merges]
             _wait_for(tick, row, helpers[-1], f"the list of the outputs of {merges[-1].owner.name}")
         else:
-            _postpone(tick, row, None)
+            postpone(tick, row, None)
     except TaskFailedError as error:
         tick.fail(row, error.cause, str(error))
     return None
@@ -132,7 +127,8 @@ def _add_waiter(tick: Tick, row: TaskRow, helper: TaskRow) -> None:
         tick.update_wait_state(helper, waiters=(*helper.wait_state.waiters, row.n))
 
 
-def _postpone(tick: Tick, row: TaskRow, message: str | None) -> None:
+def postpone(tick: Tick, row: TaskRow, message: str | None) -> None:
+    """Start a task again in a moment, because its run cannot get a helper yet."""
     tick.set_timer(row, tick.now + _RECHECK_DELAY)
     row.message = message
 
@@ -151,105 +147,11 @@ def apply_helper_result(tick: Tick, helper: TaskRow) -> list[TaskRow]:
             tick.transition(row, TaskTransition.EXPIRE, message=helper.message)
     waiters = [row for row in waiters if row.state is TaskState.WAITING]
     tick.tasks.ancestors.clear()
-    if helper.role is TaskRole.INPUTS:
-        _apply_answers(tick, helper, waiters)
-    elif helper.role is TaskRole.MERGE:
+    if helper.role is TaskRole.MERGE:
         _apply_merge(tick, helper, waiters)
     elif helper.role is TaskRole.RECREATE and helper.state is TaskState.SUCCEEDED:
         _apply_recreation(tick, helper)
     return [row for row in waiters if row.state is TaskState.WAITING]
-
-
-# ── The digests of inputs ───────────────────────────────────────────────────────────────────────────────────
-
-
-def request_input_digests(
-    tick: Tick,
-    row: TaskRow,
-    job: Mapping[str, Json],
-    *,
-    is_fast: bool,
-    earlier: TaskRow | None = None,
-    changed_since: datetime | None = None,
-) -> None:
-    """Defer a cached job until a worker has examined its inputs. `send_input_queries` must follow in this tick.
-
-    `earlier` is the same job in an earlier run of the chain, where it has succeeded. What that has written itself is
-    not a change. With `changed_since`, the worker only says whether a source has changed since that time.
-    """
-    if (layers := _provide_layers(tick, row)) is None:
-        return
-    if not can_add_helpers(tick, row.run):
-        _postpone(tick, row, None)
-        return
-    fields = {"n": row.n, "job": job, "layers": layers, "is_fast": is_fast}
-    if changed_since is not None:
-        fields["time_s"] = changed_since.timestamp()
-    elif earlier is not None and earlier.finished_at is not None and row.kind == TaskKind.JOB:
-        fields |= {
-            "recorded": parse_task_files(earlier.files),
-            "time_s": earlier.finished_at.timestamp(),
-            "is_linked": True,
-        }
-    if earlier is not None:
-        fields["chain"] = tick.runs.read(row.run).first_run
-    query = dump_json(fields)
-    placement = row.task_queue, row.site, row.priority, build_file_helper_policy(row.policy)
-    group = (row.run, placement, job.get("code"), job.get("resources", {}).get("gpus"))
-    tick.tasks.input_queries[row.ref] = row, group, query
-    tick.transition(row, TaskTransition.DEFER, wait_type=DeferredWaitType.CACHE, message=CHECKING_CACHE, due_at=None)
-
-
-def send_input_queries(tick: Tick) -> None:
-    """Add the helpers that answer this tick's requests for the digests of inputs."""
-    groups: dict[tuple[Any, ...], list[tuple[TaskRow, str]]] = {}
-    for row, group, query in tick.tasks.input_queries.values():
-        if row.wait_type is DeferredWaitType.CACHE:
-            groups.setdefault(group, []).append((row, query))
-    tick.tasks.input_queries.clear()
-    for (*_, code, gpus), queries in groups.items():
-        for batch in split_into_batches(
-            queries, lambda entry: len(entry[1]), max_items=MAX_QUERIES, max_size=_MAX_BATCH_BYTES
-        ):
-            # The first task that uses files decides the run's site, so this one must go where the jobs can.
-            spec = ({"code": code} if code else {}) | ({"resources": {"gpus": gpus}} if gpus else {})
-            spec[FILES_FIELD] = {"queries": [json.loads(query) for _, query in batch]}
-            helper = add_file_helper(tick, batch[0][0], TaskRole.INPUTS, spec)
-            tick.update_wait_state(helper, waiters=tuple(row.n for row, _ in batch))
-            for row, _ in batch:
-                tick.update_wait_state(row, awaited_helper=helper.n)
-
-
-def _apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> None:
-    """Give jobs the digests of their inputs. A job without an answer asks again, unless the helper has failed."""
-    answers = {}
-    problem = helper.message if helper.state in COUNTS_AS_FAILED else None
-    if helper.state is TaskState.SUCCEEDED:
-        try:
-            answers = {answer.n: answer for answer in _ANSWERS.validate_json(helper.output or "")}
-        except ValidationError:
-            answers = {}
-        problem = None if answers.keys() & {*helper.wait_state.waiters} else "its inputs could not be examined"
-        helper.output = "null"
-    tick.tasks.replace_spec(helper, _ENDED_REQUEST, templated=False)  # It is large, and of no more use.
-    for row in waiters:
-        answer = answers.get(row.n)
-        if answer is not None and (answer.digest or answer.change is not None):
-            tick.update_wait_state(row, input_change=answer.change or "")
-        if answer is not None and answer.missing:
-            _record_missing(tick, row, helper, answer.missing, "")
-        elif answer is not None and answer.digest:
-            tick.update_wait_state(
-                row,
-                input_digest=answer.digest,
-                input_parts=answer.parts,
-                project_outputs=answer.project_outputs,
-                copied_bytes=answer.copied_bytes,
-            )
-        elif problem if answer is None else answer.change is None:
-            # The job runs without the cache, and reports a missing input itself.
-            tick.update_wait_state(row, is_uncacheable=True)
-            row.cache_miss = to_single_line(answer.problem if answer else problem or "", _MAX_REASON_LENGTH)
 
 
 # ── Merging manifests ───────────────────────────────────────────────────────────────────────────────────────
@@ -270,14 +172,14 @@ def _apply_merge(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> Non
     n, field, end = helper.spec.fields.get("result", (None, "", 0))
     owner = load_task(tick, helper.run, n)
     output = json.loads(helper.output or "null")
-    tick.tasks.replace_spec(helper, _ENDED_REQUEST, templated=False)
+    tick.tasks.replace_spec(helper, ENDED_REQUEST, templated=False)
     if isinstance(output, str) and re.fullmatch(r"[0-9a-f]{64}", output):
         if owner is not None and (getattr(owner.wait_state, field) or MergedManifest()).helper == helper.n:
             tick.update_wait_state(owner, **{field: MergedManifest(end, output)})
         return
     for row in waiters:
         if missing := _parse_task_numbers(output):
-            _record_missing(tick, row, helper, missing, "")
+            record_missing(tick, row, helper, missing, "")
         elif helper.state is TaskState.SUCCEEDED or helper.state in COUNTS_AS_FAILED:
             message = f"the outputs of its upstream tasks cannot be listed: {helper.message or 'the worker has failed'}"
             tick.fail(row, FailureCause.ERROR, message)
@@ -295,7 +197,7 @@ def handle_missing_files(tick: Tick, row: TaskRow, report: AttemptReport) -> boo
     if not tasks or row.state is TaskState.CANCELLING or not reads_upstream_files(row):
         return False
     name = to_single_line(report.message, _MAX_REASON_LENGTH)
-    _record_missing(tick, row, row, tasks, name)
+    record_missing(tick, row, row, tasks, name)
     tick.record_attempt(row, TaskTransition.REPEAT, None, f"it did not start, because {name} had to be created again")
     tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now)
     return True
@@ -306,7 +208,8 @@ def _parse_task_numbers(output: Json) -> list[int]:
     return output[:MAX_MISSING_TASKS] if is_valid else []
 
 
-def _record_missing(tick: Tick, row: TaskRow, finder: TaskRow, tasks: Sequence[int], name: str) -> None:
+def record_missing(tick: Tick, row: TaskRow, finder: TaskRow, tasks: Sequence[int], name: str) -> None:
+    """Record that `finder` has not found the outputs of some tasks, so that they are provided before a task starts."""
     missing = MissingFiles(tuple(tasks), name, finder.dispatched_at or tick.now)
     tick.update_wait_state(row, missing=missing, missing_rounds=row.wait_state.missing_rounds + 1, merged_inputs=None)
     for producer in load_tasks(tick, row.run, tasks):
@@ -346,7 +249,7 @@ def _provide_missing(tick: Tick, row: TaskRow, missing: MissingFiles) -> bool:
         not can_add_helpers(tick, row.run)
         or any(builder is not None and builder.state not in FINAL_TASK_STATES for builder in builders)
     ):
-        _postpone(tick, row, None)
+        postpone(tick, row, None)
         return False
     for producer in absent:
         awaited = _start_recreating(tick, producer, row)

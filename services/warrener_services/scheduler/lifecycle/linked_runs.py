@@ -2,9 +2,9 @@
 
 A finished task never starts again. Resuming and rerunning start a *linked run*, which continues the latest run of a
 *chain*. Before one of its tasks starts, it finds its *predecessor*: the latest task of the same name that an earlier
-run has got to. They do the same work if their keys match. Both keys come from `compute_cache_key`, whether or not the
+run has got to. They do the same work if their keys match. Both keys come from `compute_work_key`, whether or not the
 task is cached. Any dependency may stand for a side effect, so the keys also say which execution has produced each
-upstream result. A worker then checks that the files which the predecessor has read are unchanged.
+upstream result. `resolve` then treats a predecessor's result like a cached one, for which a worker checks the files.
 
     the predecessor                                      a task that does the same work
     has succeeded                                        gets its result
@@ -31,14 +31,15 @@ from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
-from warrener.cache.cache_keys import CacheKey, compute_cache_key, describe_key_change, render_cached_spec
-from warrener.cache.result_cache import CHANGED_OUTPUTS_REASON
+from warrener.cache.cache_keys import WorkKey, compute_work_key, render_cached_spec
+from warrener.cache.resolve import Examine, Execute, Resolution, Work, explain_miss, resolve
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RerunMode, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import HELPER_ROLES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
+from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
@@ -50,13 +51,12 @@ from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener.workflows.source_digests import list_sources
 from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
-from warrener_services.scheduler.lifecycle.file_requests import request_input_digests
 from warrener_services.scheduler.lifecycle.helper_tasks import load_task, load_tasks
 from warrener_services.scheduler.lifecycle.history import get_driver_state
 from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
+from warrener_services.scheduler.lifecycle.reuse import get_pickle_scope, get_result_ticket, request_input_digests
 from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
 from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
-from warrener_services.scheduler.lifecycle.waits import get_pickle_scope, get_result_ticket
 from warrener_services.scheduler.state.runs import EarlierRun
 from warrener_services.scheduler.tick.alerts import build_rerun_alert
 from warrener_services.scheduler.tick.tasks import DependencyResult
@@ -257,7 +257,7 @@ def _find_source_change(tick: Tick, row: TaskRow, earlier: TaskRow, since: datet
         return "its source files may have changed" if list_sources(body) else ""
     if earlier.attempt:  # The check of the inputs would otherwise pin the run to any site.
         pin_like_run(tick, row, tick.runs.read(earlier.run))
-    request_input_digests(tick, row, body, is_fast=row.spec.has_fast_inputs, changed_since=since)
+    request_input_digests(tick, row, body, changed_since=since)
     return None
 
 
@@ -322,7 +322,8 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     if row.wait_state.is_uncacheable or (row.policy.is_call and reads_live_state):
         return True
     is_checked = tick.runs.read(row.run).rerun_mode != RerunMode.ONLY
-    reason = _find_difference(tick, row, earlier) if is_checked else ""
+    resolution = _resolve_against(tick, row, earlier) if is_checked else None
+    reason = resolution.reason if isinstance(resolution, Execute) else ""
     if is_pickled_output(earlier.output) and get_pickle_scope(tick, row.run) != get_pickle_scope(tick, earlier.run):
         reason = "its result is a pickle from another worker pool"  # A linked run keeps the owner.
     if not reason and earlier.files and not pin_like_run(tick, row, tick.runs.read(earlier.run)):
@@ -330,8 +331,8 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     if reason:
         _record_difference(tick, row, reason)
         return True
-    if is_checked and row.wait_state.input_digest is None and parse_task_files(earlier.files).input_digest:
-        request_input_digests(tick, row, body, is_fast=row.spec.has_fast_inputs, earlier=earlier)
+    if isinstance(resolution, Examine):
+        request_input_digests(tick, row, body, earlier=earlier)
     elif (call := row.wait_state.call) is not None and call.lost_file and row.kind != TaskKind.WAIT:
         tick.update_wait_state(row, call=replace(call, repeats=earlier.state))
         _record_difference(tick, row, f"{call.lost_file} was changed or deleted")
@@ -348,7 +349,7 @@ def _record_difference(tick: Tick, row: TaskRow, reason: str) -> None:
     tick.tasks.mark_dirty(row)
     row.cache_miss = reason
     if row.policy.has_start_gate:  # The inputs may change again while the task waits.
-        tick.update_wait_state(row, input_digest=None)
+        tick.update_wait_state(row, inputs=None)
 
 
 def _inherit_failure(tick: Tick, row: TaskRow, earlier: TaskRow) -> None:
@@ -495,25 +496,40 @@ def _is_same_work(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     if row.for_each or earlier.for_each or row.kind == TaskKind.SWITCH:  # These have no key.
         return row.spec == earlier.spec and _list_upstream(tick, row) == _list_upstream(tick, earlier, until)
     try:
-        return _compute_key(tick, row, "").digest == _compute_key(tick, earlier, "", until).digest
+        return _compute_key(tick, row).digest == _compute_key(tick, earlier, until).digest
     except TaskFailedError:
         return False
 
 
-def _find_difference(tick: Tick, row: TaskRow, earlier: TaskRow) -> str:
-    """Return why a result cannot be reused, if so. Until the digest of the inputs is known, they count as unchanged."""
+def _resolve_against(tick: Tick, row: TaskRow, earlier: TaskRow) -> Resolution:
+    """Decide about a task as if the result of its predecessor were the only one in the cache."""
     if earlier.for_each:
-        return "it was a map"
-    recorded = parse_task_files(earlier.files)
-    state = row.wait_state
-    before = _compute_key(tick, earlier, recorded.input_digest, until=earlier.dispatched_at or earlier.finished_at)
-    after = _compute_key(tick, row, state.input_digest or recorded.input_digest)
-    if before.parts != after.parts:
-        return describe_key_change(before.parts, after.parts)
-    if before.digest != after.digest:
-        return state.input_change or "its inputs changed"
-    is_unexamined = state.input_digest is None
-    return "" if is_unexamined or recorded.matches_project(state.project_outputs) else CHANGED_OUTPUTS_REASON
+        return Execute("it was a map")
+    input_digest = parse_task_files(earlier.files).input_digest
+    before = _compute_key(tick, earlier, until=earlier.dispatched_at or earlier.finished_at)
+    key = _compute_key(tick, row)._replace(reads_files=bool(input_digest))
+    scope = get_pickle_scope(tick, row.run)
+    result = ResultCacheEntryRow(
+        key=before.add_inputs(input_digest),
+        project=earlier.project,
+        workflow=earlier.workflow,
+        task=earlier.name,
+        run=earlier.run,
+        n=earlier.n,
+        ticket=get_result_ticket(earlier),
+        at=earlier.finished_at or tick.now,
+        output=earlier.output or "null",
+        parts=dump_json(before.parts),
+        files=earlier.files,
+        owner=scope.owner,
+        pool=scope.pool,
+        work_key=before.digest,
+    )
+    inputs = row.wait_state.inputs
+    resolution = resolve(Work(key, scope), inputs, [result] if before.digest == key.digest else [], tick.now)
+    if isinstance(resolution, Execute) and not resolution.reason:
+        return Execute(explain_miss(key, inputs, result))
+    return resolution
 
 
 def _render(tick: Tick, row: TaskRow) -> Mapping[str, Json]:
@@ -523,18 +539,16 @@ def _render(tick: Tick, row: TaskRow) -> Mapping[str, Json]:
         return render_cached_spec(spec, tick.get_upstream_results(row.run, spec))
 
 
-def _compute_key(tick: Tick, row: TaskRow, input_digest: str, until: datetime | None = None) -> CacheKey:
+def _compute_key(tick: Tick, row: TaskRow, until: datetime | None = None) -> WorkKey:
     """Return the key that a task would have if it were cached. `until` is that of `_list_upstream`."""
     spec = get_unresolved_spec(row) or {"task": row.name, "kind": row.kind, "known": {}}
     own = spec.get("data", {}).get("cache", {})
     cache = {"key": own.get("key", "auto"), "version": own.get("version", 1), "scope": "project"}
-    return compute_cache_key(
+    return compute_work_key(
         {**spec, "data": {"cache": cache}},
         _render(tick, row),
         tick.get_upstream_results(row.run, spec) if row.templated else {},
         tick.runs.read(row.run),
-        input_digest=input_digest,
-        input_parts={},
         upstream={} if row.policy.is_call else _list_upstream(tick, row, until),
     )
 

@@ -61,6 +61,7 @@ from warrener_services.scheduler.lifecycle.datasets import succeed_task
 from warrener_services.scheduler.lifecycle.helper_tasks import build_child_row
 from warrener_services.scheduler.lifecycle.linked_items import load_linked_items
 from warrener_services.scheduler.lifecycle.map_item_readers import join_pages, start_reader
+from warrener_services.scheduler.lifecycle.reuse import forecast_items, reuse_forecast
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
 from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_short
 from warrener_services.scheduler.tick.tick import Tick
@@ -80,8 +81,12 @@ _MAX_BUILD_STEPS = 100_000
 """The maximum number of those steps for one map in one tick."""
 _LOOKUP_WINDOW = 200
 """When only this many items of a throttled, cached map are unfinished, as many more are looked up together."""
+_FORECAST_ITEMS = 200
+"""The number of items that are looked up together before they are added."""
 _CANCEL_BATCH_SIZE = 2_000
 _ACTIVE_RUN_STATES = (RunState.RUNNING, RunState.CANCELLING)
+_UpstreamItems = Sequence[tuple[ItemLink, bool, TaskRow]]
+"""The items that an item needs, each with its link, and with whether it is the first of that link."""
 
 
 def open_map(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, Any], results: TaskResults) -> None:
@@ -294,6 +299,8 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
     if not active_map.row.size:
         _advance_list(tick, active_map, template, run)
         return
+    if active_map.awaited_helpers:
+        return
     if active_map.row.ended < active_map.row.created == active_map.row.size and not active_map.policy.fail_fast:
         return
     is_linked = any(link.is_map for link in list_links(template.unresolved_spec["for_each"]))
@@ -344,6 +351,12 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     number = min(count_startable_items(row, active_map.policy, is_queue_short=is_short), capacity)
     started = 0
     while started < number and (items := _list_next_items(tick, active_map, 1)):
+        if active_map.forecast_count <= row.created:
+            _forecast(
+                tick, active_map, template, [(item, ()) for item in _list_next_items(tick, active_map, _FORECAST_ITEMS)]
+            )
+        if active_map.awaited_helpers:
+            break
         if tick.is_full or (started and not tick.cpu.allows(run)):
             tick.maps.postponed.add(row.ref)
             break
@@ -384,39 +397,74 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
         startable.append((item, refs))
         edges += len(refs)
     rows = tick.tasks.load({ref for _, refs in startable for *_, ref in refs})
+    upstream = [
+        (item, [(link, is_first, tick.tasks.get_current(rows[ref])) for link, is_first, ref in refs])
+        for item, refs in startable
+    ]
     started = 0
-    for item, refs in startable:
+    for item, upstream_items in upstream:
         if tick.is_full or (started and not tick.cpu.allows(run)):
             break
-        upstream = [(link, is_first, tick.tasks.get_current(rows[ref])) for link, is_first, ref in refs]
-        _start_linked_item(tick, active_map, template, item, upstream)
+        if active_map.forecast_count <= row.created:
+            _forecast(tick, active_map, template, upstream[started : started + _FORECAST_ITEMS])
+        if active_map.awaited_helpers:
+            break
+        _start_linked_item(tick, active_map, template, item, upstream_items)
         started += 1
     if started:
         _add_to_run_counts(tick, run, row, started)
         tick.state.maps.mark_pending(row.ref)
         if template.followers:
             tick.state.maps.mark_all_pending(run.id)
-    if started < len(startable):
+    if started < len(startable) and not active_map.awaited_helpers:
         tick.maps.postponed.add(row.ref)
     return not startable and not any(upstream.is_open for upstream in maps.values())
 
 
-def _start_linked_item(
-    tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: MapItem,
-    upstream_items: Sequence[tuple[ItemLink, bool, TaskRow]],
-) -> None:  # fmt: skip
-    """Create the task for an item with edges from upstream items, each with whether it is its link's first."""
-    row = _build_item_row(active_map, template, item)
+def _forecast(
+    tick: Tick, active_map: ActiveMap, template: MapItemTemplate, items: Sequence[tuple[MapItem, _UpstreamItems]]
+) -> None:
+    """Ask whether the next items of a cached map are unchanged, if their dependencies have already succeeded."""
+    if not template.is_cached or tick.runs.read(template.task.run).continues is not None:
+        active_map.forecast_count = active_map.row.size
+        return
+    active_map.forecast_count = active_map.row.created + len(items)
+    startable = (
+        (_build_item_row(active_map, template, item, offset), _build_linked_spec(template, item, upstream_items))
+        for offset, (item, upstream_items) in enumerate(items)
+        if all(_is_satisfied(*edge) for edge in upstream_items)
+    )
+    with tick.cpu.step(template.task):
+        forecast_items(tick, active_map, startable)
+
+
+def _is_satisfied(link: ItemLink, is_first: bool, upstream: TaskRow) -> bool:  # noqa: FBT001
+    if upstream.state is not TaskState.SUCCEEDED:
+        return False
+    return evaluate_edge(link.get_condition(is_first=is_first), upstream.state) is DependencyVerdict.SATISFIED
+
+
+def _build_linked_spec(template: MapItemTemplate, item: MapItem, upstream_items: _UpstreamItems) -> dict[str, Json]:
     numbers = {
         link.task: upstream.n
         for link, is_first, upstream in upstream_items
         if link.is_followed and is_first and template.may_read(link.task)
     }
-    _set_unresolved_spec(tick, row, build_item_spec(template.unresolved_spec, item, upstream_items=numbers))
-    row.unmet_needs = len(upstream_items)
+    return build_item_spec(template.unresolved_spec, item, upstream_items=numbers)
+
+
+def _start_linked_item(
+    tick: Tick, active_map: ActiveMap, template: MapItemTemplate, item: MapItem, upstream_items: _UpstreamItems
+) -> None:
+    """Create the task for an item whose templates are rendered when it starts, with its edges from upstream items."""
+    row = active_map.last_item = _build_item_row(active_map, template, item)
+    spec = _build_linked_spec(template, item, upstream_items)
+    _set_unresolved_spec(tick, row, spec)
     active_map.row.created += 1
     tick.tasks.insert(row)
-    if not upstream_items:
+    is_reused = reuse_forecast(tick, row, spec)
+    row.unmet_needs = 0 if is_reused else len(upstream_items)
+    if not upstream_items and not is_reused:
         tick.maps.unstarted_items.append(row)
     for link, is_first, upstream in upstream_items:
         condition = link.get_condition(is_first=is_first)
@@ -430,10 +478,10 @@ def _start_linked_item(
             tick.tasks.replace_spec(upstream, upstream.spec, templated=upstream.templated)
 
 
-def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapItem) -> TaskRow:
-    """Build the task row for a map's next item."""
+def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapItem, offset: int = 0) -> TaskRow:
+    """Build the task row for a map's next item, or for the one that comes `offset` items later."""
     map_task = template.task
-    n = active_map.row.first + active_map.row.created
+    n = active_map.row.first + active_map.row.created + offset
     suffix = f"[{item.key}]"
     row = build_child_row(
         map_task, n, suffix, EMPTY_SPEC, template.policy, role=TaskRole.ITEM, key=map_task.scheduling_key
@@ -441,7 +489,6 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapI
     row.kind = map_task.kind
     row.slots = map_task.slots
     row.fanout = template.followers
-    active_map.last_item = row
     return row
 
 
@@ -486,7 +533,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
     if "links" in fields or item.files:
         _start_linked_item(tick, active_map, template, item, ())
         return
-    row = _build_item_row(active_map, template, item)
+    row = active_map.last_item = _build_item_row(active_map, template, item)
     active_map.row.created += 1
     tick.tasks.insert(row)
     try:
@@ -499,8 +546,10 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
             )
             return
         if "item_data" in unresolved_spec:
-            _set_unresolved_spec(tick, row, build_item_spec(unresolved_spec, item))
-            tick.maps.unstarted_items.append(row)
+            spec = build_item_spec(unresolved_spec, item)
+            _set_unresolved_spec(tick, row, spec)
+            if not reuse_forecast(tick, row, spec):
+                tick.maps.unstarted_items.append(row)
             return
         row.spec = serialize_spec(row, resolve_spec(unresolved_spec, template.upstream_results, named))
         tick.maps.spec_bytes += len(row.spec.text)

@@ -21,7 +21,6 @@ from warrener.core.task_states import (
     TaskState,
     TaskTransition,
 )
-from warrener.core.timezones import MIN_DATETIME
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import (
     FAILURE_CONDITIONS,
@@ -46,7 +45,6 @@ from warrener_services.scheduler.lifecycle.file_requests import (
     apply_helper_result,
     check_helper_environment,
     check_upstream_files,
-    send_input_queries,
     set_files,
 )
 from warrener_services.scheduler.lifecycle.history import commit_state, end_history, finish_wait, record_call_end
@@ -67,13 +65,18 @@ from warrener_services.scheduler.lifecycle.maps import (
     record_item_end,
 )
 from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
-from warrener_services.scheduler.lifecycle.result_cache import check_cache, iter_with_lookups
+from warrener_services.scheduler.lifecycle.priorities import restore_queue_time
+from warrener_services.scheduler.lifecycle.reuse import (
+    apply_answers,
+    check_cache,
+    send_input_queries,
+    store_result,
+    wake_followers,
+)
 from warrener_services.scheduler.lifecycle.temporary_outputs import delete_temporary_outputs
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, is_blocked
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
-
-_LOOKUP_INTERVAL = timedelta(seconds=0.5)
 
 
 def propagate_to_successors(tick: Tick) -> None:
@@ -87,7 +90,7 @@ def propagate_to_successors(tick: Tick) -> None:
             start_task(tick, row)
         _start_chained_maps(tick)
         frontier = tick.tasks.take_unpropagated()
-        if not frontier and not tick.maps.opened:
+        if not frontier and not tick.maps.opened and not tick.results.freed_work_keys:
             if not (builders := list_unfinished_builders(tick, not_run)):
                 send_input_queries(tick)
                 return
@@ -97,6 +100,8 @@ def propagate_to_successors(tick: Tick) -> None:
         not_run += (row for row in frontier if row.state not in (TaskState.SUCCEEDED, TaskState.CANCELLED))
         for row in frontier:
             _record_task_end(tick, row)
+        for row in wake_followers(tick):
+            start_task(tick, row)
         delete_temporary_outputs(tick, frontier)
         # The successors of a cancelled task are cancelled with the run, in this tick or a later one. However, the item
         # of a following map may be waiting for a cancelled item.
@@ -202,6 +207,7 @@ def _iter_new_successors(
 
 def _record_task_end(tick: Tick, row: TaskRow) -> None:
     """Apply the effects of a finished task on its map, handled failures and the tasks that it helps."""
+    store_result(tick, row)
     if row.parent is not None:
         record_item_end(tick, row)
     if row.state is TaskState.SUCCEEDED and row.policy.handles_failure:
@@ -220,7 +226,10 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         end_history(tick, row)
     commit_state(tick, row)
     if row.role in HELPER_ROLES and row.state in FINAL_TASK_STATES:
-        for waiter in iter_with_lookups(tick, apply_helper_result(tick, row)):
+        waiters = apply_helper_result(tick, row)
+        if row.role is TaskRole.INPUTS:
+            apply_answers(tick, row, waiters)
+        for waiter in waiters:
             start_task(tick, waiter)
 
 
@@ -252,16 +261,16 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
     row.join_verdicts = int(seen) or None
     if verdict in (DependencyVerdict.VOID, DependencyVerdict.NOT_PRODUCED, DependencyVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
-    # Items end one at a time, and a lookup of its own would cost each of their successors more than a short job does.
-    is_batched = need.attempt > 0 and tick.state.maps.has_backlog(row) and row.spec.cache is not None
-    _apply_join_decision(tick, row, decision, is_batched=is_batched)
+    if need.ref in tick.results.changed_outputs:
+        tick.results.likely_misses.add(row.ref)
+    _apply_join_decision(tick, row, decision)
     if decision is None:
         _release_if_unneeded(tick, row)
     elif row.ref in tick.tasks.overdue:
         tick.tasks.overdue[row.ref] = row, need.name
 
 
-def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None, *, is_batched: bool = False) -> None:
+def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None) -> None:
     may_publish = row.role is TaskRole.PUBLISH and decision in (JoinDecision.RUN, JoinDecision.SKIP)
     if may_publish and not (apply_selection(tick, row) and check_required_results(tick, row)):
         return
@@ -269,11 +278,7 @@ def _apply_join_decision(tick: Tick, row: TaskRow, decision: JoinDecision | None
         row.unmet_needs = 0
         row.cause = None
         row.message = None
-        if is_batched:
-            row.due_at = tick.now + _LOOKUP_INTERVAL - (tick.now - MIN_DATETIME) % _LOOKUP_INTERVAL
-            tick.state.schedule_poll(row.due_at)
-        else:
-            start_task(tick, row)
+        start_task(tick, row)
     elif decision is not None and apply_selection(tick, row):
         tick.transition(row, TaskTransition.SKIP if decision is JoinDecision.SKIP else TaskTransition.UPSTREAM_FAIL)
 
@@ -441,7 +446,10 @@ def _enqueue_task(tick: Tick, row: TaskRow) -> None:
     elif row.kind == TaskKind.WAIT:
         finish_wait(tick, row)
     else:
+        waiting_since = row.wait_state.first_lookup_at  # Waiting for another task's result must not cost it its place.
+        queued_at = row.queued_at or waiting_since
         tick.make_ready(row, TaskTransition.NEEDS_MET)
+        restore_queue_time(tick, row, waiting_since, queued_at)
 
 
 def check_delay_and_approval(tick: Tick, row: TaskRow) -> bool:

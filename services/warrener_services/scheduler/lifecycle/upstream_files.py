@@ -28,6 +28,7 @@ from warrener_services.scheduler.tick.tick import Tick
 MAX_UNMERGED_ITEMS = 32
 """The number of items up to which a map's readers get the manifests of the single items."""
 _PAGE_SIZE = MAX_LAYERS - 1
+_NO_FILES: Mapping[int, str] = {}
 _READ_AHEAD = 50
 """The items of a map tend to start together, and in order."""
 
@@ -53,22 +54,27 @@ def reads_upstream_files(row: TaskRow) -> bool:
     return (row.kind in (TaskKind.JOB, TaskKind.STAGE) and row.role not in FILE_REQUEST_ROLES) or row.is_worker_call
 
 
-def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerge]]:
-    """Return the layers of a task, and the merges that are missing for them. Each of those is an unknown manifest."""
+def list_layers(
+    tick: Tick, row: TaskRow, assumed: Mapping[int, str] = _NO_FILES
+) -> tuple[list[Layer], list[PendingMerge]]:
+    """Return the layers of a task, and the merges that are missing for them. Each of those is an unknown manifest.
+
+    `assumed` has the `files` of top-level tasks that have not finished yet, by task number.
+    """
     if not reads_upstream_files(row):
         return [], []
     task = (load_task(tick, row.run, row.parent) if row.role in HELPER_ROLES else None) or row
     if task.policy.is_call or task.policy.is_driver:  # A driver selects the files of its calls itself.
         call = task.wait_state.call
         return [Layer(NO_TASK, call.manifest, is_direct=True)] if call and call.manifest else [], []
-    if not tick.runs.read_many({row.run})[row.run].has_files:
+    if not tick.runs.read_many({row.run})[row.run].has_files and not assumed:
         return [], []
     if task.parent is None:
-        ancestors = _list_ancestors(tick, task.ref)
+        ancestors = _list_ancestors(tick, task.ref, assumed)
         needed = {}
     else:
         if (parent := TaskRef(row.run, task.parent)) not in tick.tasks.ancestors:
-            tick.tasks.ancestors[parent] = _list_ancestors(tick, parent)
+            tick.tasks.ancestors[parent] = _list_ancestors(tick, parent, _NO_FILES)
         ancestors = tick.tasks.ancestors[parent]
         items = tick.maps.get_row(parent)
         index = -1 if items is None else task.n - items.first
@@ -98,12 +104,13 @@ def list_layers(tick: Tick, row: TaskRow) -> tuple[list[Layer], list[PendingMerg
     return layers, merges
 
 
-def _list_ancestors(tick: Tick, ref: TaskRef) -> _Ancestors:
+def _list_ancestors(tick: Tick, ref: TaskRef, assumed: Mapping[int, str]) -> _Ancestors:
     graph = get_dependency_graph(tick, ref.run)
     upstream = graph.list_upstream(ref.n)
     numbers = [task.n for task in upstream]
     maps = _load_maps(tick, ref.run, graph.maps.intersection(numbers))
-    manifests = _load_manifests(tick, ref.run, [n for n in numbers if n not in maps])
+    manifests = _load_manifests(tick, ref.run, [n for n in numbers if n not in maps and n not in assumed])
+    manifests |= _list_manifests(assumed)
     found = _Ancestors([], [])
     for n, is_whole, is_direct in upstream:
         if n not in maps:
@@ -138,9 +145,12 @@ def _load_maps(tick: Tick, run: RunId, numbers: Iterable[int]) -> dict[int, MapT
     return {n: row for n in numbers if (row := tick.maps.get_row(TaskRef(run, n))) is not None}
 
 
-def _load_manifests(tick: Tick, run: RunId, numbers: Collection[int], read_ahead: int = 0) -> Mapping[int, str]:
+def _load_manifests(tick: Tick, run: RunId, numbers: Collection[int], read_ahead: int = 0) -> dict[int, str]:
     """Return the manifests of those of some tasks that have succeeded with outputs."""
-    texts = tick.tasks.get_files(run, numbers, read_ahead)
+    return _list_manifests(tick.tasks.get_files(run, numbers, read_ahead))
+
+
+def _list_manifests(texts: Mapping[int, str]) -> dict[int, str]:
     return {n: manifest for n, text in texts.items() if (manifest := parse_task_files(text).outputs)}
 
 

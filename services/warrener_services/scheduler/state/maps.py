@@ -10,7 +10,7 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.db.base import Transaction
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.maps import MIN_BATCHED_ITEMS, MapPolicy
+from warrener.scheduling.maps import MapPolicy
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.item_builder import Steps
 from warrener.workflows.planning.map_items import ItemChunk, MapItem
@@ -61,6 +61,10 @@ class ActiveMap:
     """Builds its list, and returns the number of items and their chunks. Another scheduler would start over."""
     last_item: TaskRow | None = None
     """The most recently created item."""
+    forecast_count: int = 0
+    """The number of leading items that have been considered for a forecast (see `lifecycle/reuse.py`)."""
+    awaited_helpers: set[int] = field(default_factory=set)
+    """The tasks that examine the inputs of its next items. No item is added until they have finished."""
     is_cancelling: bool = False
     """Whether the map was cancelled, and will finish when its active items have."""
 
@@ -81,11 +85,6 @@ class ActiveMaps:
 
     def get(self, ref: TaskRef) -> ActiveMap | None:
         return self._known.get(ref)
-
-    def has_backlog(self, item: TaskRow) -> bool:
-        """Return whether a task is an item of a map with at least `MIN_BATCHED_ITEMS` unfinished items."""
-        found = None if item.parent is None else self._known.get(TaskRef(item.run, item.parent))
-        return found is not None and found.row.size - found.row.ended >= MIN_BATCHED_ITEMS
 
     def add(self, active_map: ActiveMap) -> None:
         """Add a map, and queue it to be checked for items that can start."""

@@ -14,14 +14,16 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from warrener.core.ids import RunId
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.site_location import SiteLocation
 from warrener.db.base import Transaction
 from warrener.db.rows.map_tasks import MapItemChunkRow
+from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.retention import DIGEST_CACHE_TTL
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
+from warrener.messages.files import InputDigests
 from warrener.messages.submissions import SubmissionResult
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.run_throttle import RunThrottle
@@ -101,6 +103,23 @@ class TemporaryFileGraph:
     item_readers: dict[tuple[int, str], dict[int, list[int]]]
 
 
+@dataclass(slots=True)
+class Forecast:
+    """A question about a job's inputs that is kept only in memory. If it is lost, the job asks again.
+
+    Attributes:
+        trace_id: The job's trace ID at that time. The answer is of no use to a job that has another one.
+        result: The cached result that the job is expected to reuse.
+        is_traced: Whether the question is only whether the trace of that result holds.
+        inputs: The answer, once it has come.
+    """
+
+    trace_id: str
+    result: ResultCacheEntryRow
+    is_traced: bool
+    inputs: InputDigests | None = None
+
+
 class LargeRunOperationCursors:
     """Remembers, for each large run, at which task a cancel or a pause continues in the next tick."""
 
@@ -157,6 +176,10 @@ class UnfinishedRuns:
     earlier_runs: dict[RunId, list[EarlierRun]] = field(default_factory=dict)
     """For each linked run, the earlier runs of its chain, newest first."""
     temporary_graphs: dict[RunId, TemporaryFileGraph] = field(default_factory=dict)
+    forecasts: dict[RunId, dict[int, Forecast]] = field(default_factory=dict)
+    """The forecasts that no task has used yet, by task number."""
+    followers: dict[str, set[TaskRef]] = field(default_factory=dict)
+    """The tasks that wait for a lease which a task of this scheduler holds, by its work key."""
     overdue_drivers: set[RunId] = field(default_factory=set)
     """The runs whose driver is in the grace period after its lease."""
     _stored_digests: set[str] = field(default_factory=set)
@@ -199,6 +222,7 @@ class UnfinishedRuns:
         self.throttles.pop(run, None)
         self.affinity_anchors.pop(run, None)
         self.temporary_graphs.pop(run, None)
+        self.forecasts.pop(run, None)
         self.dependency_graphs.pop(run, None)
         self.item_needs.pop(run, None)
         for earlier in self.earlier_runs.pop(run, ()):

@@ -6,9 +6,8 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from warrener.cache.cache_keys import CacheKey
-from warrener.cache.result_cache import ResultUse
 from warrener.core.ids import RunId, TaskRef
+from warrener.core.json_utils import Json
 from warrener.core.task_states import (
     TaskFlag,
     TaskState,
@@ -17,15 +16,35 @@ from warrener.core.task_states import (
 )
 from warrener.db.base import Transaction
 from warrener.db.changes import TaskChanges
-from warrener.db.rows.events import ResultCacheEntryRow
+from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import ConditionalTaskUpdate, TaskRow
 from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.wait_state import LastAwaitRecord
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 
-CacheLookup = tuple[dict[str, Any], CacheKey | None, ResultCacheEntryRow | None]
-"""A task's rendered spec, its key unless its inputs must be hashed first, and the entry with that key."""
+
+class PendingQuery(NamedTuple):
+    """A question about the inputs of a job that has yet to be sent to a worker.
+
+    Attributes:
+        row: The job.
+        fields: Those of its `InputQuery`.
+        expected: The cached result that the job will probably reuse.
+        placement: Decides which workers can answer it, together with the job's upload (`code`) and its `gpus`.
+    """
+
+    row: TaskRow
+    fields: dict[str, Json]
+    expected: ResultCacheEntryRow | None
+    placement: tuple[Any, ...]
+    code: Json
+    gpus: Json
+
+    @property
+    def group(self) -> tuple[Any, ...]:
+        """A value that is equal for the queries that one helper can answer."""
+        return self.placement, self.code, self.gpus
 
 
 class DependencyResult(NamedTuple):
@@ -61,12 +80,8 @@ class TickTasks:
         """The tasks that became ready after their start deadline, each with the name of its last dependency."""
         self.new_helpers: dict[RunId, list[TaskRow]] = {}
         """The helper tasks that this tick has added, in ascending order."""
-        self.input_queries: dict[TaskRef, tuple[TaskRow, tuple[Any, ...], str]] = {}
-        """The jobs that wait for the digests of their inputs, each with the key of its batch and its query."""
-        self.lookups: dict[tuple[TaskRef, str], CacheLookup] = {}
-        """The lookups that were done together for the tasks that start next, by task and spec."""
-        self.result_uses: dict[tuple[RunId, str], list[ResultUse]] = {}
-        """The cache hits, by run and project."""
+        self.input_queries: dict[TaskRef, PendingQuery] = {}
+        """The jobs that have begun to wait for the digests of their inputs."""
         self.ancestors: dict[TaskRef, Any] = {}
         """The upstream manifests of the maps whose items have needed them in this tick."""
         self.results: dict[tuple[TaskRef, datetime | None], DependencyResult] = {}

@@ -11,12 +11,12 @@ If anything raises, none of them has been written, and the in-memory state is di
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, WorkerName, get_run_shard
-from warrener.core.json_utils import dump_json
 from warrener.core.pools import DEFAULT_POOL, get_pool_queue
 from warrener.core.task_states import (
     BUILD_ROLES,
@@ -51,6 +51,7 @@ from warrener_services.scheduler.tick.cpu_budget import TickCpuBudget
 from warrener_services.scheduler.tick.maps import TickMaps
 from warrener_services.scheduler.tick.outbox import EVENT_TRANSITIONS, TickOutbox
 from warrener_services.scheduler.tick.plan_configuration import TickConfigFiles
+from warrener_services.scheduler.tick.results import TickResults
 from warrener_services.scheduler.tick.runs import TickRuns
 from warrener_services.scheduler.tick.scheduling_keys import compute_scheduling_key
 from warrener_services.scheduler.tick.tasks import TickTasks
@@ -105,6 +106,7 @@ class Tick:
         self.tasks = TickTasks(state, tx)
         self.runs = TickRuns(state, tx, now, self.outbox, self.changes, activity=self.activity)
         self.maps = TickMaps(tx, self.changes.maps, state.maps)
+        self.results = TickResults(tx)
         self.attempts = TickAttempts()
         self.throttles = TickThrottles(state, tx, self.runs, self.tasks)
         self.config_files = TickConfigFiles(state, tx)
@@ -143,6 +145,7 @@ class Tick:
         row.wait_type = None
         for name, value in fields.items():
             setattr(row, name, value)
+        self._release_cache_lease(row)
         if throttle is not None and (change := is_active(row) - was_active):
             self.throttles.add_active(row, throttle, change)
         if new_state in FINAL_TASK_STATES:
@@ -152,8 +155,7 @@ class Tick:
                 row.excused = True
             self.tasks.add_finished(row)
             self.activity.add_finished(row)
-            # The event processor has no record of a map item that has not waited, such as most cache hits.
-            if row.policy.uses_events and (row.parent is None or row.wait_state.has_waited):
+            if row.policy.uses_events and (row.wait_state.has_waited or (row.parent is None and row.spec.produces)):
                 self.add_inbox_item(EventProcessorInboxType.TASK_ENDED, format_task_key(row.ref))
             self.state.crashes.forget(row.ref)
         if new_state not in IN_FLIGHT_STATES:
@@ -162,6 +164,12 @@ class Tick:
         self.state.schedule_poll(row.due_at)
         if new_state in FINAL_TASK_STATES or (transition in EVENT_TRANSITIONS and row.visible_state is new_state):
             self.outbox.add_task_event(row)
+
+    def _release_cache_lease(self, row: TaskRow) -> None:
+        miss = row.wait_state.miss
+        if miss is not None and miss.lease and not row.holds_cache_lease:
+            self.results.released[row.ref] = self.results.release(row.ref, miss.lease)
+            self.update_wait_state(row, miss=replace(miss, lease=""))
 
     def make_ready(self, row: TaskRow, transition: TaskTransition) -> None:
         """Make a task ready after its dependencies are met, its retry delay has passed, or it was requeued."""
@@ -406,8 +414,7 @@ class Tick:
         """Finish the tick, and return the changes to write. `sent` holds the IDs of confirmed outbox messages."""
         changes = self.changes
         changes.epochs = self._collect_epochs()
-        for (run, project), uses in self.tasks.result_uses.items():
-            self.add_inbox_item(EventProcessorInboxType.RESULTS_USED, run, dump_json([project, uses]))
+        self.results.finalize(changes.results)
         self.runs.finalize()
         self.tasks.finalize(changes.tasks)
         self.maps.finalize()

@@ -178,6 +178,24 @@ ALTER TABLE results DROP COLUMN root;
 CREATE INDEX results_run ON results (run);
 ALTER TABLE results ADD COLUMN owner TEXT;
 ALTER TABLE results ADD COLUMN pool TEXT;
+
+-- Ticks decide about cached results themselves. A task that was waiting for one, or for its inputs, asks again.
+ALTER TABLE results ADD COLUMN work_key TEXT NOT NULL DEFAULT '';
+ALTER TABLE results ADD COLUMN trace_id TEXT;
+ALTER TABLE results ADD COLUMN trace TEXT;
+DELETE FROM results WHERE output IS NULL;
+UPDATE results SET work_key = key;
+CREATE INDEX results_work_key ON results (work_key);
+CREATE INDEX results_trace_id_used_at ON results (trace_id, used_at);
+DROP TABLE cache_stats;
+DELETE FROM interests WHERE topic = 'cache';
+DELETE FROM waits WHERE name LIKE '%/cache';
+DELETE FROM wakeups WHERE reason IN ('lead', 'hit', 'hand_over');
+DELETE FROM inbox_items WHERE type IN ('results_used', 'result_recreated', 'released')
+    OR (type = 'wait' AND subject LIKE '%/cache');
+UPDATE inbox_items SET type = 'task_ended' WHERE type = 'result_computed';
+UPDATE tasks SET state = 'waiting', wait_type = NULL, message = NULL, due_at = 0 WHERE wait_type = 'cache';
+
 ALTER TABLE waits DROP COLUMN root;
 UPDATE inbox_items SET body = json_remove(body, '$.root') WHERE type = 'wait';
 

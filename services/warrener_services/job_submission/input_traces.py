@@ -1,0 +1,104 @@
+"""Traces, with which a worker confirms that a job's inputs are unchanged without seeing the job.
+
+Finding a job's inputs means reading its command, its scripts and the manifests of its upstream tasks. But while those
+stay the same, the answer depends only on a few facts about the host: which paths exist, and what some files, programs
+and variables contain. A trace lists these questions, with one digest of the answers. It is stored with the job's
+result. This is a *verifying trace* in the terms of Mokhov, Mitchell and Peyton Jones, "Build Systems à la Carte"
+(ICFP 2018), section 4.2.2.
+
+A trace only saves time. If it no longer holds, or if a job has none, the job's inputs are examined in full. Functions,
+jobs in the workflow's directory, and jobs that read URLs or whole directories of the workflow have none.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
+
+from pydantic import TypeAdapter
+
+from warrener.files.base import AbsoluteInputs
+from warrener.files.manifest import Entry
+from warrener.messages.files import MAX_TRACE_CHARS
+from warrener.workflows.job_inputs import ProbeKind, SourceReader
+
+
+class Software(NamedTuple):
+    """The variables and programs that a job's commands name. `path` is the job's own `PATH`, if it sets one."""
+
+    variables: Sequence[str]
+    programs: Sequence[str]
+    path: str
+
+
+class InputTrace(NamedTuple):
+    """What the inputs of a job depend on, apart from the job itself and its upstream tasks.
+
+    Attributes:
+        directory: The workflow's directory, if it has one.
+        inode: The inode that this must have.
+        probes: The questions for `SourceReader.probe`.
+        files: The files that the job gets from the directory.
+        absolute: The paths that it reads in place.
+        software: Its variables and programs.
+        fixed: The files of both kinds of which a run uses one version. See `SourceVersions`.
+        code: The scripts and modules among them.
+        digest: The result of `hash_answers`.
+    """
+
+    directory: str | None
+    inode: int | None
+    probes: Sequence[tuple[ProbeKind, str]]
+    files: Sequence[str]
+    absolute: AbsoluteInputs
+    software: Software
+    fixed: Sequence[str]
+    code: Sequence[str]
+    digest: str
+
+    def to_text(self) -> str:
+        """Return the stored form, or nothing if that would be too long."""
+        text = json.dumps(self, separators=(",", ":"))
+        return text if len(text) <= MAX_TRACE_CHARS and "\x7f" not in text else ""
+
+
+class RepeatedTrace(NamedTuple):
+    """What the probes of a trace answer now, and its files as they are now."""
+
+    trace: InputTrace
+    answers: Sequence[Sequence[str]]
+    files: Sequence[Entry]
+
+
+_TRACE = TypeAdapter(InputTrace)
+
+
+def repeat_trace(text: str, reader: SourceReader) -> RepeatedTrace:
+    """Look again at what a trace names in the workflow's directory. This blocks.
+
+    Raises:
+        OSError: If one of its files cannot be read any more.
+        TaskFailedError: If one of them, or the directory, may not be read.
+        ValidationError: If the trace is corrupt.
+    """
+    trace = _TRACE.validate_json(text)
+    if trace.directory is None:
+        return RepeatedTrace(trace, [], [])
+    directory = reader.resolve_directory(trace.directory, trace.inode)
+    answers = [reader.probe(kind, name, directory) for kind, name in trace.probes]
+    files = []
+    for name in trace.files:
+        is_absolute = name.startswith("/")
+        entry = next(reader.list_entries(name, name if is_absolute else f"{directory}/{name}"), None)
+        if entry is not None:
+            files.append(reader.add_digest(entry, is_fast=is_absolute and trace.absolute.is_fast))
+    return RepeatedTrace(trace, answers, files)
+
+
+def hash_answers(answers: Iterable[Sequence[str]], files: Iterable[Entry], software: Mapping[str, str]) -> str:
+    """Return the digest of a trace, given the answers to its probes, its files, and the versions of its software."""
+    identities = sorted((entry.path, entry.identity) for entry in files)
+    text = json.dumps([[*answers], identities, sorted(software.items())])
+    return hashlib.sha256(text.encode()).hexdigest()[:32]

@@ -1,0 +1,86 @@
+"""Tracks the entries of the result cache that one tick reads or changes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from warrener.core.ids import TaskRef
+from warrener.db.base import Transaction
+from warrener.db.changes import ResultCacheChanges
+from warrener.db.rows.results import ResultCacheEntryRow, ResultUse
+from warrener.messages.files import MAX_KNOWN_INPUTS
+
+
+class TickResults:
+    """A tick's view of the result cache, which overlays its uncommitted changes on the database."""
+
+    def __init__(self, tx: Transaction) -> None:
+        self._tx = tx
+        self.released: dict[TaskRef, ResultCacheEntryRow | None] = {}
+        """The tasks whose attempts have ended with their leases. A lease is None if it had been lost."""
+        self.freed_work_keys: list[str] = []
+        """The work keys of the leases that have ended, until the tasks that wait for them have been woken."""
+        self.changed_outputs: set[TaskRef] = set()
+        """The cached jobs that have just written other files than they did the last time."""
+        self.likely_misses: set[TaskRef] = set()
+        """The direct successors of those jobs."""
+        self._stored: dict[str, ResultCacheEntryRow | None] = {}
+        self._stored_by_work: dict[str, list[ResultCacheEntryRow]] = {}
+        self._changed: dict[str, ResultCacheEntryRow | None] = {}
+        self._new_keys_by_work: dict[str, list[str]] = {}
+        self._deleted: dict[str, ResultCacheEntryRow] = {}
+        self._uses: dict[str, ResultUse] = {}
+
+    def load(self, keys: Collection[str]) -> dict[str, ResultCacheEntryRow]:
+        """Return the entries that have these keys. Each is read only once in a tick."""
+        unknown = [key for key in keys if key not in self._changed and key not in self._stored]
+        if unknown:
+            self._stored |= dict.fromkeys(unknown) | self._tx.events.results.get(unknown)
+        return {entry.key: entry for entry in self._list_current(keys)}
+
+    def list_by_work(self, work_key: str) -> list[ResultCacheEntryRow]:
+        """Return the entries with a work key. Of more than `MAX_KNOWN_INPUTS`, some are left out."""
+        if work_key not in self._stored_by_work:
+            stored = self._tx.events.list_work_entries(work_key, MAX_KNOWN_INPUTS + 1)
+            self._stored_by_work[work_key] = stored
+            self._stored |= {entry.key: entry for entry in stored}
+        keys = [entry.key for entry in self._stored_by_work[work_key]]
+        return self._list_current(dict.fromkeys([*keys, *self._new_keys_by_work.get(work_key, ())]))
+
+    def _list_current(self, keys: Iterable[str]) -> list[ResultCacheEntryRow]:
+        entries = (self._changed[key] if key in self._changed else self._stored[key] for key in keys)
+        return [entry for entry in entries if entry is not None]
+
+    def save(self, entry: ResultCacheEntryRow) -> None:
+        """Add or replace an entry."""
+        self._changed[entry.key] = entry
+        self._new_keys_by_work.setdefault(entry.work_key, []).append(entry.key)
+
+    def delete(self, entry: ResultCacheEntryRow) -> None:
+        """Delete an entry."""
+        self._changed[entry.key] = None
+        self._deleted.setdefault(entry.key, entry)
+        if entry.is_lease:
+            self.freed_work_keys.append(entry.work_key)
+
+    def release(self, task: TaskRef, lease_key: str) -> ResultCacheEntryRow | None:
+        """Delete and return a task's lease, unless another scheduler had given that to another task first."""
+        lease = self.load([lease_key]).get(lease_key)
+        if lease is None or TaskRef(lease.run, lease.n) != task:
+            return None
+        self.delete(lease)
+        return lease
+
+    def record_use(self, use: ResultUse) -> None:
+        """Record a cache hit."""
+        self._uses[use.key] = use
+
+    def finalize(self, changes: ResultCacheChanges) -> None:
+        # All schedulers write their rows in the order of the keys, so that they do not deadlock.
+        changed = sorted(self._changed.items())
+        entries = [entry for _, entry in changed if entry is not None]
+        changes.leases = [entry for entry in entries if entry.is_lease and entry.key not in self._deleted]
+        changes.saved = [entry for entry in entries if not entry.is_lease or entry.key in self._deleted]
+        deleted = [self._deleted[key] for key, entry in changed if entry is None]
+        changes.deleted = [(entry.key, entry.run, entry.n) for entry in deleted]
+        changes.used = [use for key, use in sorted(self._uses.items()) if key not in self._changed]
