@@ -23,7 +23,7 @@ from warrener_services.scheduler import config, engine
 from warrener_services.scheduler.events import processor
 from warrener_services.scheduler.events.conditions import run_windows
 from warrener_services.scheduler.handlers import claims, reports, run_commands
-from warrener_services.scheduler.lifecycle import attempt_specs, successors, waits
+from warrener_services.scheduler.lifecycle import attempts, dependencies, waits
 from warrener_services.scheduler.loop.tick_loop import TickLoop
 
 Patch = tuple[Any, str, Any]
@@ -152,7 +152,7 @@ def _catch_exceptions_only() -> Sequence[Patch]:
 
 def _skip_approvals() -> Sequence[Patch]:
     """Start tasks without waiting for their approval."""
-    return [(successors, "check_delay_and_approval", lambda *_: True)]
+    return [(dependencies, "check_delay_and_approval", lambda *_: True)]
 
 
 def _throttle_nothing() -> Sequence[Patch]:
@@ -167,7 +167,7 @@ def _fail_at_checkpoints() -> Sequence[Patch]:
 
 def _disable_timeout_growth() -> Sequence[Patch]:
     """Give every retry the timeout of the first attempt instead of increasing it."""
-    return [(attempt_specs, "_can_grow", lambda *_: False)]
+    return [(attempts, "_can_grow", lambda *_: False)]
 
 
 def _ignore_skip_commands() -> Sequence[Patch]:

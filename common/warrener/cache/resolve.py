@@ -25,7 +25,8 @@ from warrener.cache.cache_keys import PickleScope, WorkKey, describe_key_change,
 from warrener.core.json_utils import Json
 from warrener.core.task_states import NO_RESULT_REASON
 from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.messages.files import InputDigests, parse_task_files
+from warrener.messages.files import parse_task_files
+from warrener.scheduling.wait_state import ExaminedInputs
 from warrener.sdk.encoding import is_pickled_output
 
 FORCED_REASON = "it is forced to run"
@@ -48,7 +49,7 @@ class Work(NamedTuple):
     ttl: timedelta | None = None
     is_forced: bool = False
 
-    def lacks_inputs(self, inputs: InputDigests | None) -> bool:
+    def lacks_inputs(self, inputs: ExaminedInputs | None) -> bool:
         """Return whether a decision may depend on files that nobody has examined."""
         return inputs is None and self.key.reads_files
 
@@ -81,7 +82,7 @@ Resolution = Reuse | Follow | Examine | Execute
 
 
 def resolve(
-    work: Work, inputs: InputDigests | None, entries: Sequence[ResultCacheEntryRow], now: datetime
+    work: Work, inputs: ExaminedInputs | None, entries: Sequence[ResultCacheEntryRow], now: datetime
 ) -> Resolution:
     """Decide what a task does. This is a pure function.
 
@@ -107,7 +108,7 @@ def resolve(
     return Execute(reason) if lease is None else Follow(lease)
 
 
-def _find_stale_reason(result: ResultCacheEntryRow, work: Work, inputs: InputDigests | None, now: datetime) -> str:
+def _find_stale_reason(result: ResultCacheEntryRow, work: Work, inputs: ExaminedInputs | None, now: datetime) -> str:
     if not parse_task_files(result.files).matches_project(inputs.project_outputs if inputs else None):
         return CHANGED_OUTPUTS_REASON
     if work.ttl is not None and now - result.at >= work.ttl:
@@ -141,7 +142,7 @@ def select_result_key(key: str, shared: ResultCacheEntryRow | None, scope: Pickl
     return scope.restrict(key) if is_foreign else key
 
 
-def explain_miss(key: WorkKey, inputs: InputDigests | None, previous: ResultCacheEntryRow | None) -> str:
+def explain_miss(key: WorkKey, inputs: ExaminedInputs | None, previous: ResultCacheEntryRow | None) -> str:
     """Say what has changed since the `previous` result of a task. Without `inputs`, no files are named."""
     if previous is None:
         return NO_RESULT_REASON

@@ -14,6 +14,7 @@ from pydantic import Field, StringConstraints
 from warrener.core.field_types import MAX_INT32, MessageText, SanitizeForStorage, ShortString
 from warrener.core.json_utils import Json
 from warrener.messages.base import DigestText, MessageModel, RunIdText
+from warrener.scheduling.wait_state import ExaminedInputs
 
 MAX_KEY_FILES = 100
 MAX_KEY_FILE_NAME_CHARS = 200
@@ -165,6 +166,11 @@ class InputDigests(MessageModel):
     problem: MessageText = ""
     is_task_error: bool = False
     """Whether `problem` would make the job fail, as a missing input does."""
+
+    def to_examined(self) -> ExaminedInputs:
+        """Return what decides whether the job reuses a result."""
+        change = self.change or ""
+        return ExaminedInputs(self.digest, self.parts, self.project_outputs, change, self.trace, self.layers_digest)
 
     def matches(self, files: TaskFiles) -> bool:
         """Return whether these are the inputs of a finished job, whose outputs are still as it has left them."""

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property, lru_cache
 
@@ -23,7 +23,6 @@ from pydantic import TypeAdapter
 
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json
-from warrener.messages.files import InputDigests
 from warrener.scheduling.drivers import ReplayReason
 
 CHECKING_CACHE = "checking the cache"
@@ -62,6 +61,18 @@ class CacheHit:
     ticket: str
     message: str
     files: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ExaminedInputs:
+    """What a worker has found out about the inputs of a job. `InputDigests` explains the fields."""
+
+    digest: str
+    parts: dict[str, str] = field(default_factory=dict)
+    project_outputs: str | None = None
+    change: str = ""
+    trace: str = ""
+    layers_digest: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +203,7 @@ class TaskWaitState:
     conditions_met: bool = False
     last_await: LastAwaitRecord | None = None
     awaited: str | None = None
-    inputs: InputDigests | None = None
+    inputs: ExaminedInputs | None = None
     input_change: str | None = None
     checkpoint_owner: TaskRef | None = None
     inherited_approval_at: datetime | None = None

@@ -63,6 +63,7 @@ from warrener.scheduling.joins import (
     evaluate_edge,
     evaluate_join,
 )
+from warrener.scheduling.wait_state import ExaminedInputs
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.job_inputs import list_job_words
 from warrener.workflows.layers import DependencyGraph
@@ -706,7 +707,7 @@ class _RunPredictor:
                     found = _predict_dependent(own.name, first)
                 else:
                     own_entries = [entries[name] for name in entry_keys[n] if name in entries]
-                    found = self._resolve(tx, lookup, key, own_entries, answers[n])
+                    found = self._resolve(tx, lookup, key, own_entries, answers[n].to_examined())
                     if found.action == "run":
                         self._computed[entry_keys[n][0]] = own
                 own.action = found.action
@@ -771,7 +772,7 @@ class _RunPredictor:
         lookup: _Lookup,
         key: WorkKey,
         entries: Sequence[ResultCacheEntryRow],
-        inputs: InputDigests,
+        inputs: ExaminedInputs,
     ) -> _Prediction:
         name = lookup.prediction.name
         pool = next((entry.pool for entry in entries if entry.pool), "")  # That of a run is not known before it starts.

@@ -84,10 +84,10 @@ from warrener_services.scheduler.handlers.reports import (
 from warrener_services.scheduler.handlers.submissions import handle_submit, write_next_chunk
 from warrener_services.scheduler.handlers.timers import expire_overdue
 from warrener_services.scheduler.lifecycle.admission import admit_next
-from warrener_services.scheduler.lifecycle.requeue import requeue_lost_dispatches
+from warrener_services.scheduler.lifecycle.attempts import requeue_lost_dispatches
+from warrener_services.scheduler.lifecycle.completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.reuse import send_input_queries
-from warrener_services.scheduler.lifecycle.run_completion import propagate_task_results
-from warrener_services.scheduler.lifecycle.site_pinning import unpin_lost_runs
+from warrener_services.scheduler.lifecycle.sites import unpin_lost_runs
 from warrener_services.scheduler.schedules.polling import request_schedule_refreshes, run_due_schedules
 from warrener_services.scheduler.state.peer_demand import PeerSchedulerDemand
 from warrener_services.scheduler.state.scheduler_state import SchedulerState

@@ -26,7 +26,7 @@ LOW_LIMITS: dict[str, dict[str, float]] = {
     "warrener/messages/heartbeats.py": {"MAX_LISTED_DRIVERS": 1},
     "warrener/scheduling/drivers.py": {"DRIVER_MEMORY_SHARE": 0.0001},
     "warrener_services/job_submission/functions.py": {"_ENV_VALUE_CHARS": 200},
-    "warrener_services/scheduler/lifecycle/history.py": {"_PAGE_ENTRIES": 2, "_PAGE_BYTES": 500},
+    "warrener_services/scheduler/lifecycle/python.py": {"_PAGE_ENTRIES": 2, "_PAGE_BYTES": 500},
 }
 """The new values of constants, by module. Limits above which Warrener rejects something with an error are left out."""
 

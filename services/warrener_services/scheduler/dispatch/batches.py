@@ -32,15 +32,15 @@ from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batc
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
-from warrener_services.scheduler.lifecycle.attempt_specs import (
+from warrener_services.scheduler.lifecycle.attempts import (
     build_attempt_policy,
     build_attempt_spec,
+    get_start_deadline,
     has_attempt_spec,
 )
-from warrener_services.scheduler.lifecycle.history import serialize_page
+from warrener_services.scheduler.lifecycle.files import list_layers
+from warrener_services.scheduler.lifecycle.python import serialize_page
 from warrener_services.scheduler.lifecycle.reuse import list_known_inputs
-from warrener_services.scheduler.lifecycle.start_timeout import get_start_deadline
-from warrener_services.scheduler.lifecycle.upstream_files import list_layers
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -39,15 +39,15 @@ from warrener_services.scheduler.dispatch.placement_inputs import has_matching_w
 from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer
 from warrener_services.scheduler.dispatch.reservations import cancel_reservations, get_unreserved_backfill_window
 from warrener_services.scheduler.dispatch.slot_budget import DispatchBudget
-from warrener_services.scheduler.lifecycle.attempt_specs import (
+from warrener_services.scheduler.lifecycle.attempts import (
     build_attempt_spec,
+    cap_to_start_deadline,
     check_next_spec,
     get_auto_memory_bytes,
     has_attempt_spec,
 )
 from warrener_services.scheduler.lifecycle.reuse import is_still_miss, recall, take_lease
-from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
-from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
+from warrener_services.scheduler.lifecycle.sites import check_site_conflict
 from warrener_services.scheduler.state.attempts import TaskQueueLoad
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import (

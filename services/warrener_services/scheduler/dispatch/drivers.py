@@ -17,7 +17,7 @@ from warrener.scheduling.drivers import has_room_for_driver
 from warrener.scheduling.placement.costs import AffinityCost, explain_mismatch
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener_services.scheduler.dispatch.placement_inputs import build_base_candidate, build_empty_node
-from warrener_services.scheduler.lifecycle.driver_processes import drop_process
+from warrener_services.scheduler.lifecycle.python import drop_process
 from warrener_services.scheduler.state.polling import POLL_INTERVAL
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick

@@ -27,7 +27,7 @@ from warrener_services.scheduler.dispatch.placement_inputs import (
     has_matching_worker,
 )
 from warrener_services.scheduler.dispatch.slot_budget import count_reserved_in_flight, has_strict_reserve
-from warrener_services.scheduler.lifecycle.requeue import requeue_revoked_dispatches
+from warrener_services.scheduler.lifecycle.attempts import requeue_revoked_dispatches
 from warrener_services.scheduler.state.ready_queues import (
     BLOCKED_BY_CAPACITY,
     BLOCKED_BY_LIMIT,

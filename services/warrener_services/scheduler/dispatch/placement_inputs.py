@@ -27,7 +27,7 @@ from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.task_policy import PlacementAffinity
 from warrener.workflows.templates.requirement_expressions import parse_requirement
 from warrener.workflows.worker_matching import build_candidate, build_dedication_selectors
-from warrener_services.scheduler.lifecycle.site_pinning import get_required_location
+from warrener_services.scheduler.lifecycle.sites import get_required_location
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick

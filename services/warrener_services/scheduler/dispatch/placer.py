@@ -41,8 +41,8 @@ from warrener_services.scheduler.dispatch.placement_inputs import (
     iter_affinity_costs,
 )
 from warrener_services.scheduler.dispatch.slot_budget import DispatchBudget
-from warrener_services.scheduler.lifecycle.site_pinning import get_required_location
-from warrener_services.scheduler.lifecycle.start_timeout import cap_to_start_deadline
+from warrener_services.scheduler.lifecycle.attempts import cap_to_start_deadline
+from warrener_services.scheduler.lifecycle.sites import get_required_location
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, BLOCKED_BY_MATCH
 from warrener_services.scheduler.state.run_times import get_backfill_duration_s

@@ -15,14 +15,14 @@ from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
 from warrener_services.scheduler.handlers.worker_authentication import is_task_of_pool
 from warrener_services.scheduler.handlers.worker_failures import record_silence
+from warrener_services.scheduler.lifecycle.attempts import expire_if_late
 from warrener_services.scheduler.lifecycle.reuse import is_still_miss, recall
-from warrener_services.scheduler.lifecycle.site_pinning import (
+from warrener_services.scheduler.lifecycle.sites import (
     get_cross_site_origin,
     get_required_location,
     pin_run_to_site,
     uses_run_directory,
 )
-from warrener_services.scheduler.lifecycle.start_timeout import expire_if_late
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.pending_claims import HEARTBEAT_WAIT
 from warrener_services.scheduler.state.workers.site_directory_conflicts import build_stable_location

@@ -25,7 +25,7 @@ from warrener_services.scheduler.handlers.submissions import expand_accepted_run
 from warrener_services.scheduler.handlers.timers import handle_due_task, recall_overbooked
 from warrener_services.scheduler.handlers.worker_failures import detect_silent_workers
 from warrener_services.scheduler.lifecycle.admission import recheck_waiting
-from warrener_services.scheduler.lifecycle.site_pinning import poll_lost_sites
+from warrener_services.scheduler.lifecycle.sites import poll_lost_sites
 from warrener_services.scheduler.state.polling import BUSY_PERIOD, IDLE_POLL_INTERVAL, POLL_INTERVAL
 from warrener_services.scheduler.tick.tick import Tick
 

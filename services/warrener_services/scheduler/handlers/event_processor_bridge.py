@@ -32,8 +32,8 @@ from warrener.messages.control import SchedulerWakeupMessage
 from warrener.scheduling.wait_state import TaskWaitState, parse_wait_state
 from warrener_services.scheduler.events.conditions.run_windows import get_time_key
 from warrener_services.scheduler.handlers.reports import fail_attempt
-from warrener_services.scheduler.lifecycle.datasets import announce_expected_datasets, succeed_task
-from warrener_services.scheduler.lifecycle.successors import start_task
+from warrener_services.scheduler.lifecycle.dependencies import start_task
+from warrener_services.scheduler.lifecycle.waits import announce_expected_datasets, succeed_task
 from warrener_services.scheduler.tick.outbox import format_event_prefix
 from warrener_services.scheduler.tick.tick import Tick
 

@@ -32,8 +32,8 @@ from warrener_services.scheduler.handlers.worker_failures import (
     record_direct_crash,
     record_worker_crash,
 )
-from warrener_services.scheduler.lifecycle.driver_processes import reconcile_processes
-from warrener_services.scheduler.lifecycle.requeue import requeue
+from warrener_services.scheduler.lifecycle.attempts import requeue
+from warrener_services.scheduler.lifecycle.python import reconcile_processes
 from warrener_services.scheduler.lifecycle.reuse import narrow_lease
 from warrener_services.scheduler.state.workers.models import DuplicateWorkerName
 from warrener_services.scheduler.tick.tick import Tick

@@ -29,7 +29,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.reports import AttemptReport
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.fleet.quarantine import HostQuarantine, record_host_failure, record_host_success
-from warrener_services.scheduler.lifecycle.requeue import requeue
+from warrener_services.scheduler.lifecycle.attempts import requeue
 from warrener_services.scheduler.tick.tick import Tick
 
 RESTRICTION_POLL_INTERVAL = timedelta(seconds=1)

@@ -33,21 +33,20 @@ from warrener.scheduling.retries import compute_retry_delay
 from warrener_services.scheduler.dispatch.circuits import handle_target_down, record_target_response
 from warrener_services.scheduler.handlers.host_restrictions import record_attempt_failure, record_attempt_success
 from warrener_services.scheduler.handlers.token_verification import has_known_token, verify_attempt_token, was_granted
+from warrener_services.scheduler.handlers.turns import apply_turn
 from warrener_services.scheduler.handlers.worker_failures import fail_as_poison, record_silence
-from warrener_services.scheduler.lifecycle.attempt_specs import (
+from warrener_services.scheduler.lifecycle.attempts import (
     check_growth_limit,
     count_memory_retries,
     grow_auto_memory,
     record_suggestion,
+    requeue,
 )
-from warrener_services.scheduler.lifecycle.datasets import succeed_task
-from warrener_services.scheduler.lifecycle.deferral import defer_if_requested
 from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
-from warrener_services.scheduler.lifecycle.file_requests import handle_missing_files, set_files
-from warrener_services.scheduler.lifecycle.map_item_readers import save_page
-from warrener_services.scheduler.lifecycle.requeue import requeue
+from warrener_services.scheduler.lifecycle.files import handle_missing_files
+from warrener_services.scheduler.lifecycle.maps import save_page
 from warrener_services.scheduler.lifecycle.reuse import handle_known_inputs, record_reported_inputs
-from warrener_services.scheduler.lifecycle.turns import apply_turn
+from warrener_services.scheduler.lifecycle.waits import defer_if_requested, succeed_task
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
     get_expected_s,
@@ -202,7 +201,7 @@ def _apply_success(  # noqa: PLR0917 - the values stored in the task's row
 ) -> None:
     """Mark a task as succeeded, unless it defers, or has read one page of a map's items."""
     if report.files is not None and (row.kind in (TaskKind.JOB, TaskKind.STAGE) or row.is_worker_call):
-        set_files(tick, row, report.files.text)
+        tick.set_files(row, report.files.text)
     record_reported_inputs(tick, row, report)
     if row.role is TaskRole.READER:
         save_page(tick, row, output)

@@ -35,22 +35,22 @@ from warrener.messages.submissions import CancelRunsMessage
 from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.scheduling_policy import describe_max_priority
+from warrener_services.scheduler.handlers.drivers import find_driver, handle_drive
+from warrener_services.scheduler.handlers.turns import interrupt_driver
 from warrener_services.scheduler.lifecycle import admission
-from warrener_services.scheduler.lifecycle.cancellation import cancel_task
-from warrener_services.scheduler.lifecycle.drivers import find_driver, handle_drive
-from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
-from warrener_services.scheduler.lifecycle.helper_tasks import load_task, load_tasks
-from warrener_services.scheduler.lifecycle.linked_runs import override_result
-from warrener_services.scheduler.lifecycle.pausing import (
+from warrener_services.scheduler.lifecycle.commands import (
+    cancel_task,
     end_pause,
+    get_max_priority,
     pause_run,
     release_task,
     resume_run,
+    set_priority,
 )
-from warrener_services.scheduler.lifecycle.priorities import get_max_priority, set_priority
-from warrener_services.scheduler.lifecycle.site_pinning import rekey_ready_tasks
-from warrener_services.scheduler.lifecycle.successors import approve_task, is_idle
-from warrener_services.scheduler.lifecycle.turns import interrupt_driver
+from warrener_services.scheduler.lifecycle.dependencies import approve_task, is_idle
+from warrener_services.scheduler.lifecycle.expansion import LARGE_RUN_TASKS
+from warrener_services.scheduler.lifecycle.linked_runs import override_result
+from warrener_services.scheduler.lifecycle.sites import rekey_ready_tasks
 from warrener_services.scheduler.tick.tick import Tick
 
 CANCEL_BATCH_SIZE = 1_000
@@ -197,7 +197,7 @@ def _list_items_awaiting_approval(tick: Tick, row: TaskRow) -> list[TaskRow]:
     if row.wait_state.inherited_approval_at is None or (map_row := tick.maps.get_row(row.ref)) is None:
         return []
     stored = tick.tx.tasks.list_open_items(row.ref, map_row.created + 1)
-    items = load_tasks(tick, row.run, [item.n for item in stored])
+    items = tick.tasks.find_all(row.run, [item.n for item in stored])
     return [item for item in items if item.wait_type is DeferredWaitType.APPROVAL]
 
 
@@ -289,7 +289,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Mark an unstarted task as skipped, or as succeeded with a given output, and continue the run from there."""
     detail = json.loads(command.detail or "{}")
     _reject_outside_driver(tick, run)
-    if (first := load_task(tick, run.id, 0)) is not None and first.policy.is_driver:
+    if (first := tick.tasks.find(run.id, 0)) is not None and first.policy.is_driver:
         raise InvalidStateError("its workflow function decides which tasks run")
     if run.state != RunState.RUNNING:
         raise InvalidStateError(f"the run is {run.state}")

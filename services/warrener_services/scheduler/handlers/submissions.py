@@ -33,10 +33,7 @@ from warrener_services.scheduler.lifecycle.admission import (
     check_limits,
     is_admitted,
 )
-from warrener_services.scheduler.lifecycle.expansion import (
-    expand_run,
-    is_large_plan,
-)
+from warrener_services.scheduler.lifecycle.expansion import expand_run, is_large_plan
 from warrener_services.scheduler.state.runs import RejectedRunPlan, RunPlanChunk
 from warrener_services.scheduler.tick.alerts import build_run_rejected_alert
 from warrener_services.scheduler.tick.cpu_budget import SHARE_S

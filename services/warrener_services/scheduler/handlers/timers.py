@@ -18,19 +18,19 @@ from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener_services.scheduler.dispatch.placement_inputs import build_placement_nodes
 from warrener_services.scheduler.handlers.claims import can_be_claimed
+from warrener_services.scheduler.handlers.drivers import expire_driver
 from warrener_services.scheduler.handlers.reports import fail_attempt
 from warrener_services.scheduler.handlers.worker_failures import is_holder_dead, record_silence, record_worker_crash
-from warrener_services.scheduler.lifecycle.attempt_specs import check_next_spec
-from warrener_services.scheduler.lifecycle.drivers import expire_driver
-from warrener_services.scheduler.lifecycle.requeue import requeue
-from warrener_services.scheduler.lifecycle.site_pinning import check_site_conflict
-from warrener_services.scheduler.lifecycle.start_timeout import (
+from warrener_services.scheduler.lifecycle.attempts import (
     cap_to_start_deadline,
+    check_next_spec,
     expire_if_late,
     get_start_deadline,
     limit_wait_for_build,
+    requeue,
 )
-from warrener_services.scheduler.lifecycle.successors import approve_task, review_build, start_task
+from warrener_services.scheduler.lifecycle.dependencies import approve_task, review_build, start_task
+from warrener_services.scheduler.lifecycle.sites import check_site_conflict
 from warrener_services.scheduler.state.workers.registry import UNRESPONSIVE_PERIOD
 from warrener_services.scheduler.tick.tick import BUILD_REVIEW_DELAY, Tick
 

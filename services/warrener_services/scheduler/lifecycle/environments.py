@@ -2,7 +2,7 @@
 
 An edge makes most jobs wait for their env task. It cannot hold back a job with `join: any`, or a map item that is
 retried, so every job also checks that task just before it starts. The edge does not hold back a job that will not
-run, and the task is skipped once all of its jobs have ended (`successors.review_build`).
+run, and the task is skipped once all of its jobs have ended (`dependencies.review_build`).
 
 An environment can disappear during a run, for example in a scratch purge. The job that notices gets another attempt,
 and a helper task installs the same packages again. The env task stays succeeded, because queued jobs read its output.
@@ -20,7 +20,6 @@ from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
     FINAL_TASK_STATES,
-    HELPER_ROLES,
     LEASED_STATES,
     SkipReason,
     TaskRole,
@@ -29,32 +28,25 @@ from warrener.core.task_states import (
 )
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.stored_spec import StoredSpec
-from warrener_services.scheduler.lifecycle.attempt_specs import count_memory_retries
-from warrener_services.scheduler.lifecycle.helper_tasks import add_helper, can_add_helpers, load_task
+from warrener_services.scheduler.lifecycle.attempts import (
+    count_memory_retries,
+    get_environment_number,
+    load_environment_task,
+)
+from warrener_services.scheduler.lifecycle.expansion import add_helper, can_add_helpers
 from warrener_services.scheduler.tick.tick import Tick
 
 _RECHECK_DELAY = timedelta(seconds=1)
 
 
-def _get_environment_number(row: TaskRow) -> int | None:
-    return row.spec.builder if row.kind == TaskKind.JOB and row.templated else None
-
-
-def load_environment_task(tick: Tick, row: TaskRow) -> TaskRow | None:
-    """Return the task that builds a job's environment, if it has one."""
-    if row.kind == TaskKind.JOB and row.role in HELPER_ROLES:
-        row = load_task(tick, row.run, row.parent) or row
-    return load_task(tick, row.run, _get_environment_number(row))
-
-
 def list_unfinished_builders(tick: Tick, rows: Iterable[TaskRow]) -> list[TaskRow]:
     """Return the unfinished env tasks on which these tasks have an edge."""
     jobs = {
-        (row.run, _get_environment_number(row)): row
+        (row.run, get_environment_number(row)): row
         for row in rows
         if row.kind == TaskKind.JOB and row.parent is None and row.templated
     }
-    builders = (load_task(tick, row.run, n) for (_, n), row in jobs.items())
+    builders = (tick.tasks.find(row.run, n) for (_, n), row in jobs.items())
     return [row for row in builders if row and row.state not in FINAL_TASK_STATES]
 
 
@@ -79,7 +71,7 @@ def check_environment(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task has the environment that it needs. If not, make it wait, or fail it."""
     if (builder := load_environment_task(tick, row)) is None:
         return True
-    helper = load_task(tick, builder.run, builder.wait_state.helper)
+    helper = tick.tasks.find(builder.run, builder.wait_state.helper)
     latest = helper or builder
     waiting = f"{builder.name} is building its environment"
     message = None
@@ -100,6 +92,18 @@ def check_environment(tick: Tick, row: TaskRow) -> bool:
     return False
 
 
+def check_helper_environment(tick: Tick, row: TaskRow) -> bool:
+    """Make a recreating helper wait while its environment is rebuilt, and return whether a task may proceed."""
+    is_recreating = row.role is TaskRole.RECREATE
+    if not row.tries or not is_recreating or (builder := load_environment_task(tick, row)) is None:
+        return True
+    if not check_environment(tick, row):
+        return False
+    spec = row.spec.replace(environment=json.loads(builder.output or "null"))  # Its path may have changed.
+    tick.tasks.replace_spec(row, spec, templated=False)
+    return True
+
+
 def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
     """Rebuild the environment that a job has not found, and return whether the job should be tried again.
 
@@ -109,7 +113,7 @@ def rebuild_missing_environment(tick: Tick, row: TaskRow) -> bool:
     tries = row.tries - count_memory_retries(tick, row)
     if builder is None or builder.state is not TaskState.SUCCEEDED or tries > row.policy.retries.count:
         return False
-    helper = load_task(tick, builder.run, builder.wait_state.helper)
+    helper = tick.tasks.find(builder.run, builder.wait_state.helper)
     if can_add_helpers(tick, row.run) and (helper is None or helper.state in FINAL_TASK_STATES):
         policy = builder.policy.model_copy(update={"is_finally": False, "survives_cancel": builder.policy.is_teardown})
         spec = _build_spec(builder, is_pinned=True)

@@ -49,14 +49,12 @@ from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener.workflows.source_digests import list_sources
-from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
 from warrener_services.scheduler.lifecycle.environments import pin_environment
-from warrener_services.scheduler.lifecycle.helper_tasks import load_task, load_tasks
-from warrener_services.scheduler.lifecycle.history import get_driver_state
-from warrener_services.scheduler.lifecycle.linked_items import get_item_needs
+from warrener_services.scheduler.lifecycle.files import get_dependency_graph, get_item_needs
+from warrener_services.scheduler.lifecycle.python import get_driver_state
 from warrener_services.scheduler.lifecycle.reuse import get_pickle_scope, get_result_ticket, request_input_digests
-from warrener_services.scheduler.lifecycle.site_pinning import pin_like_run
-from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph
+from warrener_services.scheduler.lifecycle.sites import pin_like_run
+from warrener_services.scheduler.lifecycle.waits import succeed_from_cache
 from warrener_services.scheduler.state.runs import EarlierRun
 from warrener_services.scheduler.tick.alerts import build_rerun_alert
 from warrener_services.scheduler.tick.tasks import DependencyResult
@@ -221,7 +219,7 @@ def check_item_approval(tick: Tick, row: TaskRow) -> bool:
     """
     if row.parent is None or row.policy.approve is not None or tick.runs.read(row.run).continues is None:
         return True
-    map_task = load_task(tick, row.run, row.parent)
+    map_task = tick.tasks.find(row.run, row.parent)
     if map_task is None or (approved_at := map_task.wait_state.inherited_approval_at) is None:
         return True
     if (history := _find_history(tick, row)) is None:
@@ -408,7 +406,7 @@ def _is_final_failure(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task's failure is a result that its run has accepted: allowed, handled or tolerated."""
     if not row.has_failed or not row.excused or row.policy.is_call:
         return False
-    map_task = load_task(tick, row.run, row.parent)
+    map_task = tick.tasks.find(row.run, row.parent)
     return map_task is None or map_task.state is TaskState.SUCCEEDED or bool(map_task.excused)
 
 
@@ -426,7 +424,7 @@ def _find_history(tick: Tick, row: TaskRow) -> _History | None:
         return _History([], selected_by=selected_by)
     rows: list[TaskRow] = []
     for earlier_run, numbers in _list_earlier_runs(tick, run):
-        earlier = load_task(tick, earlier_run.id, numbers.get(row.name if call is None else call.signature))
+        earlier = tick.tasks.find(earlier_run.id, numbers.get(row.name if call is None else call.signature))
         if earlier is not None and earlier.kind == row.kind:
             rows.append(earlier)
             if _is_predecessor(earlier, earlier_run):
@@ -464,7 +462,7 @@ def _list_earlier_runs(tick: Tick, run: RunRow) -> list[EarlierRun]:
 def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
     later = run
     while later.continues is not None and (earlier := tick.tx.runs.load([later.continues]).get(later.continues)):
-        driver = load_task(tick, earlier.id, 0)
+        driver = tick.tasks.find(earlier.id, 0)
         if driver is None or not driver.policy.is_driver:
             yield EarlierRun(earlier, tick.tx.tasks.get_all_numbers(earlier.id))
         else:
@@ -576,14 +574,14 @@ def _iter_dependencies(tick: Tick, row: TaskRow) -> Iterator[tuple[str, Dependen
     while pending:
         n, index = pending.pop()
         needed = {} if index is None else graph.list_needed_items(n, index, partial(get_item_needs, tick, row.run))
-        for task in load_tasks(tick, row.run, graph.needs.get(n, ())):
+        for task in tick.tasks.find_all(row.run, graph.needs.get(n, ())):
             items = _list_item_numbers(tick, task.ref) if task.for_each else range(0)
             for item_index in needed.get(task.n, [None]):
                 if (task.n, item_index) in seen or task.kind == TaskKind.ENV:
                     continue
                 seen.add((task.n, item_index))
                 has_item = item_index is not None and item_index < len(items)
-                source = (load_task(tick, row.run, items[item_index or 0]) if has_item else None) or task
+                source = (tick.tasks.find(row.run, items[item_index or 0]) if has_item else None) or task
                 yield task.name, _get_result(tick, source)
                 if row.kind == TaskKind.STAGE or not _has_worked(source, has_items=bool(items)):
                     pending.append((task.n, item_index))
@@ -601,7 +599,7 @@ def _list_item_numbers(tick: Tick, ref: TaskRef) -> range:
 def _get_result(tick: Tick, row: TaskRow) -> DependencyResult:
     key = row.ref, row.finished_at
     if key not in tick.tasks.results:
-        items = load_tasks(tick, row.run, _list_item_numbers(tick, row.ref)) if row.for_each else []
+        items = tick.tasks.find_all(row.run, _list_item_numbers(tick, row.ref)) if row.for_each else []
         tasks = [row, *items]
         tick.tasks.results[key] = DependencyResult(
             ticket=hashlib.sha256(dump_json(sorted(map(_get_ticket, tasks))).encode()).hexdigest(),

@@ -73,24 +73,19 @@ from warrener.messages.files import (
 from warrener.messages.reports import AttemptOutcome, AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.joins import JoinMode
-from warrener.scheduling.wait_state import CHECKING_CACHE, CacheHit, CacheMiss
+from warrener.scheduling.wait_state import CHECKING_CACHE, CacheHit, CacheMiss, ExaminedInputs
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.planning.unresolved_spec import TaskResults, evaluate_when, get_unresolved_spec
-from warrener_services.scheduler.lifecycle.datasets import succeed_from_cache
-from warrener_services.scheduler.lifecycle.file_requests import (
+from warrener_services.scheduler.lifecycle.expansion import add_file_helper, build_file_helper_policy, can_add_helpers
+from warrener_services.scheduler.lifecycle.files import (
     ENDED_REQUEST,
+    get_dependency_graph,
+    list_layers,
     postpone,
     provide_layers,
     record_missing,
 )
-from warrener_services.scheduler.lifecycle.helper_tasks import (
-    add_file_helper,
-    build_file_helper_policy,
-    can_add_helpers,
-    load_task,
-    load_tasks,
-)
-from warrener_services.scheduler.lifecycle.upstream_files import get_dependency_graph, list_layers
+from warrener_services.scheduler.lifecycle.waits import succeed_from_cache
 from warrener_services.scheduler.state.maps import ActiveMap
 from warrener_services.scheduler.state.runs import Forecast
 from warrener_services.scheduler.tick.tasks import PendingQuery
@@ -164,7 +159,8 @@ def _load_tickets(
             tickets[name] = [assumed[n].ticket]
         else:
             items = tick.maps.get_row(TaskRef(row.run, n))
-            needs = load_tasks(tick, row.run, [n] if items is None else range(items.first, items.first + items.created))
+            numbers = [n] if items is None else range(items.first, items.first + items.created)
+            needs = tick.tasks.find_all(row.run, numbers)
             tickets[name] = [
                 get_result_ticket(need) for need in needs if need.state is not TaskState.SKIPPED and not need.for_each
             ]
@@ -180,7 +176,7 @@ def get_result_ticket(row: TaskRow) -> str:
 
 def get_pickle_scope(tick: Tick, run: RunId) -> PickleScope:
     """Return which pickles a run may load."""
-    first = load_task(tick, run, 0)
+    first = tick.tasks.find(run, 0)
     pool = first.pool if first is not None and first.policy.is_driver else ""
     return PickleScope(tick.runs.read(run).owner or "", pool)
 
@@ -207,7 +203,7 @@ def _compute_trace_id(tick: Tick, task: CachedTask, layers_digest: str) -> str:
     return compute_trace_id(task.spec, task.results, tick.runs.read(task.row.run), task.tickets, layers_digest)
 
 
-def _get_whole_key(work: Work, inputs: InputDigests | None) -> str | None:
+def _get_whole_key(work: Work, inputs: ExaminedInputs | None) -> str | None:
     return None if work.lacks_inputs(inputs) else work.key.add_inputs(inputs.digest if inputs else "")
 
 
@@ -219,7 +215,7 @@ def _load_entries(tick: Tick, row: TaskRow, work_key: str, key: str | None) -> l
         entries = [*tick.results.load(list_entry_keys(work_key, key, get_pickle_scope(tick, row.run))).values()]
     found = []
     for entry in entries:
-        holder = load_task(tick, entry.run, entry.n) if entry.is_lease else None
+        holder = tick.tasks.find(entry.run, entry.n) if entry.is_lease else None
         if entry.is_lease and (holder is None or not holder.holds_cache_lease):
             tick.results.delete(entry)  # The task was ended without a tick, for example by restoring a backup.
         elif holder is None or holder.ref != row.ref:
@@ -322,7 +318,7 @@ def _find_likely_result(resolution: Resolution) -> ResultCacheEntryRow | None:
 
 
 def _add_trace(
-    tick: Tick, task: CachedTask, result: ResultCacheEntryRow, inputs: InputDigests | None
+    tick: Tick, task: CachedTask, result: ResultCacheEntryRow, inputs: ExaminedInputs | None
 ) -> ResultCacheEntryRow:
     """Return a result with the trace of the job that has just computed or used it."""
     if inputs is None or not inputs.trace or not task.may_have_trace:
@@ -356,7 +352,7 @@ def store_result(tick: Tick, row: TaskRow) -> None:
             _compare_with_previous(tick, row, work, state.inputs if state.miss.key is None else None)
 
 
-def _save_result(tick: Tick, task: CachedTask, work: Work, inputs: InputDigests | None) -> None:
+def _save_result(tick: Tick, task: CachedTask, work: Work, inputs: ExaminedInputs | None) -> None:
     row = task.row
     key = work.key.add_inputs(parse_task_files(row.files).input_digest if work.key.reads_files else "")
     key = select_result_key(key, tick.results.load([key]).get(key), work.scope)
@@ -375,7 +371,7 @@ def _save_result(tick: Tick, task: CachedTask, work: Work, inputs: InputDigests 
     tick.update_wait_state(row, cache_key=key, leader_ticket=result.ticket)
 
 
-def _compare_with_previous(tick: Tick, row: TaskRow, work: Work, new_inputs: InputDigests | None) -> None:
+def _compare_with_previous(tick: Tick, row: TaskRow, work: Work, new_inputs: ExaminedInputs | None) -> None:
     """Note whether a job has changed its outputs. Complete the reason for its miss if its inputs were not known."""
     has_previous = row.cache_miss not in (NO_RESULT_REASON, FORCED_REASON)
     previous = tick.tx.events.get_latest_result(work.key.task_id) if has_previous else None
@@ -406,7 +402,9 @@ def record_reported_inputs(tick: Tick, row: TaskRow, report: AttemptReport) -> N
     """Keep what a successful attempt says about its inputs for `store_result`, and count what was copied for it."""
     if row.wait_state.miss is None:
         return
-    tick.update_wait_state(row, inputs=report.inputs, is_uncacheable=report.is_uncacheable)
+    tick.update_wait_state(
+        row, inputs=report.inputs and report.inputs.to_examined(), is_uncacheable=report.is_uncacheable
+    )
     copied_bytes = report.inputs.copied_bytes if report.inputs else 0
     if copied_bytes and (run := tick.runs.get_for_update(row.run)) is not None:
         run.copied_bytes = min((run.copied_bytes or 0) + copied_bytes, MAX_COPIED_BYTES)
@@ -478,7 +476,7 @@ def handle_known_inputs(tick: Tick, row: TaskRow, report: AttemptReport) -> bool
     if not has_declined or miss is None or miss.key is not None or row.state is TaskState.CANCELLING:
         return False
     _repeat(tick, row, "the cache had a result for its inputs")
-    tick.update_wait_state(row, inputs=report.inputs)
+    tick.update_wait_state(row, inputs=report.inputs and report.inputs.to_examined())
     return True
 
 
@@ -626,7 +624,7 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
     tick.tasks.replace_spec(helper, ENDED_REQUEST, templated=False)  # It is large, and of no more use.
     forecasts = tick.state.runs.forecasts.get(helper.run, {})
     for n in answers.keys() & forecasts.keys():
-        forecasts[n].inputs = answers[n]
+        forecasts[n].inputs = answers[n].to_examined()
     for row in waiters:
         answer = answers.get(row.n)
         if answer is None or not (row.n in forecasts or answer.is_outdated):
@@ -643,7 +641,7 @@ def _apply_answer(tick: Tick, helper: TaskRow, row: TaskRow, answer: InputDigest
     if answer is not None and answer.missing:
         record_missing(tick, row, helper, answer.missing, "")
     elif answer is not None and answer.digest:
-        tick.update_wait_state(row, inputs=answer)
+        tick.update_wait_state(row, inputs=answer.to_examined())
     elif problem if answer is None else answer.change is None:
         # The job runs without the cache, and reports a missing input itself.
         tick.update_wait_state(row, is_uncacheable=True)

@@ -1,4 +1,4 @@
-"""Tracks lost broker queues and the attempts whose dispatches were in them, which `lifecycle/requeue.py` requeues.
+"""Tracks lost broker queues and the attempts whose dispatches were in them, which `lifecycle/attempts.py` requeues.
 
 A queue is lost when someone deletes it or the broker restarts without its data. The dispatch timeout would recover from
 that too, but only after a minute and for all tasks at the same time. This module recovers immediately.

@@ -23,10 +23,10 @@ from warrener.db.rows.retention import DIGEST_CACHE_TTL
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, TaskRow
-from warrener.messages.files import InputDigests
 from warrener.messages.submissions import SubmissionResult
 from warrener.scheduling.placement.costs import AttributeValue
 from warrener.scheduling.run_throttle import RunThrottle
+from warrener.scheduling.wait_state import ExaminedInputs
 from warrener.workflows.layers import DependencyGraph
 from warrener.workflows.quotas import RunQuotaTracker
 
@@ -117,7 +117,7 @@ class Forecast:
     trace_id: str
     result: ResultCacheEntryRow
     is_traced: bool
-    inputs: InputDigests | None = None
+    inputs: ExaminedInputs | None = None
 
 
 class LargeRunOperationCursors:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -110,6 +110,14 @@ class TickTasks:
             self._loaded |= self._tx.tasks.load(unknown)
         rows = (self.get_changed(ref) or self._loaded.get(ref) for ref in refs)
         return {row.ref: self.get_current(row) for row in rows if row is not None}
+
+    def find(self, run: RunId, n: int | None) -> TaskRow | None:
+        """Return the current row of a task, if it exists."""
+        return None if n is None else next(iter(self.find_all(run, [n])), None)
+
+    def find_all(self, run: RunId, numbers: Iterable[int]) -> list[TaskRow]:
+        """Return the current rows of those of a run's tasks that exist."""
+        return [*self.load([TaskRef(run, n) for n in numbers]).values()]
 
     def get_files(self, run: RunId, numbers: Collection[int], read_ahead: int = 0) -> dict[int, str]:
         """Return the `files` of those of some tasks that have succeeded. Later calls also read those that follow."""

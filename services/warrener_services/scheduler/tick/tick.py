@@ -36,6 +36,7 @@ from warrener.db.rows.run_commands import CommandAction, NewRunCommand, RunAudit
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import DependencyEdge, EndedAttemptRow, TaskRow, is_active
 from warrener.events.topics import format_task_key
+from warrener.messages.files import parse_task_files
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.ordering import get_aged_level, get_initial_level
@@ -260,6 +261,15 @@ class Tick:
         """Replace fields of a task's `TaskWaitState`."""
         self.tasks.mark_dirty(row)
         row.wait_state = row.wait_state.with_changes(fields)
+
+    def set_files(self, row: TaskRow, files: str | None) -> None:
+        """Commit the outputs of a task, which are given as the `text` of its `TaskFiles`."""
+        self.tasks.mark_dirty(row)
+        row.files = files
+        run = self.runs.get_for_update(row.run) if parse_task_files(files).outputs else None
+        if run is not None and not run.has_files:
+            run.has_files = True
+            self.runs.mark_dirty(run)
 
     def record_attempt(
         self, row: TaskRow, transition: TaskTransition, cause: str | None, message: str, exit_code: int | None = None,

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.plan import RunAttributes
-from warrener_services.scheduler.lifecycle.append import _add_arguments, _parse_call, _split_arguments
+from warrener_services.scheduler.lifecycle.python import _add_arguments, _parse_call, _split_arguments
 
 TEXTS = st.sampled_from(
     ["x", "a b", "", "a.txt", "{{ attempt }}", "{{ '{{' }}", "{% if %}", "secret://A", "\0", "\r\n"]

@@ -14,7 +14,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
-from warrener_services.scheduler.lifecycle import pausing
+from warrener_services.scheduler.lifecycle import commands
 
 TOP: dict[str, Any] = {"params": {"x": "old"}}
 
@@ -74,7 +74,7 @@ def test_approval_is_not_recorded_as_cause_of_map_result(
 
 
 def test_batches_of_pause_and_resume_are_applied_in_consecutive_ticks(harness: SchedulerHarness, monkeypatch) -> None:
-    monkeypatch.setattr(pausing, "_BATCH_SIZE", 2)
+    monkeypatch.setattr(commands, "_BATCH_SIZE", 2)
     run = start(harness, {f"t{n}": call() for n in range(5)})
     for what, state in (("pause", TaskState.WAITING), ("resume", TaskState.READY)):
         harness.transact(

@@ -28,7 +28,7 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import MAX_ITEM_FILE_BYTES, parse_item_chunk
 from warrener_services.data_staging.executor import StageExecutor
-from warrener_services.scheduler.lifecycle import map_item_readers
+from warrener_services.scheduler.lifecycle import maps
 
 ITEM = {"args": {"x": "{{ item }}"}}
 FILE = {"lines": "names"}
@@ -320,7 +320,7 @@ def test_finally_map_rereads_file_after_its_writer_is_rerun(reading: MapReaderRu
 
 
 def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(map_item_readers, "_MAX_STORED_BYTES", 20_000)
+    monkeypatch.setattr(maps, "_MAX_STORED_BYTES", 20_000)
     reading.begin("a")
     for _ in range(3):
         grant = reading.harness.grant(reading.stager, reading.harness.last_dispatch("each[]"))

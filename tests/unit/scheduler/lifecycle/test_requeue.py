@@ -15,8 +15,8 @@ from warrener.core.ids import RunId
 from warrener.core.task_states import TaskState
 from warrener.messages.reports import AttemptOutcome
 from warrener.scheduling.alerts import AlertKind
-from warrener_services.scheduler.lifecycle import requeue
-from warrener_services.scheduler.lifecycle.requeue import MAX_LOST_ATTEMPTS
+from warrener_services.scheduler.lifecycle import attempts
+from warrener_services.scheduler.lifecycle.attempts import MAX_LOST_ATTEMPTS
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def test_repeated_requeues_back_off_and_eventually_fail_task(
     fault: Callable[[SchedulerHarness, FakeWorker], None],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(requeue, "MAX_REQUEUES", 12)
+    monkeypatch.setattr(attempts, "MAX_REQUEUES", 12)
     run, dispatched_at = harness.submit({"a": job()}), []
     while harness.get_task(run).state is TaskState.DISPATCHED and len(dispatched_at) < 20:
         assert harness.get_task(run).ready_at == START, "it keeps its age"
@@ -86,7 +86,7 @@ def test_repeated_requeues_back_off_and_eventually_fail_task(
 def test_waiting_for_busy_worker_never_fails_task(
     harness: SchedulerHarness, worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(requeue, "MAX_REQUEUES", 3)
+    monkeypatch.setattr(attempts, "MAX_REQUEUES", 3)
     run = harness.submit({"a": job()})
     for _ in range(5):
         harness.now += timedelta(seconds=61)

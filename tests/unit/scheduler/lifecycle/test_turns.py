@@ -14,7 +14,8 @@ from warrener.messages.dispatches import ClaimGrant, Dispatch
 from warrener.messages.reports import AttemptOutcome
 from warrener.messages.submissions import CancelRunsMessage
 from warrener.messages.turns import HistoryPage
-from warrener_services.scheduler.lifecycle import history, turns
+from warrener_services.scheduler.handlers import turns
+from warrener_services.scheduler.lifecycle import python
 
 DRIVER = {"workflow": {"function": "flows:main", "is_driver": True, "cache": False}}
 READ_STATE = {"wait": {"state": True}}
@@ -204,7 +205,7 @@ def test_new_process_gets_a_long_history_in_pages(
     run.finish_call("f")
     assert (run.page.start, len(run.page.entries)) == (6, 2)  # A process that was kept needs only the new entries.
     whole, pages = [*whole, *run.page.entries], list[HistoryPage]()
-    monkeypatch.setattr(history, limit, size)
+    monkeypatch.setattr(python, limit, size)
     run.take_turn(position=0, has_run=False, wake_at=0)
     while not pages or not pages[-1].is_last:
         pages.append(run.page)

@@ -133,7 +133,7 @@ def test_cancelled_run_finishes_even_if_site_of_its_finally_task_is_lost(
 def test_poll_checks_few_runs_and_waiting_runs_do_not_block_others(
     harness: SchedulerHarness, sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.scheduler.lifecycle.site_pinning.RUNS_PER_POLL", 1)
+    monkeypatch.setattr("warrener_services.scheduler.lifecycle.sites.RUNS_PER_POLL", 1)
     runs, failed = [], set()
     for on_site_lost in ("wait", "fail", "fail"):
         runs.append(harness.submit({"a": job(), "b": job(needs=["a"], on_site_lost=on_site_lost)}))

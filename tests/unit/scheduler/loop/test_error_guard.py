@@ -10,21 +10,21 @@ from warrener.core.clock import SystemClock
 from warrener.core.errors import FencedError, StoreUnavailableError
 from warrener.core.ids import RunId
 from warrener.db.rows.tasks import TaskRow
-from warrener_services.scheduler.lifecycle import successors
+from warrener_services.scheduler.lifecycle import dependencies
 from warrener_services.scheduler.loop.error_guard import ErrorGuard
 from warrener_services.scheduler.tick.tick import Tick
 
 
 def break_task_starts(monkeypatch: pytest.MonkeyPatch, errors: list[Exception]) -> None:
     """Make the next starts of tasks with dependencies raise these errors."""
-    start_task = successors.start_task
+    start_task = dependencies.start_task
 
     def start_or_raise(tick: Tick, row: TaskRow) -> None:
         if errors:
             raise errors.pop()
         start_task(tick, row)
 
-    monkeypatch.setattr(successors, "start_task", start_or_raise)
+    monkeypatch.setattr(dependencies, "start_task", start_or_raise)
 
 
 def damage(harness: SchedulerHarness, run: RunId, assignment: str) -> None:
@@ -80,7 +80,7 @@ def test_run_whose_changes_violate_a_constraint_fails_alone(
     guard_errors(harness)
     good = harness.submit({"a": call()})
     bad = harness.submit({"a": call(), "b": call(needs=["a"])})
-    monkeypatch.setattr(successors, "start_task", lambda _, row: setattr(row, "unmet_needs", -1))
+    monkeypatch.setattr(dependencies, "start_task", lambda _, row: setattr(row, "unmet_needs", -1))
     harness.deliver(*map(call_worker.report, harness.dispatches))
     assert (harness.get_run(good).state, harness.get_run(bad).state) == ("succeeded", "failed")
     assert "tasks_unmet_needs_check" in str(harness.get_task(bad).message)

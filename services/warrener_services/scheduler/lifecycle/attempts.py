@@ -1,23 +1,20 @@
-"""Builds the spec and the policy of a single attempt, where they differ between the attempts of a task.
-
-A retry may get a longer timeout or more memory if the previous try ran out, or it may get different parameters.
-Templates that use `attempt` are rendered again for each attempt; other late templates are rendered once for all
-attempts.
-
-Per-attempt values are never stored. They are derived from the failed attempts in the database and from the templates in
-the task's row. Every attempt can therefore be explained afterwards, and tasks that do not use these features have no
-overhead. The exception is `memory: auto`, whose amount depends on the history at the time of the first try.
-"""
+"""Builds the spec of each attempt of a task, and handles attempts that start too late or are lost."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from itertools import takewhile
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_job_queue
+from warrener.core.task_states import HELPER_ROLES, TaskState, TaskTransition
 from warrener.db.rows.tasks import ResourceSuggestionRow, TaskRow, list_failed_tries
 from warrener.messages.heartbeats import get_worker_resources
 from warrener.messages.usage_and_progress import ResourceUsage
@@ -38,6 +35,7 @@ from warrener.scheduling.retries import (
 )
 from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.scheduling.wait_state import DriverState
 from warrener.workflows.planning.plan import get_spec_size_error
 from warrener.workflows.planning.target_settings import reduce_resources
 from warrener.workflows.planning.unresolved_spec import (
@@ -47,7 +45,20 @@ from warrener.workflows.planning.unresolved_spec import (
     replace_memory,
     resolve_spec_once,
 )
+from warrener.workflows.worker_matching import list_pause_selectors
 from warrener_services.scheduler.tick.tick import Tick
+
+# ── The spec of an attempt ──────────────────────────────────────────────────────────────────────────────────
+# Builds the spec and the policy of a single attempt, where they differ between the attempts of a task.
+#
+# A retry may get a longer timeout or more memory if the previous try ran out, or it may get different parameters.
+# Templates that use `attempt` are rendered again for each attempt; other late templates are rendered once for all
+# attempts.
+#
+# Per-attempt values are never stored. They are derived from the failed attempts in the database and from the templates
+# in the task's row. Every attempt can therefore be explained afterwards, and tasks that do not use these features have
+# no overhead. The exception is `memory: auto`, whose amount depends on the history at the time of the first try.
+
 
 _LOCAL_JOB_QUEUE = get_job_queue(None)
 
@@ -262,3 +273,198 @@ def _list_failures(tick: Tick, row: TaskRow) -> Sequence[FailureNames]:
         row.ref
     )  # This attempt failed in the current tick and is not in the database yet.
     return list_failed_tries(row, [*tick.tx.tasks.list_attempts(row.ref), *([] if fresh is None else [fresh])])
+
+
+def get_environment_number(row: TaskRow) -> int | None:
+    """Return the number of the task that builds a job's environment, if it has one."""
+    return row.spec.builder if row.kind == TaskKind.JOB and row.templated else None
+
+
+def load_environment_task(tick: Tick, row: TaskRow) -> TaskRow | None:
+    """Return the task that builds a job's environment, if it has one."""
+    if row.kind == TaskKind.JOB and row.role in HELPER_ROLES:
+        row = tick.tasks.find(row.run, row.parent) or row
+    return tick.tasks.find(row.run, get_environment_number(row))
+
+
+# ── Start deadlines ─────────────────────────────────────────────────────────────────────────────────────────
+# Enforces `start_timeout`: a task that has not started by its start deadline expires, in any state.
+
+
+_RECHECK_PAUSED = timedelta(seconds=5)
+_TIME_TO_CLAIM = timedelta(seconds=1)
+"""The minimum time for which a ready task can be claimed. Without it, `start_timeout: 0` could never run."""
+
+
+def get_start_deadline(tick: Tick, row: TaskRow) -> datetime | None:
+    """Return when a task expires unless it starts, or None if it has no start timeout or has already started."""
+    if row.policy.start_timeout_s is None or row.ready_at is None:
+        return None
+    ends_at = tick.runs.get_start_deadline(row, _get_timeout_origin(tick, row, row.ready_at))
+    if ends_at is None or _has_started(tick, row):
+        return None
+    return max(ends_at, row.ready_at + _TIME_TO_CLAIM) if row.state is TaskState.DISPATCHED else ends_at
+
+
+def cap_to_start_deadline(tick: Tick, row: TaskRow, due_at: datetime) -> datetime:
+    """Return `due_at`, or the task's start deadline if that is earlier."""
+    deadline = get_start_deadline(tick, row)
+    return due_at if deadline is None else min(due_at, deadline)
+
+
+def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
+    """Expire a task if its start deadline has passed, and return whether it expired.
+
+    `need` is the name of the dependency that finished too late, if any.
+    """
+    deadline = get_start_deadline(tick, row)
+    if deadline is None or tick.now < deadline:
+        return False
+    reason = "no worker could start it within" if need is None else f"{need} finished too late for"
+    tick.transition(
+        row,
+        TaskTransition.EXPIRE,
+        message=f"{reason} its start timeout of {row.policy.start_timeout_s:g} s",
+        worker=None,
+    )
+    return True
+
+
+def limit_wait_for_build(tick: Tick, job: TaskRow, builder: TaskRow) -> datetime | None:
+    """Apply the start timeout of a job that waits only for a ready env task, and return when to check it again."""
+    if job.policy.start_timeout_s is None or job.state is not TaskState.WAITING or job.unmet_needs > 1:
+        return None
+
+    def get_deadline(since: datetime) -> datetime | None:
+        ready_at = since + timedelta(seconds=job.policy.delay_s or 0)
+        return tick.runs.get_start_deadline(job, _get_timeout_origin(tick, job, ready_at))
+
+    since = builder.ready_at or tick.now
+    if (deadline := get_deadline(since)) is not None and deadline <= tick.now:  # Most checks need no query.
+        needs = tick.tx.tasks.load([TaskRef(job.run, n) for n, _ in tick.tx.tasks.list_needs(job.ref)]).values()
+        deadline = get_deadline(max([since, *(tick.tasks.get_current(need).finished_at or since for need in needs)]))
+    if deadline is None or tick.now < deadline:
+        return deadline
+    reason = f"no worker started {builder.name}, which builds its environment, within its start timeout"
+    tick.transition(job, TaskTransition.EXPIRE, cause=None, message=f"{reason} of {job.policy.start_timeout_s:g} s")
+    return None
+
+
+def _has_started(tick: Tick, row: TaskRow) -> bool:
+    if row.attempt <= (row.state is TaskState.DISPATCHED):  # There is no earlier attempt.
+        return False
+    attempts = (*tick.tx.tasks.list_attempts(row.ref), *tick.changes.attempts.ended)
+    return any(
+        attempt.started_at or attempt.job_id or attempt.transition == TaskTransition.SUCCEED
+        for attempt in attempts
+        if (attempt.run, attempt.n) == row.ref
+    )
+
+
+def _get_timeout_origin(tick: Tick, row: TaskRow, ready_at: datetime) -> datetime:
+    """Return the time from which a task's start timeout counts.
+
+    The timeout restarts when a pause ends. During a pause, the result is a few seconds in the future, so that the task
+    is checked again.
+    """
+    restrictions = tick.state.fleet.restrictions
+    names = list_pause_selectors(row)
+    if not restrictions.pauses.isdisjoint(names):
+        return tick.now + _RECHECK_PAUSED
+    return max([ready_at, *(restrictions.resumed[name] for name in names if name in restrictions.resumed)])
+
+
+# ── Lost attempts ───────────────────────────────────────────────────────────────────────────────────────────
+# Requeues a task whose attempt was lost or never started. A requeue does not count against the task's retries.
+#
+# Every such return to `ready` goes through `requeue`, which applies a backoff and limits the number of repetitions.
+# This includes dispatches that were lost with their broker queue.
+
+
+MAX_LOST_ATTEMPTS = 10
+"""A task fails when this many consecutive attempts were lost after they had started."""
+MAX_REQUEUES = 100
+"""A task fails when this many consecutive attempts were lost or never started. The delays total about 90 minutes."""
+_IMMEDIATE_REQUEUES = 3
+_MAX_DELAY_S = 60
+
+
+def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool = True) -> None:
+    """End a task's current attempt and make the task ready again, or fail it if it was requeued too often.
+
+    Args:
+        tick: The current tick.
+        row: An in-flight task. Its `started_at` is None if the attempt never started.
+        reason: Why the attempt was lost, if that is known.
+        counts: False if the dispatch timed out only because the workers were busy, which is not a fault.
+    """
+    count = row.requeues + counts
+    if (message := _get_give_up_message(tick, row, count, reason)) is not None:
+        tick.fail(row, FailureCause.LOST, f"{message}; it will not be retried automatically")
+        return
+    tick.tasks.mark_dirty(row)
+    tick.record_attempt(
+        row, TaskTransition.REQUEUE, FailureCause.LOST, reason or "no worker started it in time, or its worker was lost"
+    )
+    row.requeues = count
+    if row.policy.is_driver and row.started_at is not None:
+        tick.update_wait_state(row, driver=replace(row.wait_state.driver or DriverState(), replay_reason="lost"))
+    # The time since the dispatch counts towards the delay.
+    due_at = min(row.dispatched_at or tick.now, tick.now) + get_requeue_delay(count)
+    if due_at <= tick.now or not counts:
+        tick.make_ready(row, TaskTransition.REQUEUE)
+    else:
+        tick.schedule_attempt(row, TaskTransition.REPEAT, cap_to_start_deadline(tick, row, due_at))
+
+
+def get_requeue_delay(requeues: int) -> timedelta:
+    """Return the minimum time between a task's last dispatch and its next one, after this many requeues."""
+    doublings = requeues - _IMMEDIATE_REQUEUES - 1
+    return timedelta(seconds=0 if doublings < 0 else min(2 ** min(doublings, 10), _MAX_DELAY_S))
+
+
+def _get_give_up_message(tick: Tick, row: TaskRow, count: int, reason: str | None) -> str | None:
+    if count >= MAX_REQUEUES:
+        return f"{MAX_REQUEUES} attempts in a row were lost or never started" + (f" ({reason})" if reason else "")
+    if count < MAX_LOST_ATTEMPTS or row.started_at is None:
+        return None
+    earlier = takewhile(
+        lambda attempt: attempt.transition == TaskTransition.REQUEUE, reversed(tick.tx.tasks.list_attempts(row.ref))
+    )
+    if min(count, 1 + sum(attempt.started_at is not None for attempt in earlier)) < MAX_LOST_ATTEMPTS:
+        return None
+    return (
+        f"it was lost {MAX_LOST_ATTEMPTS} times ({reason})"
+        if reason
+        else f"its worker was lost {MAX_LOST_ATTEMPTS} times while running it"
+    )
+
+
+MAX_RECALLS_PER_TICK = 500
+
+
+def requeue_lost_dispatches(tick: Tick) -> None:
+    """Requeue a batch of the dispatches that were lost with their queue, and request another tick if more remain."""
+    lost = tick.state.lost_queues
+    if not lost:
+        return
+    for ref, attempt in lost.take(tick.state.attempts.in_flight.values(), tick.now, MAX_RECALLS_PER_TICK):
+        row = tick.state.attempts.get(ref, attempt)
+        if row is not None and row.state is TaskState.DISPATCHED:
+            requeue(tick, row)
+    if lost:
+        tick.state.schedule_poll(tick.now)
+
+
+def requeue_revoked_dispatches(tick: Tick) -> None:
+    """Requeue a batch of the unclaimed dispatches of revoked pools.
+
+    Claimed attempts keep their leases until these expire, because their workers may still be running them.
+    """
+    pools = tick.state.fleet.pools
+    if len(pools.active) == len(pools.rows):
+        return
+    in_flight = tick.state.attempts.in_flight.values()
+    revoked = [row for row in in_flight if row.state is TaskState.DISPATCHED and row.pool not in pools.active]
+    for row in revoked[:MAX_RECALLS_PER_TICK]:
+        requeue(tick, row, f"its worker pool {row.pool} was revoked", counts=False)

@@ -1,18 +1,27 @@
-"""Pauses and resumes runs, and releases held tasks. A paused run starts no new tasks, but running tasks continue.
-
-A task is *held* if its dependencies are met but a pause or a `max_parallel` throttle keeps it in the `waiting` state.
-"""
+"""Carries out what users ask of running work: pausing, changing priorities, and cancelling."""
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta
 from functools import partial
 
+from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, get_creation_key
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.task_queues import get_queue_app
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.ordering import get_aged_level, get_initial_level
+from warrener.workflows.scheduling_policy import DEFAULT_CLASS
+from warrener_services.scheduler.lifecycle.waits import stop_external_job
 from warrener_services.scheduler.tick.tick import Tick
+
+# ── Pausing ─────────────────────────────────────────────────────────────────────────────────────────────────
+# Pauses and resumes runs, and releases held tasks. A paused run starts no new tasks, but running tasks continue.
+#
+# A task is *held* if its dependencies are met but a pause or a `max_parallel` throttle keeps it in the `waiting` state.
+
 
 _BATCH_SIZE = 2_000
 """The maximum number of a run's tasks that one tick pauses or resumes."""
@@ -121,3 +130,79 @@ def end_pause(tick: Tick, run: RunRow) -> None:
     tick.runs.mark_dirty(run)
     tick.state.runs.paused.discard(run.id)
     tick.state.maps.mark_all_pending(run.id)
+
+
+# ── Priorities ──────────────────────────────────────────────────────────────────────────────────────────────
+# Changes the priority of existing tasks. It decides only when they start, so it is not part of their definition.
+
+
+def get_max_priority(tick: Tick, row: TaskRow) -> int:
+    """Return the highest priority that a task's class allows."""
+    return tick.state.scheduling.policy.get_max_priority(row.policy.task_class or DEFAULT_CLASS)
+
+
+def set_priority(tick: Tick, row: TaskRow, priority: int) -> None:
+    """Give a task a priority, as far as its class allows. A task that is in flight or finished keeps its own."""
+    state = row.state
+    priority = min(priority, get_max_priority(tick, row))
+    if row.priority == priority or state not in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
+        return
+    ready_at = row.ready_at
+    queued_at = row.queued_at
+    if state is TaskState.READY:
+        tick.transition(row, TaskTransition.HOLD, due_at=None)  # Its position in the ready queue changes.
+    row.priority = priority
+    row.level = get_initial_level(priority)
+    tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The priority is written with the spec.
+    if state is TaskState.READY:
+        tick.make_ready(row, TaskTransition.NEEDS_MET)
+        restore_queue_time(tick, row, ready_at, queued_at)
+
+
+def restore_queue_time(tick: Tick, row: TaskRow, ready_at: datetime | None, queued_at: datetime | None) -> None:
+    """Restore the original queue times of a task that was made ready again, so that it keeps its position."""
+    if ready_at and row.state is TaskState.READY and (row.ready_at, row.queued_at) != (ready_at, queued_at):
+        level = get_aged_level(row.priority, tick.now - ready_at)
+        tick.update_task(row, ready_at=ready_at, queued_at=queued_at, level=level)
+
+
+# ── Cancelling ──────────────────────────────────────────────────────────────────────────────────────────────
+# Cancels a single task, whatever its state.
+
+
+CANCEL_CONFIRM_TIMEOUT = timedelta(seconds=5)
+"""How long a cancelled attempt that has no lease may still send its report.
+
+Such an attempt is an unclaimed function call, or has lost its worker with `on_lost: hold`.
+"""
+
+
+def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, include_teardown: bool = False) -> None:
+    """Cancel an unfinished task, and store the reason as its message.
+
+    A map finishes when its items do. With `include_teardown`, the task does not wait for its external job to stop.
+    """
+    old_state = row.state
+    open_map = tick.state.maps.get(row.ref)
+    if old_state is TaskState.DEFERRED and open_map is not None and open_map.row.ended < open_map.row.created:
+        tick.tasks.mark_dirty(row)
+        row.cause = FailureCause.CANCELLED
+        row.message = reason
+        open_map.is_cancelling = True
+        tick.state.maps.mark_pending(row.ref)
+        return
+    if old_state is TaskState.DEFERRED and not include_teardown and stop_external_job(tick, row):
+        return
+    if old_state in (TaskState.WAITING, TaskState.READY, TaskState.DEFERRED):
+        tick.transition(row, TaskTransition.CANCEL, cause=FailureCause.CANCELLED, message=reason)
+        return
+    direct = old_state is TaskState.DISPATCHED and get_queue_app(row.task_queue) is not None
+    # A held task (`on_lost: hold`) no longer has a lease, so its worker gets a short time to confirm.
+    due_at = row.due_at if row.due_at is not None and not direct else tick.now + CANCEL_CONFIRM_TIMEOUT
+    if row.instance_id is None:
+        tick.state.attempts.leases.pop(row.ref, None)
+    tick.transition(row, TaskTransition.CANCEL, due_at=due_at, message=reason)
+    if row.instance_id is not None:
+        tick.outbox.stop(row, "cancelled")
+    elif not direct:  # The task cannot start any more, because its claim will be refused.
+        tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)

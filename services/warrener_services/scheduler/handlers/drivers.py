@@ -23,8 +23,8 @@ from warrener.db.rows.run_commands import RunCommand
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.spec.workflow import MAX_TASKS
-from warrener_services.scheduler.lifecycle.append import CallAppender
-from warrener_services.scheduler.lifecycle.run_completion import request_halt
+from warrener_services.scheduler.lifecycle.completion import request_halt
+from warrener_services.scheduler.lifecycle.python import CallAppender
 from warrener_services.scheduler.tick.tick import Tick
 
 _MAX_TIMER_DELAY = timedelta(seconds=10)

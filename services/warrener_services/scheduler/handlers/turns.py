@@ -21,13 +21,17 @@ from warrener.messages.reports import AttemptReport
 from warrener.messages.turns import FunctionEnd, NewCall, TurnReport
 from warrener.scheduling.wait_state import CallState
 from warrener.workflows.spec.workflow import MAX_TASKS
-from warrener_services.scheduler.lifecycle.append import CallAppender
-from warrener_services.scheduler.lifecycle.cancellation import cancel_task
-from warrener_services.scheduler.lifecycle.driver_processes import forget_process, record_process
-from warrener_services.scheduler.lifecycle.file_requests import set_files
-from warrener_services.scheduler.lifecycle.helper_tasks import load_tasks
-from warrener_services.scheduler.lifecycle.history import add_entry, get_driver_state, resume_driver, update_driver
-from warrener_services.scheduler.lifecycle.successors import start_task
+from warrener_services.scheduler.lifecycle.commands import cancel_task
+from warrener_services.scheduler.lifecycle.dependencies import start_task
+from warrener_services.scheduler.lifecycle.python import (
+    CallAppender,
+    add_entry,
+    forget_process,
+    get_driver_state,
+    record_process,
+    resume_driver,
+    update_driver,
+)
 from warrener_services.scheduler.tick.alerts import build_task_end_alerts
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -60,7 +64,7 @@ def apply_turn(tick: Tick, driver: TaskRow, report: AttemptReport) -> None:
         _fail(tick, driver, f"a run can have at most {MAX_TASKS:,} tasks; end the loop, or continue in a new run")
         return
     _add_calls(tick, run, driver, turn.calls)
-    for row in load_tasks(tick, run.id, turn.cancels):
+    for row in tick.tasks.find_all(run.id, turn.cancels):
         if row.policy.is_call and row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):
             cancel_task(tick, row, "the workflow function has cancelled it")
     update_driver(tick, driver, delivered=turn.position, wake_at=turn.wake_at)
@@ -128,7 +132,7 @@ def _finish(tick: Tick, run: RunRow, driver: TaskRow, end: FunctionEnd, report: 
         tick.transition(driver, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
     elif end.error or len(output) > 2 * MAX_OUTPUT_BYTES:
         # The run fails because of the tasks whose exception it is. Until now, the function could have handled that.
-        failed = [row for row in load_tasks(tick, run.id, end.failed_calls) if row.has_failed and row.excused]
+        failed = [row for row in tick.tasks.find_all(run.id, end.failed_calls) if row.has_failed and row.excused]
         for row in failed:
             tick.tasks.mark_dirty(row)
             row.excused = None
@@ -138,7 +142,7 @@ def _finish(tick: Tick, run: RunRow, driver: TaskRow, end: FunctionEnd, report: 
         _fail(tick, driver, end.error or "its result is too large")
         driver.excused = bool(failed) or None
     else:
-        set_files(tick, driver, report.files and report.files.text)
+        tick.set_files(driver, report.files and report.files.text)
         update_driver(tick, driver, state=None if end.state is None else dump_json(end.state))
         tick.transition(driver, TaskTransition.SUCCEED, output=output, cause=None, message=None)
 

@@ -39,16 +39,21 @@ from warrener.workflows.planning.unresolved_spec import (
     has_templates,
     resolve_spec,
 )
-from warrener_services.scheduler.lifecycle.attempt_specs import serialize_spec
-from warrener_services.scheduler.lifecycle.environments import check_environment, list_unfinished_builders, skip_build
-from warrener_services.scheduler.lifecycle.file_requests import (
-    apply_helper_result,
+from warrener_services.scheduler.lifecycle.attempts import serialize_spec
+from warrener_services.scheduler.lifecycle.commands import release_throttled_tasks, restore_queue_time
+from warrener_services.scheduler.lifecycle.environments import (
+    check_environment,
     check_helper_environment,
-    check_upstream_files,
-    set_files,
+    list_unfinished_builders,
+    skip_build,
 )
-from warrener_services.scheduler.lifecycle.history import commit_state, end_history, finish_wait, record_call_end
-from warrener_services.scheduler.lifecycle.linked_items import check_required_results, gather_inputs
+from warrener_services.scheduler.lifecycle.files import (
+    apply_helper_result,
+    check_required_results,
+    check_upstream_files,
+    delete_temporary_outputs,
+    gather_inputs,
+)
 from warrener_services.scheduler.lifecycle.linked_runs import (
     apply_selection,
     check_earlier_result,
@@ -58,14 +63,8 @@ from warrener_services.scheduler.lifecycle.linked_runs import (
     inherit_start_gate,
     resolve_earlier_alerts,
 )
-from warrener_services.scheduler.lifecycle.maps import (
-    advance_maps,
-    close_map,
-    open_map,
-    record_item_end,
-)
-from warrener_services.scheduler.lifecycle.pausing import release_throttled_tasks
-from warrener_services.scheduler.lifecycle.priorities import restore_queue_time
+from warrener_services.scheduler.lifecycle.maps import advance_maps, close_map, open_map, record_item_end
+from warrener_services.scheduler.lifecycle.python import commit_state, end_history, finish_wait, record_call_end
 from warrener_services.scheduler.lifecycle.reuse import (
     apply_answers,
     check_cache,
@@ -73,7 +72,6 @@ from warrener_services.scheduler.lifecycle.reuse import (
     store_result,
     wake_followers,
 )
-from warrener_services.scheduler.lifecycle.temporary_outputs import delete_temporary_outputs
 from warrener_services.scheduler.lifecycle.waits import assign_defer_token, check_awaits, is_blocked
 from warrener_services.scheduler.tick.alerts import build_recovery_alert
 from warrener_services.scheduler.tick.tick import Tick
@@ -217,7 +215,7 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
     close_map(tick, row.ref)
     exception, files = tick.attempts.exceptions.get(row.ref, (None, None))
     if files is not None:
-        set_files(tick, row, files.text)
+        tick.set_files(row, files.text)
     if row.wait_state.call is not None and (driver := record_call_end(tick, row, exception)) is not None:
         start_task(tick, driver)
     if row.wait_state.call is None and exception:

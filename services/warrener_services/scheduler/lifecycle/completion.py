@@ -13,7 +13,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, TaskFlag
 from warrener.db.rows.run_commands import CANCEL_ALL_DETAIL
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener_services.scheduler.lifecycle.successors import (
+from warrener_services.scheduler.lifecycle.dependencies import (
     can_handle_failure,
     is_joining,
     propagate_to_successors,
