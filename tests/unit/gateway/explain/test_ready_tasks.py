@@ -155,6 +155,21 @@ def test_only_matching_worker_is_named_while_it_is_drained() -> None:
     assert "only gpu could run it, and cannot take it now (gpu is draining: drained by anna: repairs)" in text
 
 
+def test_outage_of_a_target_explains_both_ready_and_running_tasks() -> None:
+    cluster = start_cluster()
+    running = cluster.submit({"a": long_job()})
+    cluster.run_for(1)
+    cluster.heartbeat_fields["w"] |= {"state": "disconnected", "target_error": "no route to host"}
+    cluster.send_heartbeats()
+    view = cluster.explain(running)
+    assert (view.summary, view.is_stuck) == ("Its target cannot be reached", True)
+    assert view.explanation.endswith("Jobs that have already been submitted continue there.")
+    cluster.run_for(40)  # The worker's last ordinary heartbeat expires.
+    summary, is_stuck, text = explain(cluster, job())
+    assert (summary, is_stuck) == ("Its target cannot be reached", True)
+    assert "its worker w cannot reach its target: no route to host" in text
+
+
 def test_silent_worker_is_named() -> None:
     cluster = start_cluster()
     cluster.kill("w")
