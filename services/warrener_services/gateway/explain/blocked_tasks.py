@@ -44,10 +44,6 @@ from warrener_services.gateway.explanation_formatting import (
 
 _MAX_STARTED_TASKS = 10_000
 """The maximum number of started tasks that are read to determine which groups are full."""
-_AWAITED_BY_WAIT_TYPE: Mapping[DeferredWaitType | None, str] = {
-    DeferredWaitType.CACHE: "a cached result",
-    DeferredWaitType.CALLBACK: "an external result",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,15 +65,11 @@ class RunExplanationContext:
         return None if wait_type is None else self.waits.get(format_wait_name(task.ref, wait_type))
 
     def describe_past_waits(self, task: TaskRow) -> str:
-        """Return sentences on what a task waited for before it ran (`awaits` or a cache lookup), or an empty string."""
-        await_wait, cache_wait = (
-            self.get_wait(task, wait_type) for wait_type in (DeferredWaitType.AWAITS, DeferredWaitType.CACHE)
-        )
+        """Return a sentence on what a task waited for before it ran (`awaits`), or an empty string."""
+        wait = self.get_wait(task, DeferredWaitType.AWAITS)
         if not task.attempt or (task.state is TaskState.DEFERRED and task.wait_type is not DeferredWaitType.CALLBACK):
             return ""
-        return (f" It waited for {await_wait.message}." if await_wait else "") + (
-            f" Cache lookup: {cache_wait.message}." if cache_wait and cache_wait.message != task.message else ""
-        )
+        return f" It waited for {wait.message}." if wait else ""
 
 
 def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunExplanationContext:
@@ -292,7 +284,7 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationCont
 
 
 def explain_event_wait(task: TaskRow, context: RunExplanationContext, now: datetime) -> Explanation | None:
-    """Explain which event, data, cached result or callback a deferred task is waiting for.
+    """Explain which event, data or callback a deferred task is waiting for.
 
     Return `None` if the task is waiting for something else.
     """
@@ -328,7 +320,7 @@ def _name_awaited(task: TaskRow, condition: BaseWaitCondition | None) -> str:
         case SensorCondition():
             return "a file" if condition.type == "file" else "an HTTP endpoint"
         case _:
-            return _AWAITED_BY_WAIT_TYPE.get(task.wait_type, "an event")
+            return "an external result" if task.wait_type is DeferredWaitType.CALLBACK else "an event"
 
 
 def _format_approve_command(task: TaskRow) -> str:
