@@ -25,7 +25,7 @@ from warrener.cache.cache_keys import PickleScope, WorkKey, describe_key_change,
 from warrener.core.json_utils import Json
 from warrener.core.task_states import NO_RESULT_REASON
 from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.messages.files import parse_task_files
+from warrener.messages.files import MAX_KNOWN_INPUTS, parse_task_files
 from warrener.scheduling.wait_state import ExaminedInputs
 from warrener.sdk.encoding import is_pickled_output
 
@@ -89,13 +89,15 @@ def resolve(
     Args:
         work: The task.
         inputs: What a worker has found out about its inputs, if one has examined them.
-        entries: Results and leases with its work key. Without `inputs`, any of them. With `inputs`, at least those
-            that `list_entry_keys` names.
+        entries: Results and leases with its work key. Without `inputs`, all of them, or any number above
+            `MAX_KNOWN_INPUTS`. With `inputs`, at least those that `list_entry_keys` names.
         now: The time at which the task first asked. A result that it has waited for is thus never too old.
     """
     if work.lacks_inputs(inputs):
         relevant = [entry for entry in entries if entry.is_lease or not work.is_forced]
-        return Examine(relevant) if relevant else Execute(FORCED_REASON if work.is_forced else "")
+        if relevant or len(entries) > MAX_KNOWN_INPUTS:  # A lease may be among the entries that were left out.
+            return Examine(relevant)
+        return Execute(FORCED_REASON if work.is_forced else "")
     key = work.key.add_inputs(inputs.digest if inputs else "")
     by_key = {entry.key: entry for entry in entries}
     result = by_key.get(select_result_key(key, by_key.get(key), work.scope))

@@ -432,7 +432,7 @@ _MAP_EDITS = (
 # Cached results
 
 _RESULT_EDITS = (
-    _TableWriteSpec("results.deleted", "delete", results, ("key", "run", "n"), tuple),
+    _TableWriteSpec("results.deleted", "delete", results, ("key", "ticket"), tuple),
     _build_insert_edit("results.leases", results, tuple, ignore_conflicts=True),
     _build_insert_edit("results.saved", results, tuple, upsert=True),
     _TableWriteSpec("results.used", "update", results, ResultUse._fields, tuple, guards=2),

@@ -73,7 +73,7 @@ class ResultCacheChanges:
     leases: Sequence[ResultCacheEntryRow] = ()  # If another scheduler has just taken a lease, that one stays.
     saved: Sequence[ResultCacheEntryRow] = ()  # Replaces an existing entry.
     used: Sequence[ResultUse] = ()
-    deleted: Sequence[tuple[str, RunId, int]] = ()  # Each key with the task that the entry names.
+    deleted: Sequence[tuple[str, str]] = ()  # Each key with the ticket that its entry must still have.
 
 
 @dataclass(slots=True)

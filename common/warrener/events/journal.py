@@ -206,5 +206,5 @@ def invalidate_results(journal: EventJournal, results: Sequence[ResultCacheEntry
     once.
     """
     journal.rows.results.delete(result.key for result in results if not result.is_lease)
-    journal.rows.results.put(*(result._replace(is_invalidated=True) for result in results if result.is_lease))
+    journal.rows.invalidate_leases([result.key for result in results if result.is_lease])
     return len(results)

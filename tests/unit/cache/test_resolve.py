@@ -110,6 +110,15 @@ def test_any_earlier_result_is_found_however_many_there_are(harness: CacheHarnes
     assert [*harness.run(chain)] == ["t0"]
 
 
+def test_forced_job_with_very_many_results_finds_the_lease_of_another(harness: CacheHarness) -> None:
+    harness.run(build_chain(1))
+    (result,) = harness.transact(lambda tx: tx.events.results.find(9))
+    harness.transact(lambda tx: tx.events.results.put(*(result._replace(key=f"!{n}") for n in range(20))))
+    runs = [harness.start(build_chain(1), force=True) for _ in range(2)]
+    harness.execute([dispatch for dispatch in harness.list_in_flight() if FILES_FIELD in dispatch.body])
+    assert [harness.get_task(run).state for run in runs] == ["dispatched", "deferred"]
+
+
 def test_source_of_a_hit_must_not_change_before_a_later_job_reads_it(harness: CacheHarness) -> None:
     tasks = build_chain(3) | {"last": step("out", "f3", "other")}
     tasks["t2"]["inputs"].append("other")

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import pytest
 
 from tests.support.events_harness import EventsHarness
-from tests.support.scheduler_harness import FakeWorker, call
+from tests.support.scheduler_harness import FakeWorker, call, run_sync
 from warrener.core.ids import RunId
 from warrener.core.task_states import TaskFlag
+from warrener.db.base import Transaction
+from warrener.db.changes import ChangeSet
 from warrener.db.rows.limits import LimitRow
+from warrener.db.rows.results import ResultCacheEntryRow
+from warrener.events.journal import invalidate_results
+from warrener_services.scheduler.tick.results import TickResults
 
 
 def submit_cached(events_harness: EventsHarness, n: int = 0, **more: Any) -> str:
@@ -155,6 +161,59 @@ def test_claim_is_refused_if_another_scheduler_has_given_the_lease_away(events_h
     events_harness.settle()
     assert events_harness.get_task(run).state == "deferred"
     assert f"the result of {other}/a" in str(events_harness.get_task(run).message)
+
+
+def list_entries(events_harness: EventsHarness) -> Sequence[ResultCacheEntryRow]:
+    return events_harness.transact(lambda tx: tx.events.results.find(9))
+
+
+def test_task_whose_lease_was_never_stored_does_not_start_without_one(events_harness: EventsHarness) -> None:
+    run = submit_cached(events_harness)
+    (lease,) = list_entries(events_harness)
+    events_harness.transact(lambda tx: tx.events.results.delete([lease.key]))  # A rival had it, and has failed since.
+    events_harness.deliver(events_harness.worker.claim(*events_harness.list_in_flight(run)))
+    events_harness.settle()
+    assert events_harness.get_task(run).state == "dispatched"
+    assert [entry.key for entry in list_entries(events_harness)] == [lease.key]
+
+
+def test_lease_without_a_holder_is_dropped(events_harness: EventsHarness) -> None:
+    failed = submit_cached(events_harness)
+    (lease,) = list_entries(events_harness)
+    events_harness.finish_attempts(failed, cause="error")
+    events_harness.transact(lambda tx: tx.events.results.put(lease))
+    run = submit_cached(events_harness)
+    events_harness.deliver(events_harness.worker.claim(*events_harness.list_in_flight(run)))
+    events_harness.settle()
+    assert [entry.run for entry in list_entries(events_harness)] == [run]
+
+
+def test_dropping_an_ended_lease_spares_the_one_that_has_replaced_it(events_harness: EventsHarness) -> None:
+    first = submit_cached(events_harness, retries={"count": 1, "delay": "1s"})
+    (ended,) = list_entries(events_harness)
+    events_harness.finish_attempts(first, cause="error")
+    events_harness.advance_and_settle(seconds=5)
+    (current,) = list_entries(events_harness)
+
+    def drop_and_take(tx: Transaction) -> None:
+        """Do what the tick of another scheduler does that has read the first lease just before it ended."""
+        results = TickResults(tx)
+        results.drop_abandoned(ended)
+        results.save(ended._replace(run=RunId("other"), ticket="other"))
+        changes = ChangeSet()
+        results.finalize(changes.results)
+        tx.write(changes)
+
+    events_harness.transact(drop_and_take)
+    assert list_entries(events_harness) == [current]
+
+
+def test_invalidation_does_not_bring_back_a_lease_that_has_just_ended(events_harness: EventsHarness) -> None:
+    run = submit_cached(events_harness)
+    leases = list_entries(events_harness)
+    events_harness.finish_attempts(run, cause="error")
+    run_sync(events_harness.gateway.write_journal(lambda journal: invalidate_results(journal, leases)))
+    assert list_entries(events_harness) == []
 
 
 @pytest.mark.sampled

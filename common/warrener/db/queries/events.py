@@ -304,6 +304,13 @@ class EventQueries(BaseQueries):
         """Return some of the results and leases that have a work key."""
         return self.results.read(_SELECT_WORK_ENTRIES, {"work_key": work_key, "limit": limit})
 
+    def invalidate_leases(self, keys: Collection[str]) -> None:
+        """Mark those of some cache leases that still exist, so that their results are not stored."""
+        if keys:
+            self._connection.execute(
+                update(results).where(self._is_in(results.c.key, keys)).values(is_invalidated=True)
+            )
+
     def list_lineage_links(
         self, offsets: Collection[int], limit: int, *, is_upstream: bool
     ) -> list[tuple[int, DatasetVersionRow | None]]:

@@ -217,7 +217,7 @@ def _load_entries(tick: Tick, row: TaskRow, work_key: str, key: str | None) -> l
     for entry in entries:
         holder = tick.tasks.find(entry.run, entry.n) if entry.is_lease else None
         if entry.is_lease and (holder is None or not holder.holds_cache_lease):
-            tick.results.delete(entry)  # The task was ended without a tick, for example by restoring a backup.
+            tick.results.drop_abandoned(entry)  # It has ended since the read, or a backup was restored.
         elif holder is None or holder.ref != row.ref:
             found.append(entry)
     return found
@@ -418,10 +418,15 @@ def is_still_miss(tick: Tick, row: TaskRow) -> bool:
     """Return whether the entries on which a task's miss was decided are unchanged. True if it has had no miss.
 
     This is asked before the dispatch, and again before the claim is granted. By then the task's lease is committed,
-    so of the tasks to which two schedulers have given a lease at the same time, at most one starts.
+    or else it was lost to another task. So of the tasks to which two schedulers have given a lease at the same time,
+    at most one starts.
     """
     miss = row.wait_state.miss
-    return miss is None or _hash_entries(_load_entries(tick, row, miss.work_key, miss.key)) == miss.entries
+    if miss is None:
+        return True
+    if miss.lease and tick.results.get_lease(row.ref, miss.lease) is None:
+        return False
+    return _hash_entries(_load_entries(tick, row, miss.work_key, miss.key)) == miss.entries
 
 
 def recall(tick: Tick, row: TaskRow) -> None:

@@ -29,6 +29,7 @@ class TickResults:
         self._changed: dict[str, ResultCacheEntryRow | None] = {}
         self._new_keys_by_work: dict[str, list[str]] = {}
         self._deleted: dict[str, ResultCacheEntryRow] = {}
+        self._abandoned_keys: set[str] = set()
         self._uses: dict[str, ResultUse] = {}
 
     def load(self, keys: Collection[str]) -> dict[str, ResultCacheEntryRow]:
@@ -41,7 +42,8 @@ class TickResults:
     def list_by_work(self, work_key: str) -> list[ResultCacheEntryRow]:
         """Return the entries with a work key. Of more than `MAX_KNOWN_INPUTS`, some are left out."""
         if work_key not in self._stored_by_work:
-            stored = self._tx.events.list_work_entries(work_key, MAX_KNOWN_INPUTS + 1)
+            limit = MAX_KNOWN_INPUTS + 2  # The lease of the task that asks must not hide the one entry too many.
+            stored = self._tx.events.list_work_entries(work_key, limit)
             self._stored_by_work[work_key] = stored
             self._stored |= {entry.key: entry for entry in stored}
         keys = [entry.key for entry in self._stored_by_work[work_key]]
@@ -63,12 +65,25 @@ class TickResults:
         if entry.is_lease:
             self.freed_work_keys.append(entry.work_key)
 
-    def release(self, task: TaskRef, lease_key: str) -> ResultCacheEntryRow | None:
-        """Delete and return a task's lease, unless another scheduler had given that to another task first."""
-        lease = self.load([lease_key]).get(lease_key)
-        if lease is None or TaskRef(lease.run, lease.n) != task:
-            return None
+    def drop_abandoned(self, lease: ResultCacheEntryRow) -> None:
+        """Delete a lease whose task no longer holds it.
+
+        Another scheduler may have given its key to a new task since it was read, so this tick stores no lease under
+        that key. A task to which it gives one nevertheless is dispatched again when its claim finds the lease missing.
+        """
         self.delete(lease)
+        self._abandoned_keys.add(lease.key)
+
+    def get_lease(self, task: TaskRef, lease_key: str) -> ResultCacheEntryRow | None:
+        """Return a task's lease, unless another scheduler had given that to another task first."""
+        lease = self.load([lease_key]).get(lease_key)
+        return lease if lease is not None and TaskRef(lease.run, lease.n) == task else None
+
+    def release(self, task: TaskRef, lease_key: str) -> ResultCacheEntryRow | None:
+        """Delete and return a task's lease, if it has that."""
+        lease = self.get_lease(task, lease_key)
+        if lease is not None:
+            self.delete(lease)
         return lease
 
     def record_use(self, use: ResultUse) -> None:
@@ -77,10 +92,10 @@ class TickResults:
 
     def finalize(self, changes: ResultCacheChanges) -> None:
         # All schedulers write their rows in the order of the keys, so that they do not deadlock.
-        changed = sorted(self._changed.items())
+        changed = sorted((self._changed | dict.fromkeys(self._abandoned_keys)).items())
         entries = [entry for _, entry in changed if entry is not None]
         changes.leases = [entry for entry in entries if entry.is_lease and entry.key not in self._deleted]
         changes.saved = [entry for entry in entries if not entry.is_lease or entry.key in self._deleted]
         deleted = [self._deleted[key] for key, entry in changed if entry is None]
-        changes.deleted = [(entry.key, entry.run, entry.n) for entry in deleted]
+        changes.deleted = [(entry.key, entry.ticket) for entry in deleted]
         changes.used = [use for key, use in sorted(self._uses.items()) if key not in self._changed]
