@@ -71,7 +71,7 @@ class ExecutionLog:
         self.tokens: list[str] = []
         """The tokens of the deferred tasks that have not received a callback yet."""
         self.recreating: set[tuple[str, int]] = set()
-        """The tasks that run a cached job again, which they do without leading its key."""
+        """The tasks that run a cached job again, which they do without a lease on its key."""
         self.numbers = 0
         self.on_dispatch: Callable[[Dispatch], None] = lambda dispatch: None
         """Called with each dispatch when its execution begins."""

@@ -156,7 +156,7 @@ class InvariantChecker:
     def _check_result(self, name: str, task: TaskSnapshot) -> None:
         if task.state is TaskState.SUCCEEDED and (task.message or "").startswith("cache hit"):
             if json.loads(task.output) not in self._executions.results:
-                self._violate(f"the cache gave {name} the output {task.output}, which no leader gave")
+                self._violate(f"the cache gave {name} the output {task.output}, which no cached task gave")
         elif task.state is TaskState.SUCCEEDED and (task.message or "").startswith("reused from run "):
             earlier = (other for other in self._tasks.values() if other.run == (task.message or "").split()[-1])
             if (task.name, task.state, task.output) not in {

@@ -9,7 +9,6 @@ from typing import Any
 
 from tests.simulation.broker import SimSubscription
 from tests.simulation.loop import CURRENT_PROCESS
-from warrener.cache.cache_keys import CacheKey
 from warrener.core.errors import StoreUnavailableError
 from warrener.core.task_states import LEASED_STATES, TaskState, TaskTransition
 from warrener.events.journal import EventJournal
@@ -20,10 +19,11 @@ from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.workflows.spec import task_parser
 from warrener_services.gateway.events import deferred_task_callbacks
 from warrener_services.scheduler import config, engine
+from warrener_services.scheduler.dispatch import dispatcher
 from warrener_services.scheduler.events import processor
 from warrener_services.scheduler.events.conditions import run_windows
 from warrener_services.scheduler.handlers import claims, reports, run_commands
-from warrener_services.scheduler.lifecycle import attempts, dependencies, waits
+from warrener_services.scheduler.lifecycle import attempts, dependencies
 from warrener_services.scheduler.loop.tick_loop import TickLoop
 
 Patch = tuple[Any, str, Any]
@@ -176,14 +176,8 @@ def _ignore_skip_commands() -> Sequence[Patch]:
 
 
 def _disable_single_flight() -> Sequence[Patch]:
-    """Give each run its own cache keys, so that runs never share an execution."""
-    return [
-        (
-            waits,
-            "compute_cache_key",
-            lambda packed, body, results, run, **_: CacheKey(run.id + packed["data"]["cache"]["key"], "", {}),
-        )
-    ]
+    """Dispatch cached tasks without a lease, so that no task waits for the result of another."""
+    return [(dispatcher, "take_lease", lambda tick, row: None)]
 
 
 def _wake_no_wait() -> Sequence[Patch]:

@@ -17,13 +17,11 @@ _MET = {
     "data": "versions v WHERE v.topic || '/' || v.partition = 'data:default/' || (conditions ->> '$[0].dataset[0]')",
     "event": "entries e WHERE e.topic = 'event:default/bell' AND e.key = conditions ->> '$[0].key'",
     "callback": "entries e WHERE conditions ->> '$[0].type' = 'callback' AND e.key = conditions ->> '$[0].key'",
-    "turn at the cache": """journal WHERE name LIKE '%/cache'
-        AND conditions ->> '$[0].key' NOT IN (SELECT key FROM results WHERE output IS NULL)""",
 }
 _FORBIDDEN_ROWS = {
     **{f"{table} are left": table for table in ("inbox_items", "wakeups", "interests", "pending_batches")},
     "a wait is open": "waits WHERE is_open",
-    "a key has a leader": "results WHERE output IS NULL",
+    "a cache lease is left": "results WHERE output IS NULL",
     "a run goes on": "runs WHERE finished_at IS NULL",
     "an announcement is undecided": """versions v JOIN links l ON l.topic = v.topic AND role = 'consumes'
         WHERE (l.name NOT LIKE '%latest' OR v.partition = '0') AND (l.name, v.offset) NOT IN
@@ -33,9 +31,8 @@ _FORBIDDEN_ROWS = {
     "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'both', 'latest', 'defers')
         AND id NOT IN (SELECT run FROM deliveries WHERE run NOT NULL)""",
 }
-_CACHE_LOOKUPS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
-_DIRECT_HITS = """SELECT i.subject || ' ' || i.at || ' ' || u.key || ' ' || u.value, 'hits'
-    FROM inbox_items i, json_each(i.body, '$[1]') u WHERE i.type = 'results_used' AND u.value ->> '$[3]'"""
+_ABANDONED_LEASES = """SELECT key, l.run, l.n FROM results l LEFT JOIN tasks t USING (run, n) WHERE l.output IS NULL
+    AND coalesce(t.state, '') NOT IN ('dispatched', 'running', 'cancelling') AND t.wait_type IS NOT 'callback'"""
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL AND name NOT LIKE '%][]'"""
 _PRODUCERS = f"""SELECT run, t.name,
@@ -51,18 +48,18 @@ class EventInvariantChecker:
     def __init__(self, connection: sqlite3.Connection, loop: SimLoop) -> None:
         self._connection = connection
         self._loop = loop
-        self._cache_lookups: dict[str, str | None] = {}
         self._ended: set[tuple[str, int | None, str]] = set()
         self._ends = Counter[tuple[str, int | None, str]]()
 
     def check_commit(self) -> None:
-        """Check that no wait is dormant although its condition is met, and record completions and cache lookups."""
+        """Check that no wait is dormant although its condition is met, and that no lease outlives its attempt."""
         soon = (START_TIME.timestamp() + self._loop.now_s + _MAX_CLOCK_SKEW_S) * 1e6
         asleep = "SELECT name FROM waits WHERE is_open AND coalesce(due_at > ?, 1)"
         for what, rows in _MET.items():
             for (name,) in self._query(f"{asleep} AND EXISTS (SELECT 1 FROM {rows})", soon):
                 self._loop.violate(f"the wait {name} sleeps, and its {what} has come")
-        self._cache_lookups.update(self._query(f"{_CACHE_LOOKUPS} UNION ALL {_DIRECT_HITS}"))
+        for key, run, n in self._query(_ABANDONED_LEASES):
+            self._loop.violate(f"{run}/{n} has no attempt in flight, and holds the cache lease {key}")
         before, self._ended = self._ended, {*self._query(_ENDS)}
         self._ends.update(self._ended - before)
 
@@ -85,7 +82,6 @@ class EventInvariantChecker:
 
     def _get_actual_and_expected(self) -> dict[str, tuple[object, object]]:
         """Return the actual and the expected value of each checked quantity, by description."""
-        counted = Counter(filter(None, self._cache_lookups.values()))
         outcomes = "SELECT outcome FROM deliveries WHERE consumer = 'source:default/' || ?"
         return {
             "outcomes of events": ({source: self._query_sorted(outcomes, source) for source in OUTCOMES}, OUTCOMES),
@@ -93,10 +89,6 @@ class EventInvariantChecker:
             "versions of raw": (self._query_sorted("SELECT partition FROM versions WHERE topic LIKE '%/raw'"), RAW),
             "runs of each": (len(self._query("SELECT id FROM runs WHERE workflow = 'each'")), len(RAW)),
             "runs of both": (len(self._query("SELECT id FROM runs WHERE workflow = 'both'")), len(RAW)),
-            "asked, returned, waited, executed": (
-                self._query("SELECT total(lookups), total(hits), total(waited), total(executed) FROM cache_stats")[0],
-                (counted.total(), counted["hits"], counted["waited"], counted["executed"]),
-            ),
         }
 
     def _check_subscription(self) -> list[str]:
