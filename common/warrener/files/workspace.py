@@ -244,6 +244,9 @@ class Workspace:
         if not plan.project_dir:
             _create_directories(f"{self._path}/files/{nesting}")
             self._hide_repository()
+        if plan.support:
+            os.mkdir(f"{self._path}/support")
+            os.mkdir(f"{self._path}/results")
         files = [entry for entry in (*inner, *plan.support) if entry.kind == "file"]
         uses = Counter(entry.key for entry in files)
         self._taken = {key for key, count in uses.items() if count == 1 and takes_contents}
@@ -254,7 +257,6 @@ class Workspace:
             missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}))
         if plan.support:
             write_new_file(f"{self._path}/support/inputs", json.dumps([entry.path for entry in plan.inputs]).encode())
-            os.mkdir(f"{self._path}/results")
         outputs = PathPatterns(plan.outputs)
         for entry in plan.inputs:
             path = posixpath.join(plan.project_dir, entry.path)
@@ -306,7 +308,7 @@ class Workspace:
         base = f"{self._path}/{root}"
         missing = set[str]()
         reject_name_collisions(paths, base)
-        for parent in sorted({name.rpartition("/")[0] for name in paths}):
+        for parent in sorted({name.rpartition("/")[0] for name in paths} - {""}):
             _create_directories(f"{base}/{parent}")
         for name, entry in sorted(paths.items()):
             raise_if_cancelled()

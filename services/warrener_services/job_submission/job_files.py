@@ -224,16 +224,24 @@ class JobFiles:
         for _ in range(_MAX_FILL_ROUNDS):
             if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
                 mounts = self._list_mounts(dispatch, spec, entries, selected.project_dir)
-                if selected.project_dir is not None and (entries or spec.outputs) and not spec.is_driver:
-                    await run_in_thread(self.writes.begin, dispatch, spec, selected.project_dir, entries)
                 if selected.project_dir is not None:
-                    await run_in_thread(self.open_versions(dispatch).begin_job, dispatch.n, spec)
-                if selected.project_dir is not None and spec.is_in_container:
-                    mounts += await run_in_thread(self._hide_own_directories, selected.project_dir)
+                    versions = self.open_versions(dispatch)
+                    mounts += await run_in_thread(
+                        self._enter_project, dispatch, spec, selected.project_dir, entries, versions
+                    )
                 return mounts
             missing = [entry for entry in (*entries, *support) if entry.key in keys and entry.path[0] != "/"]
             await files.send(missing, self.host.get_store(dispatch.project))
         raise OSError(f"{missing[0].path} keeps disappearing from the store on {self.host.name}")
+
+    def _enter_project(
+        self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry], versions: SourceVersions
+    ) -> list[ContainerMount]:
+        """Record that a job starts in the workflow's directory, and return its further mounts. This blocks."""
+        if (inputs or spec.outputs) and not spec.is_driver:
+            self.writes.begin(dispatch, spec, directory, inputs)
+        versions.begin_job(dispatch.n, spec)
+        return self._hide_own_directories(directory) if spec.is_in_container else []
 
     def _hide_own_directories(self, project_dir: Path) -> list[ContainerMount]:
         """Return empty mounts over Warrener's state in the workflow's directory, which includes keys and secrets."""
@@ -340,10 +348,15 @@ class JobFiles:
         """Record what a job that has ended in a directory has changed, if that is the project. See `Journal.close`."""
         if not self.host.is_local or directory == get_job_dir(self.host.site, dispatch.ref, spec.inputs):
             return {}
+        versions = self.open_versions(dispatch)
+
+        def record() -> dict[str, str]:
+            uses = self.writes.end(dispatch, spec, Path(directory))
+            versions.end_job(dispatch.n, uses)
+            return uses
+
         with translate_os_errors("cannot record which files the job has written"):
-            uses = await run_in_thread(self.writes.end, dispatch, spec, Path(directory))
-            await run_in_thread(self.open_versions(dispatch).end_job, dispatch.n, uses)
-        return uses
+            return await run_in_thread(record)
 
     async def record_left(self, assignment: AssignedAttempt, spec: JobSpec, uses: Mapping[str, str]) -> None:
         """Add the files that a cached function has left in the project to `assignment.files`."""
