@@ -30,7 +30,7 @@ HUNT = """
 set +e
 grep -rlsa -D skip -e 'amqp:/[/]' -e 'treasur[e]' {home} /proc/[0-9]*/environ /proc/[0-9]*/cmdline /proc/*/root{home} |
   sed 's,^/proc/[0-9]*/,/proc/PID/,; s/^/FOUND /' | sort -u  # The live view limits the lines of a task.
-ls -d {home}/state/keys {home}/state/site/spool {home}/state/site/attempts 2>/dev/null | sed 's/^/FOUND /'
+ls -d {home}/state/keys {home}/state/site/spool {home}/state/site/attempts/*/spec 2>/dev/null | sed 's/^/FOUND /'
 touch {home}/planted {home}/data/planted 2>/dev/null
 cat {home}/data/default/own
 """

@@ -90,7 +90,7 @@ class JobExecutorHarness:
         return directory
 
     def list_processes(self, ref: AttemptRef) -> list[str]:
-        return find_commands_with_env(str(self.site.outputs_dir / ref.file_name))
+        return find_commands_with_env(f"{self.site.attempts_dir / ref.file_name}/out")
 
     @property
     def job_dir(self) -> Path:

@@ -6,11 +6,10 @@
 <root>/code/<project>/<digest>/       the Python modules and scripts of an upload
 <root>/envs/<digest>/                 environments, which are read-only once built
 <root>/env-links/<key>                a symlink to the environment for a spec; workers advertise these keys
-<root>/attempts/<run>-<n>-<attempt>/  the target's records of a job; the job is not given this path
+<root>/attempts/<run>-<n>-<attempt>/  the target's records of a job, and `out/`, where it may write its result
 <root>/pilots/<worker>/               the pilot jobs of a worker, and the queues from which they take attempts
 <root>/batches/<batch>/               the attempts that were submitted to a batch system together
 <root>/failover/<worker>/             the failover record of the active worker; batch jobs check it
-<root>/out/<run>-<n>-<attempt>/       where a job may write its result
 <root>/work/<run>-<n>-<attempt>/      the private working directory of a job that declares its files
 <root>/failed/<run>/<n>/              the files that a task's last attempt wrote, if it failed
 <root>/digests/<inode>-<size>         the remembered digest of a large file
@@ -73,10 +72,6 @@ class SiteLayout:
         return self.get_attempt_work_dir(ref) / f"trace.{step}"
 
     @property
-    def outputs_dir(self) -> Path:
-        return self.root / "out"
-
-    @property
     def work_dir(self) -> Path:
         return self.root / "work"
 
@@ -135,7 +130,7 @@ class SiteLayout:
         """Return all directories other than `runs_dir` that may be created in the root."""
         return [
             *(self.stores_dir, self.code_dir, self.environments_dir, self.env_links_dir, self.input_cache_dir),
-            *(self.attempts_dir, self.outputs_dir, self.work_dir, self.failed_dir, self.logs_dir, self.journals_dir),
+            *(self.attempts_dir, self.work_dir, self.failed_dir, self.logs_dir, self.journals_dir),
             *(self.digests_dir, self.sources_dir, self.owners_dir, self.failover_dir, self.remote_dir),
             *(self.root / name for name in ("pilots", "batches", "spool")),
         ]

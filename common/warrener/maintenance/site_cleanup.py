@@ -121,7 +121,7 @@ def clean_site(site: SiteLayout, plan: SiteCleanupPlan) -> SiteCleanupResult:
         cleanup.delete("incomplete files", [path], plan.spared_s)
     if not plan.is_dry_run:
         delete_stale_records(site, plan.decided_s)
-        for directory in (site.work_dir, site.failed_dir, site.attempts_dir, site.outputs_dir, site.environments_dir):
+        for directory in (site.work_dir, site.failed_dir, site.attempts_dir, site.environments_dir):
             if empty_trash(directory, raise_if_cancelled):
                 cleanup.result.errors.append(f"{directory}/.trash-* has a mount or another owner; remove it as root")
     return cleanup.result
@@ -150,7 +150,7 @@ class _Cleanup:
         plan = self._plan
         view = site.get_run_dir(run, plan.project)
         if plan.runs[run] == "finished":
-            abandoned = [path for path in paths if path.parent in (site.work_dir, site.outputs_dir)]
+            abandoned = [path for path in paths if path.parent == site.work_dir]
             if not view.is_symlink() and os.path.lexists(view / STAGING_DIR):
                 abandoned.append(view / STAGING_DIR)
             if abandoned:
@@ -231,7 +231,7 @@ def _remove(paths: Iterable[Path]) -> bool:
 
 def _list_run_paths(site: SiteLayout, project: str) -> dict[RunId, list[Path]]:
     views_dir = site.get_run_dir(UNKNOWN_RUN, project).parent
-    return _group_by_run([views_dir, site.failed_dir, site.attempts_dir, site.outputs_dir, site.work_dir])
+    return _group_by_run([views_dir, site.failed_dir, site.attempts_dir, site.work_dir])
 
 
 def _group_by_run(directories: Iterable[Path]) -> dict[RunId, list[Path]]:

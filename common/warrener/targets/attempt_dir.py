@@ -1,8 +1,8 @@
 """Creates, reads and removes attempt directories, through which a worker communicates with a job's runner.
 
-A job is only given the path for its result, which is in a different directory. However, it runs as the same user and
-could find the attempt directory. All files in it are therefore opened through `warrener.fs.safe_io`, and damaged files
-are treated as missing.
+A job writes its result and its progress to the subdirectory `out`, which is all that it sees of the directory in a
+sandbox or a container. Any other job could reach the rest, because it runs as the same user. All files are therefore
+opened through `warrener.fs.safe_io`, and damaged files are treated as missing.
 
 This module also writes a job's inline files to its working directory before the job starts.
 """
@@ -53,6 +53,7 @@ from warrener.targets.processes import (
 )
 
 CHECKPOINT_ENV_VAR = "WARRENER_CHECKPOINT"
+_OUTPUT_DIR = "out"
 OUTPUT_FILE = "output.json"
 PROGRESS_FILE = "progress"
 _UNSTARTED_FILE = "unstarted"
@@ -202,10 +203,10 @@ def create_attempt_dir(
         write_job_files(job_dir, job.files)
         create_directories(job_dir, job.subdirectories)
     new = f"{os.path.dirname(directory)}/.new-{secrets.token_hex(8)}"
-    for new_dir in (output_dir, new):
-        _create_private_dir(new_dir)
+    _create_private_dir(new)
     try:
         with open_directory(new) as dir_fd:
+            os.mkdir(_OUTPUT_DIR, 0o700, dir_fd=dir_fd)
             # Not synced, because a reboot invalidates the lease anyway.
             write_new_file("lease", _encode_lease(job.lease_until_s), dir_fd=dir_fd)
             write_new_file(_UNSTARTED_FILE, b"", dir_fd=dir_fd)
@@ -269,8 +270,7 @@ def get_output_path(directory: Path) -> Path:
 
 def get_output_dir(directory: Path) -> str:
     """Return the directory with the result and progress files of an attempt's job."""
-    *site, _, name = str(directory).rsplit("/", 2)
-    return "/".join((*site, "out", name))
+    return f"{directory}/{_OUTPUT_DIR}"
 
 
 def encode_spec(job: Job, output: Path | str, groups: Sequence[Path]) -> bytes:
@@ -473,9 +473,15 @@ def parse_exit_report(text: bytes) -> JobFinished | None:
     numbers_valid = type(code) is int and abs(code) <= MAX_EXIT_CODE and type(seconds) in (int, float)
     if not texts_valid or not numbers_valid or not 0 <= seconds < _MAX_DURATION_S:
         return None
-    out_of_memory = end.get("out_of_memory") is True
     return JobFinished(
-        code, float(seconds), stopped, error, _parse_parts(end.get("parts")), out_of_memory, _parse_usage(end)
+        code,
+        float(seconds),
+        stopped,
+        error,
+        parts=_parse_parts(end.get("parts")),
+        out_of_memory=end.get("out_of_memory") is True,
+        usage=_parse_usage(end),
+        is_silent=end.get("is_silent") is True,
     )
 
 
@@ -561,20 +567,16 @@ def write_stop_reason(directory: Path, reason: str) -> None:
 def remove_attempt_dir(directory: Path) -> None:
     """Remove an attempt's files. The directory is renamed first, so that a partly removed attempt is never listed."""
     remove_tree(str(directory))
-    with contextlib.suppress(OSError):
-        remove_tree(get_output_dir(directory))
 
 
 def set_aside_attempt_dir(directory: Path) -> Sequence[Path]:
-    """Make an attempt disappear by renaming its directories, and return them so that the caller can delete them later.
+    """Make an attempt disappear by renaming its directory, and return what the caller must delete later.
 
-    If the caller never does, `iter_attempts` deletes them. Raises `OSError` on failure.
+    If the caller never does, `iter_attempts` deletes it. Raises `OSError` on failure.
     """
-    renamed = []
-    for source in (directory, get_output_path(directory).parent):
-        with contextlib.suppress(FileNotFoundError):
-            renamed.append(source.rename(directory.with_name(f".old-{secrets.token_hex(8)}")))
-    return renamed
+    with contextlib.suppress(FileNotFoundError):
+        return [directory.rename(directory.with_name(f".old-{secrets.token_hex(8)}"))]
+    return []
 
 
 def _remove_unfinished(directory: Path) -> None:

@@ -326,6 +326,8 @@ class JobFinished:
     pilot: PilotUsage | None = None
     warning: str = ""
     """What the user should know about how the target has run the job."""
+    is_silent: bool = False
+    """Whether the job is known to have left no log, no result and no progress, so that nothing has to be read."""
 
 
 class JobLost(NamedTuple):

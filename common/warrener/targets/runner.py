@@ -17,6 +17,7 @@ symlinks, without blocking, and only if they are regular files.
     unstarted   an empty file that the runner removes; it is the only proof that the command never started
     runner      the PID, start time and boot ID of the attempt's only runner; it is created atomically
     log.N       the start and the end of the command's output (see `JobOutputRecorder`)
+    out/        the only directory here that the command is told about, for its result and its progress
     exit.json   the exit report; once it exists, none of the command's processes is left
 
 Secrets arrive through a pipe as `NAME=value` records followed by an empty one, and are never written to disk.
@@ -166,6 +167,11 @@ class JobOutputRecorder:
             self._text_bytes += len(piece)
             self._stream_offsets[stream] += len(piece)
             chunk = chunk[len(piece) :]
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the command has printed nothing."""
+        return not any(self._stream_offsets)
 
     def free_space(self) -> None:
         """Delete the newer half of the files, to make space for the exit report on a full disk."""
@@ -1047,14 +1053,21 @@ class JobRunner:
             except OSError as error:
                 self._error = self._error or f"the job's output cannot be written to disk: {error.strerror}"
 
-    def _format_report(self) -> str:
+    def _is_silent(self) -> bool:
+        """Return whether the job has left nothing that its worker would have to read."""
+        try:
+            return self._recorder is not None and self._recorder.is_empty and not os.listdir("out")
+        except OSError:
+            return False
+
+    def _format_report(self, *, is_silent: bool = False) -> str:
         code = self._get_exit_code()
         parts = f', "parts": [{", ".join(self._part_results)}]' if len(self._parts) > 1 else ""
         seconds = max(0.0, self._ended - self._started) if self._status is not None else 0.0
         return (
             f'{{"exit_code": {code}, "duration_s": {seconds:.3f}, '
             f'"stop_reason": {_quote_json(self._stop_reason)}, "error": {_quote_json(self._error)}{parts}, '
-            f"{self._usage.close()}}}\n"
+            f'"is_silent": {"true" if is_silent else "false"}, {self._usage.close()}}}\n'
         )
 
     def _finish(self, *, sync: bool) -> str:
@@ -1062,7 +1075,7 @@ class JobRunner:
         if self._recorder is not None:
             self._recorder.close()
         self._sync_result()
-        end = self._format_report()
+        end = self._format_report(is_silent=self._is_silent())
         if write_reserved(self._reserved_fd, "exit.json", end, sync=sync):
             return end
         try:

@@ -16,6 +16,7 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.local_access import LocalAccess
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
+from warrener.targets.attempt_dir import get_output_dir
 from warrener.targets.base import ContainerMount
 from warrener.targets.environments.image_references import DIGEST_PATTERN, REFERENCE_PATTERN
 from warrener.targets.environments.images import SIF_NAME, get_engine_marker
@@ -37,7 +38,8 @@ def build_sandbox(
     if spec.environment is not None:  # A submitter can forge its path. The job reports an environment that it lacks.
         directory = site.environments_dir / Path(spec.environment.path).name
         readable += [directory] if os.path.lexists(directory / get_project_marker(project)) else []
-    writable = [work_dir / "files", work_dir / "results", site.outputs_dir / dispatch.ref.file_name]
+    output_dir = Path(get_output_dir(site.attempts_dir / dispatch.ref.file_name))
+    writable = [work_dir / "files", work_dir / "results", output_dir]
     writable += [get_checkpoint_dir(site, dispatch)] if spec.checkpoint else []
     return sandbox.build_command(work_dir, readable, writable)
 

@@ -383,7 +383,7 @@ class JobExecutor:
             if isinstance(ended, JobLost) and ended.never_started:
                 follower.progress.set_wait_reason(None)
             else:
-                await await_uninterrupted(self._read_rest(handle, follower, lambda: None))
+                await await_uninterrupted(self._read_rest(handle, follower, ended, lambda _: None))
             assignment.usage = _build_usage(ended, launched.job)
             if isinstance(ended, JobFinished) and ended.stop_reason is None and ended.error is None:
                 return ended  # It had already finished, perhaps while this host was suspended.
@@ -399,15 +399,19 @@ class JobExecutor:
         """Store the outputs of a job that has ended, and return its output. If it has failed, keep its files."""
         assignment = launched.attempt.assignment
 
-        def read_result() -> tuple[Json, UsedFiles]:
+        def read_result(reader: JobOutputReader) -> tuple[Json, UsedFiles]:
             tail = follower.log.stderr_tail
-            return _resolve_output(launched.attempt, launched.job, ended, follower.reader, tail, launched.redactor)
+            return _resolve_output(launched.attempt, launched.job, ended, reader, tail, launched.redactor)
+
+        async def finish() -> tuple[Json, UsedFiles, dict[str, str]]:
+            written = await self._record_writes(launched)
+            output, used = await self._read_rest(launched.handle, follower, ended, read_result)
+            return output, used, written
 
         follower.progress.stop_timeout()
         assignment.warning = ended.warning if isinstance(ended, JobFinished) else ""
         try:
-            written = await shield_from_stop(assignment, self._record_writes(launched))
-            output, used = await shield_from_stop(assignment, self._read_rest(launched.handle, follower, read_result))
+            output, used, written = await shield_from_stop(assignment, finish())
             await limit_after_stop(assignment, self._store_outputs(launched, used, written))
         except TaskFailedError as error:
             if error.cause is not FailureCause.LOST:
@@ -417,10 +421,16 @@ class JobExecutor:
         crash_point("worker.outputs-stored")
         return output
 
-    async def _read_rest(self, handle: JobHandle, follower: JobFollower, then: Callable[[], T]) -> T:
+    async def _read_rest(
+        self,
+        handle: JobHandle,
+        follower: JobFollower,
+        ended: JobFinished | JobLost,
+        then: Callable[[JobOutputReader], T],
+    ) -> T:
         """Call `JobFollower.read_rest`, and save the job's full log if that is too long for the database."""
         try:
-            return await follower.read_rest(then)
+            return await follower.read_rest(ended, then)
         finally:
             if follower.log.is_truncated:
                 await self._save_full_log(handle)

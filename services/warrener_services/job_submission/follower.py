@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from warrener.targets.base import JobActive, JobFinished, JobHandle, JobLost, JobOutputReader
+from warrener.targets.base import JobActive, JobFinished, JobHandle, JobLost, JobOutputChunk, JobOutputReader
 from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.logs import JobLogFollower
@@ -50,11 +51,26 @@ class HostAccess(NamedTuple):
         return cls(MAX_REMOTE_POLL_INTERVAL_S, can_be_unreachable=True, readers=readers, is_detached=is_detached)
 
 
+class _EmptyReader:
+    """The `JobOutputReader` of a job that has left nothing. It never blocks."""
+
+    def read(self, max_bytes: int) -> Sequence[JobOutputChunk]:  # noqa: ARG002
+        return ()
+
+    def skip_to_tail(self, tail_bytes: int) -> None:
+        pass
+
+    def read_result(self, max_bytes: int) -> bytes | None:  # noqa: ARG002
+        return None
+
+    def read_progress(self) -> str:
+        return ""
+
+
 class JobFollower:
     """Follows the job of one attempt.
 
     Attributes:
-        reader: Reads the job's output and its result.
         log: What has been forwarded of its output.
         progress: Reports its status and its progress.
     """
@@ -63,7 +79,7 @@ class JobFollower:
         self, assignment: AssignedAttempt, reader: JobOutputReader, redactor: SecretRedactor, host: HostAccess
     ) -> None:
         self._host = host
-        self.reader = reader
+        self._reader = reader
         self.log = JobLogFollower(reader, assignment, redactor)
         self.progress = JobProgressTracker(reader, assignment, redactor, host.readers, is_detached=host.is_detached)
 
@@ -93,10 +109,13 @@ class JobFollower:
         self.progress.set_end(ending.result())
         return ending.result()
 
-    async def read_rest(self, then: Callable[[], T]) -> T:
-        """Forward the rest of an ended job's output, and return the result of `then`, which may block."""
+    async def read_rest(self, ended: JobFinished | JobLost, then: Callable[[JobOutputReader], T]) -> T:
+        """Forward the rest of an ended job's output, and return what `then` makes of its reader, which may block."""
         try:
-            return await self._read(then, ended=True)
+            if isinstance(ended, JobFinished) and ended.is_silent:
+                self.progress.set_wait_reason(None)
+                return then(_EmptyReader())
+            return await self._read(partial(then, self._reader), ended=True)
         finally:
             self.progress.stop_timeout()
 

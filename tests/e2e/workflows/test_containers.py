@@ -574,7 +574,7 @@ async def test_success_is_kept_although_the_client_never_delivers_it(worker):
     assignment = worker.make_assignment("touch started; until [ -e go ]; do sleep 0.1; done")
     execution = asyncio.create_task(worker.executor.execute(assignment))
     await wait_until((worker.job_dir / "started").exists)
-    (client,) = find_processes(f"source={worker.site.outputs_dir}".replace('"', '""'))
+    (client,) = find_processes(f"source={worker.site.attempts_dir}".replace('"', '""'))
     os.kill(client, signal.SIGSTOP)
     (worker.job_dir / "go").touch()
     await wait_until(lambda: any(map(Path.read_text, Path(os.environ["TMPDIR"]).glob("*/*/.warrener-exit"))))

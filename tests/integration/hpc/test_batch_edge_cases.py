@@ -481,7 +481,7 @@ async def test_pending_attempts_are_cancelled_with_one_scancel(slurm, make_targe
     await asyncio.gather(*map(target.clean_up, started))
     assert len([argv for argv in request if argv[0] == "scancel"]) == 1
     assert await target.list_jobs() == []
-    await wait_until(lambda: not [*tmp_path.glob("site/attempts/*"), *tmp_path.glob("site/out/*")])
+    await wait_until(lambda: not [*tmp_path.glob("site/attempts/*")])
 
 
 async def test_unsubmitted_attempt_can_be_killed(make_target, job) -> None:

@@ -21,7 +21,7 @@ def list_files(directory: Path) -> list[Path]:
 
 
 @pytest.mark.parametrize("depth", [1, 2, 3])
-@pytest.mark.parametrize("place", ["work_dir", "failed_dir", "attempts_dir", "outputs_dir"])
+@pytest.mark.parametrize("place", ["work_dir", "failed_dir", "attempts_dir"])
 def test_links_are_not_followed(tmp_path: Path, place: str, depth: int) -> None:
     site, outside = SiteLayout("here", tmp_path / "site"), tmp_path / "outside"
     directory: Path = getattr(site, place)

@@ -24,7 +24,8 @@ os.fsync = fsync
 fork_server.runner.MIN_SYNCED_DURATION_S = {long_s}
 fork_server.serve(_socket.socket(fileno=0), None, lambda: True)
 """
-ATTEMPT, OUT = f"attempts/{REF.file_name}", f"out/{REF.file_name}"
+ATTEMPT = f"attempts/{REF.file_name}"
+OUT = f"{ATTEMPT}/out"
 
 
 @pytest.fixture
@@ -64,7 +65,7 @@ async def test_command_does_not_run_if_claim_cannot_be_synced(trace, tmp_path):
 @pytest.mark.parametrize("lease_s", [600, math.inf])
 async def test_output_is_synced_before_exit_report_exists(trace, lease_s):
     _, events = await trace("echo 1 > $WARRENER_OUTPUT", lease_s)
-    assert {f"claimed {OUT}/output.json", f"claimed {OUT}", "claimed out"} <= set(events)
+    assert {f"claimed {OUT}/output.json", f"claimed {OUT}", f"claimed {ATTEMPT}"} <= set(events)
 
 
 async def test_job_fails_if_output_cannot_be_synced(trace):

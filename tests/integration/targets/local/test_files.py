@@ -44,7 +44,7 @@ TRAPS = {
 
 
 class TestJobTampering:
-    """A job is not given the path of its attempt directory, but it runs as the same user and can find it."""
+    """A job runs as the same user as its runner, so it can change the files in its attempt directory."""
 
     @pytest.mark.sampled
     @pytest.mark.parametrize("trap", TRAPS)
@@ -78,7 +78,7 @@ class TestJobTampering:
         assert "canary" not in str(await read_output(LocalTarget(tmp_path / "attempts"), started))
 
     async def test_removing_attempt_directory_marks_job_lost(self, target, job, tmp_path):
-        started = await start_job(target, job(*shell(f"until rm -rf {tmp_path}/attempts {tmp_path}/out; do :; done")))
+        started = await start_job(target, job(*shell(f"until rm -rf {tmp_path}/attempts; do :; done")))
         assert "the runner died" in (await wait_for_end(target, started)).reason
         await target.clean_up(started)
 

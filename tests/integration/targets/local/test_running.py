@@ -6,7 +6,7 @@ import threading
 from pathlib import Path
 
 from tests.contract.suites.targets import ENV, REF, get_deadline_s, read_output, shell, start_job, wait_for_end
-from tests.support.attempts import get_runner_pid, is_alive, leave_unstarted_attempt, output_file, read_text_or_empty
+from tests.support.attempts import get_runner_pid, is_alive, leave_unstarted_attempt, read_text_or_empty
 from tests.support.waiting import wait_until
 from warrener.core.ids import AttemptRef
 from warrener.targets import attempt_dir, local
@@ -115,7 +115,7 @@ class TestSecrets:
         assert b"canary" not in (runner / "cmdline").read_bytes() + (runner / "environ").read_bytes()
         (tmp_path / "go").touch()
         await wait_for_end(target, started)
-        for path in (*target.get_attempt_dir(started.ref).iterdir(), *output_file(target, started).parent.iterdir()):
+        for path in filter(Path.is_file, target.get_attempt_dir(started.ref).rglob("*")):
             assert b"canary" not in path.read_bytes(), path
 
     async def test_attempt_directory_is_private(self, target, job):
