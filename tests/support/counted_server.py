@@ -114,7 +114,7 @@ def _name_function(function: Any, args: tuple[Any, ...]) -> str:
 
 def _print_counts(counts: Counter[str]) -> None:
     while os.read(sys.stdin.fileno(), 1):
-        print(_PREFIX + json.dumps(dict(counts)), flush=True)
+        print(_PREFIX + json.dumps(dict(counts)), flush=True)  # noqa: T201
 
 
 def main() -> None:

@@ -106,7 +106,7 @@ def explain_file(client: Client, name: str) -> FileExplanation:
     try:
         if changes := client.check_inputs(run.id, origin.lineage):
             found.changes.append(changes)
-        elif place and (newest := _find_newest(client, path, run.workflow)) and newest[1].digest != origin.digest:
+        elif place and (newest := _find_newest(client, path, run)) and newest[1].digest != origin.digest:
             found.changes.append(f"the later run {newest[0].id} has made another version")
         else:
             _check_workflow(client, run, found)
@@ -131,12 +131,19 @@ def _find_in_chain(client: Client, first_run: str, path: str, digest: str | None
     return found[0] if found else (first, client.get_file_origin(first.id, path))
 
 
-def _find_newest(client: Client, path: str, workflow: str | None = None) -> tuple[RunView, FileOriginView] | None:
-    """Return the newest run that has a file. As in publishing, the runs of a chain rank by the first one."""
+def _find_newest(client: Client, path: str, like: RunView | None = None) -> tuple[RunView, FileOriginView] | None:
+    """Return the newest run that has a file, or the newest one with the workflow and the parameters of `like`.
+
+    As in publishing, the runs of a chain rank by the first one.
+    """
+    workflow = None if like is None else like.workflow
+    params = None if like is None else client.get_status(like.id, max_tasks=0).params
     runs = client.list_runs(workflow=workflow, limit=_MAX_SEARCHED_RUNS, continued=True).runs
     for run in sorted(runs, key=lambda run: get_creation_key(run.first_run or run.id), reverse=True):
         with suppress(NotFoundError):
-            return run, client.get_file_origin(run.id, path)
+            origin = client.get_file_origin(run.id, path)
+            if like is None or client.get_status(run.id, max_tasks=0).params == params:
+                return run, origin
     return None
 
 
