@@ -570,7 +570,7 @@ class GatewaySettings(CommonSettings):
     On a gateway it is optional, needs at least 32 characters, and makes its holder the built-in administrator.
     If several tokens are separated by commas, the gateway accepts all of them, and clients send the first.
     """
-    idle_timeout: Duration = timedelta(minutes=5)
+    idle_timeout: Duration = timedelta(hours=1)
     """How long an embedded server stays after its last use, so that the next command starts at once.
 
     A longer time occupies its memory for longer.

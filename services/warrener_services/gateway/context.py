@@ -96,7 +96,7 @@ class LocalServer(Protocol):
 
     @property
     def has_scheduler(self) -> bool:
-        """Whether the process is running its scheduler and workers at the moment."""
+        """Whether the process is using its scheduler and workers at the moment. Idle ones do not count."""
 
     def has_env(self, env_id: str) -> bool:
         """Return whether the server has the variables of a command. It loses them when it restarts."""
@@ -106,6 +106,9 @@ class LocalServer(Protocol):
 
     def record_activity(self) -> None:
         """Restart the time after which an idle server exits."""
+
+    async def expect_deployment(self) -> None:
+        """Make sure that a workflow that is deployed now starts no run unless something needs the scheduler."""
 
     def keep_running(self, runs: Sequence[str]) -> AbstractAsyncContextManager[None]:
         """Run the scheduler within the context, and then until these runs, or all if none is given, have finished.

@@ -295,6 +295,8 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
     links = get_workflow_links(project, definition.definition)
     warnings += await gateway.read(lambda tx: [*find_misspelled_datasets(tx.events, project, links)])
     lines = await gateway.read(lambda tx: _describe_changes(tx, old, version, definition))
+    if gateway.local_server is not None:
+        await gateway.local_server.expect_deployment()
     row = replace(
         old or ScheduleRow(version, name, get_schedule_shard(name, gateway.get_shard_count()), now), deployed=version
     )

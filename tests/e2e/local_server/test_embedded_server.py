@@ -6,11 +6,13 @@ import json
 import os
 import shutil
 import signal
+import sqlite3
 import subprocess
 import sys
 import sysconfig
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from threading import Barrier
 
@@ -23,6 +25,7 @@ from warrener import Client
 from warrener.client.state_directory import connect_to_server, hold_start_lock, read_record
 from warrener.core.errors import InvalidSettingsError
 from warrener.local.embedded import connect, start_early
+from warrener_services.cli.launch.disk_reserve import RESERVE_FILE
 
 IDLE = "WARRENER_IDLE_TIMEOUT"
 BLOCKING = """\
@@ -238,17 +241,24 @@ def test_server_of_a_new_project_leaves_nothing_if_it_is_not_needed(project: Pat
 
 
 def test_server_stays_for_later_commands_until_one_differs(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def run(slots: int) -> int:
+    def run(slots: int) -> tuple[int, set[str]]:
         with start_early(project, slots=slots), connect(project, slots=slots) as connection:
             connection.client.submit(workflow).result(timeout=90)
             wait_until_sync(lambda: {worker.slots for worker in connection.client.list_workers()} == {slots})
-        return get_server_pid(project)
+        with closing(sqlite3.connect(project / ".warrener/warrener.db")) as database:
+            return get_server_pid(project), {row[0] for row in database.execute("SELECT instance_id FROM workers")}
 
     workflow = {"workflow": "w", "tasks": {"a": {"shell": 'echo $$ >> "$PROJECT/starts"'}}}
     monkeypatch.setenv(IDLE, "1h")
     monkeypatch.setenv("WARRENER_SLOTS", "1")
-    first = run(3)
-    assert (run(1), len(list_job_pids(project)), psutil.Process(first).children()) == (first, 2, [])
+    first, workers = run(3)
+    assert run(3) == (first, workers)
+    server, fewer_workers = run(1)
+    assert (server, len(list_job_pids(project))) == (first, 3)
+    assert fewer_workers != workers
+    with Client() as client:  # The idle scheduler must not start the runs of a schedule.
+        client.deploy(workflow | {"schedule": {"cron": "* * * * *"}})
+        assert not (project / ".warrener" / RESERVE_FILE).exists()  # It exists while the services run.
     monkeypatch.setenv("SSH_AUTH_SOCK", "/another/agent")
     with connect(project, read_only=True):
         second = get_server_pid(project)

@@ -121,9 +121,14 @@ async def serve(claim: states.ServerClaim, state: Path, unfinished: set[str]) ->
     async def has_unfinished(runs: Collection[str] | None) -> bool:
         return bool(unfinished if runs is None else unfinished.intersection(runs))
 
+    async def has_work_left() -> bool:
+        return bool(unfinished)
+
     async def alternate() -> None:
         while slots := await control.wait_for_work(math.inf, {"slots": 0}):
             await control.wait_until_done(has_unfinished, {"slots": slots})
+            while await control.wait_with_idle_services(has_work_left, math.inf, {"slots": 0}) == slots:
+                await control.wait_until_done(has_unfinished, {"slots": slots})
         for client in control._clients:
             client.socket.shutdown(socket.SHUT_RDWR)
 
@@ -174,6 +179,18 @@ async def test_server_makes_way_only_if_the_condition_holds(
         for message in other:
             await ask(client, **message)
         assert await asyncio.to_thread(states.stop_server, claim.record, requester, condition) == (condition in granted)
+
+
+@pytest.mark.parametrize("condition", ["unused", "idle", "detached"])
+async def test_server_that_keeps_its_services_is_idle(
+    claim: states.ServerClaim, state: Path, condition: states.StopCondition
+) -> None:
+    client, requester = (states.connect_to_control_socket(claim.record) for _ in range(2))
+    async with serve(claim, state, set()) as control:
+        await ask(client, open=1)
+        assert await ask(client, leave=True) == {"stays": True}
+        assert not control.has_scheduler
+        assert await asyncio.to_thread(states.stop_server, claim.record, requester, condition)
 
 
 def test_fingerprint_covers_what_a_server_inherits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

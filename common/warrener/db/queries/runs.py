@@ -317,6 +317,11 @@ class RunQueries(BaseQueries):
             conditions = [query.where(column.in_(sorted(ids))).exists() for column, query in queries]
         return bool(self._connection.scalar(select(or_(*conditions))))
 
+    def is_any_unfinished(self) -> bool:
+        """Return whether any run is unfinished, even a paused one, or has a command that may start it again."""
+        unfinished = select(runs.c.id).where(runs.c.finished_at.is_(None))
+        return bool(self._connection.scalar(select(or_(unfinished.exists(), select(run_commands.c.run).exists()))))
+
     def list_active_targets(self) -> set[str]:
         """Return the names of the targets that unfinished runs have chosen for their jobs."""
         query = select(runs.c.target).where(runs.c.finished_at.is_(None), runs.c.target.is_not(None)).distinct()

@@ -297,6 +297,11 @@ class ScheduleQueries(BaseQueries):
         rows = self._fetch_all(_to_schedule_row, query, bound.bind_values(names))
         return {row.name: row for row in rows}
 
+    def is_any_deployed(self) -> bool:
+        """Return whether any workflow is deployed, so that a schedule or a trigger could start a run."""
+        query = _select_schedules(schedules).where(deployed.c.digest.is_not(None))
+        return bool(self._connection.scalar(select(query.exists())))
+
     def list_by_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
         """Return a project's deployed workflows whose names sort after `after`, excluding removed ones."""
         conditions = (

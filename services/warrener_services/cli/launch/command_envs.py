@@ -72,9 +72,12 @@ class CommandEnvStore:
         if await self._store.read(lambda tx: tx.runs.list_waiting_for_env(env_id)):
             await self._store.transact(resume)
         if len(self._envs) > self._prune_at:
-            needed = {*in_use, *await self._store.read(lambda tx: tx.runs.list_active_env_ids())}
-            self._envs = {key: value for key, value in self._envs.items() if key in needed}
-            self._prune_at = 2 * len(self._envs) + _MIN_PRUNED_ENVS
+            self.keep_only({*in_use, *await self._store.read(lambda tx: tx.runs.list_active_env_ids())})
+
+    def keep_only(self, env_ids: Collection[str]) -> None:
+        """Forget the variables with all other IDs."""
+        self._envs = {key: value for key, value in self._envs.items() if key in env_ids}
+        self._prune_at = 2 * len(self._envs) + _MIN_PRUNED_ENVS
 
     async def supply(self, references: Sequence[str], env_id: str | None, *, resume: bool) -> None:
         """Give other variables to those of some runs that lack theirs, or that have finished and may be rerun.

@@ -1,8 +1,9 @@
 """The server's end of the control socket, whose protocol is described in `warrener.client.local_server`.
 
-An embedded server alternates between two phases. In `wait_for_work`, only its gateway runs, so nothing is resumed or
-scheduled. In `wait_until_done`, its scheduler and workers run too. Each such phase has new ones, so they remember no
-more of an earlier command than those of a new process would. Requests that arrive between the phases wait for the next.
+An embedded server alternates between two phases. In `wait_until_done`, it is busy, and its scheduler and workers run.
+Otherwise it is idle, and nothing is resumed or scheduled. It then usually keeps these services for the next command, in
+`wait_with_idle_services`. If they would still find something to do, they stop, and only the gateway runs, in
+`wait_for_work`. Requests that arrive between the phases wait for the next.
 """
 
 from __future__ import annotations
@@ -79,6 +80,9 @@ class ControlServer:
         self._detached_runs: set[str] = set()
         self._installation = list_installation_times()
         self._waits_for_all_runs = self._is_outdated = self._is_serving = self._is_stopping = self.has_scheduler = False
+        self._may_keep_services = True
+        self._has_no_idle_services = asyncio.Event()
+        self._has_no_idle_services.set()
         self._changed = asyncio.Event()
         self._last_used_s = time.monotonic()
         self._target_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
@@ -121,6 +125,12 @@ class ControlServer:
             self._actions.remove(can_answer)
             self._changed.set()
 
+    async def expect_deployment(self) -> None:
+        """Stop the idle services, and keep none from now on, because they would start the deployed workflow's runs."""
+        self._may_keep_services = False
+        self._changed.set()
+        await self._has_no_idle_services.wait()
+
     def announce_failure(self, error: BaseException) -> None:
         """Tell the waiting clients why the server has failed. This works without an event loop."""
         causes = flatten_exceptions(error)
@@ -159,25 +169,47 @@ class ControlServer:
 
     async def wait_for_work(self, idle_timeout_s: float, greeting: Mapping[str, Any]) -> int:
         """Admit the clients that only read. Return the slots for which to start workers, or 0 if it is time to exit."""
+        self._has_no_idle_services.set()
+        slots = await self._wait_while_idle(idle_timeout_s, greeting, lambda: True)
+        if not slots and "detached" in self._stop_requests.values():
+            for client in self._clients.keys() - self._stop_requests.keys():
+                client.send(down=True)
+        return slots
+
+    async def wait_with_idle_services(
+        self, has_work_left: Callable[[], Awaitable[bool]], idle_timeout_s: float, greeting: Mapping[str, Any]
+    ) -> int:
+        """Be idle although the services still run. Return the slots that are needed next, or 0 if they must stop."""
+        self.has_scheduler = False
+        self._has_no_idle_services.clear()
+        if self._is_stopping or await has_work_left():
+            return 0
+        if self.envs is not None:
+            self.envs.keep_only(self._list_client_env_ids())
+        return await self._wait_while_idle(idle_timeout_s, greeting, lambda: self._may_keep_services)
+
+    async def _wait_while_idle(
+        self, idle_timeout_s: float, greeting: Mapping[str, Any], may_wait: Callable[[], bool]
+    ) -> int:
         self.record_activity()
-        while not self._is_stopping:
+        while not self._is_stopping and may_wait():
             self._poll()
             if slots := self._count_needed_slots():
                 return slots
             has_readers = bool(self._clients.keys() - self._stop_requests.keys())
-            if self._is_outdated or any(when != "unused" or not has_readers for when in self._stop_requests.values()):
-                break
+            is_asked_to_stop = any(when != "unused" or not has_readers for when in self._stop_requests.values())
             is_expired = time.monotonic() >= self._last_used_s + idle_timeout_s
-            if not self._clients and (is_expired or self._claim.is_wanted_elsewhere(self._state)):
-                break
-            await self._reply_and_wait(greeting, _IDLE_POLL_S)
-        if "detached" in self._stop_requests.values():
-            for client in self._clients.keys() - self._stop_requests.keys():
-                client.send(down=True)
+            is_unwanted = not self._clients and (is_expired or self._claim.is_wanted_elsewhere(self._state))
+            if self._is_outdated or is_asked_to_stop or is_unwanted:
+                self.stop()
+            else:
+                await self._reply_and_wait(greeting, _IDLE_POLL_S)
         return 0
 
     async def wait_until_done(self, has_unfinished: UnfinishedCheck, greeting: Mapping[str, Any]) -> None:
         """Admit all clients, and return when neither they nor detached runs need the scheduler any longer."""
+        self.has_scheduler = True
+        self._has_no_idle_services.set()
         while True:
             self._poll()
             is_needed = bool(self._count_needed_slots())
@@ -300,16 +332,17 @@ class ControlServer:
             reply: dict[str, Any] = {"supplied": True}
             try:
                 if self.envs is not None and "env" in request:
-                    in_use = {env_id for ids in self._client_envs.values() for env_id in ids if env_id}
-                    await self.envs.add(
-                        request["env_id"], CommandContext(*request["env"]), in_use | {request["env_id"]}
-                    )
+                    in_use = self._list_client_env_ids() | {request["env_id"]}
+                    await self.envs.add(request["env_id"], CommandContext(*request["env"]), in_use)
                 elif self.envs is not None:
                     await self.envs.supply(request["supply"], request["env_id"], resume=request["resume"])
             except WarrenerError as error:
                 reply = {"error": str(error)}
             if "supply" in request:
                 client.send(**reply)
+
+    def _list_client_env_ids(self) -> set[str]:
+        return {env_id for ids in self._client_envs.values() for env_id in ids if env_id}
 
     def _keep(self, runs: Sequence[str]) -> None:
         if not self._is_up:

@@ -148,6 +148,11 @@ class TargetWorkers:
         """Check whether more workers are needed, because a run has changed or a task queue has new tasks."""
         self._changed.set()
 
+    @property
+    def has_workers(self) -> bool:
+        """Whether the workers of a target are running, or are about to start."""
+        return bool(self._running or self._wanted & self.names)
+
     def list_starting(self) -> set[str]:
         """Return the targets whose workers start on demand, or have just started and may not have reported yet."""
         cutoff_s = time.monotonic() - _CHECK_TIMEOUT_S

@@ -456,7 +456,7 @@ class _OnDemandServices:
             if self._is_up:
                 services.start(_print_banner_when_ready(settings, self._apps, self._plugin_workers, self.is_ready))
             try:
-                await control.wait_until_done(self._is_busy, self._build_greeting(local.slots))
+                await self._serve_clients(local.slots)
             finally:
                 # Otherwise, a service has failed and its error is printed instead.
                 if self._is_up and not any(task.done() for task in running):
@@ -467,6 +467,24 @@ class _OnDemandServices:
             return schedule_forced_exit(
                 settings.stop_timeout + _EMBEDDED_STOP_TIMEOUT + _NOTIFICATION_TIMEOUT, "server"
             )
+
+    async def _serve_clients(self, slots: int) -> None:
+        """Serve one command after another with the running services, and return when these must stop."""
+        control = self._control
+        idle_timeout_s = self.settings.idle_timeout.total_seconds()
+        while True:
+            await control.wait_until_done(self._is_busy, self._build_greeting(slots))
+            await self._check_latest_link()
+            wanted = await control.wait_with_idle_services(self._has_work_left, idle_timeout_s, self._build_greeting(0))
+            if not wanted or get_local_settings(self.settings, wanted).slots != slots:
+                return
+
+    async def _has_work_left(self) -> bool:
+        """Return whether the services would do or hold anything without a client. Only stopping them prevents that."""
+        try:
+            return self.targets.has_workers or await self._store.read(_has_stored_work)
+        except StoreUnavailableError:
+            return True
 
     async def _is_busy(self, references: Collection[str] | None) -> bool:
         """Return whether some runs are unfinished, or were cancelled before their targets could be told."""
@@ -552,6 +570,15 @@ class _OnDemandServices:
             "site_dir": str(self.settings.site_dir.absolute()),
         }
         return {"gateway": self.settings.listen_url, "settings": shared, "has_interrupted_runs": has_interrupted_runs}
+
+
+def _has_stored_work(tx: Transaction) -> bool:
+    return (
+        tx.runs.is_any_unfinished()
+        or tx.schedules.is_any_deployed()
+        or _has_alerts_to_send(tx)
+        or tx.notifications.get_next_try_after(datetime.now(UTC)) is not None
+    )
 
 
 def _has_alerts_to_send(tx: Transaction) -> bool:
