@@ -124,6 +124,8 @@ def _generate_task(rng: Random, earlier: list[str]) -> dict[str, Any]:
             task["argv"] = ["true", *(f"{{{{ tasks.{name}.output.v }}}}" for name in needs)]
             if rng.random() < 0.2:
                 task["checkpoint"] = {"signal": "USR1", "exit": CONTINUE_EXIT}
+            if rng.random() < 0.5:  # Such jobs are claimed together, and released when the estimate proves wrong.
+                task["expected_duration"] = "10ms"
         case "stage":
             task["stage"] = [{"from": "file:/tmp/x", "to": "x"}]
         case kind:

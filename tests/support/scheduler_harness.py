@@ -229,6 +229,11 @@ class FakeWorker:
             worker=self.name, instance_id=self.instance_id, site=self.site, seq=next(self._numbers), claims=claims
         )
 
+    def release(self, grant: ClaimGrant) -> ClaimBatch:
+        message = self.claim(grant)
+        release = message.claims[0].model_copy(update={"releases": grant.dispatched_at})
+        return message.model_copy(update={"claims": [release]})
+
     def report(
         self, attempt: Dispatch | ClaimGrant, outcome: AttemptOutcome = AttemptOutcome.SUCCEEDED, **more: Any
     ) -> ReportBatch:

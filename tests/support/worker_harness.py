@@ -251,7 +251,7 @@ class FakeScheduler:
         await self.send_reply(grants=[self.make_grant(claim, claims.seq) for claim in claims.claims], **more)
 
     def make_grant(self, claim: AttemptScopedModel, seq: int) -> ClaimGrant:
-        return ClaimGrant(**_get_ref_fields(claim), token=self.make_token(claim), seq=seq)
+        return ClaimGrant(**_get_ref_fields(claim), token=self.make_token(claim), seq=seq, dispatched_at=EPOCH)
 
     def make_token(self, part: AttemptScopedModel, instance_id: str | None = None) -> str:
         return self.key.token(part.ref, self.worker, instance_id or self.instance_id)  # type: ignore[arg-type]

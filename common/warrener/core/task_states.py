@@ -65,6 +65,7 @@ class TaskTransition(StrEnum):
     NEEDS_MET = "needs_met"  # The dependencies ended in the required states, and the start time has come.
     DISPATCH = "dispatch"  # The scheduler sends a dispatch, which starts a new attempt.
     GRANT = "grant"  # The shard leader grants the attempt to one worker.
+    RELEASE = "release"  # The worker gives a granted attempt back before it has started, so any worker may claim it.
     ENQUEUE = "enqueue"  # A worker holds the attempt, and its job waits for its target.
     START = "start"  # The target has started or resumed the job.
     SUSPEND = "suspend"  # The target has paused the job.
@@ -225,6 +226,7 @@ TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
         for state in MONITORED_STATES
         for transition, result in (
             (M.LOSE_CONTACT, S.UNREACHABLE),
+            (M.RELEASE, S.DISPATCHED),
             (M.REQUEUE, S.READY),
             (M.RETRY, S.WAITING),
             (M.REPEAT, S.WAITING),
@@ -237,6 +239,7 @@ TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
     (S.UNREACHABLE, M.ENQUEUE): S.QUEUED,
     (S.UNREACHABLE, M.SUSPEND): S.SUSPENDED,
     (S.UNREACHABLE, M.REGAIN_CONTACT): S.RUNNING,
+    (S.UNREACHABLE, M.RELEASE): S.DISPATCHED,
     (S.UNREACHABLE, M.REQUEUE): S.READY,
     (S.UNREACHABLE, M.RETRY): S.WAITING,
     (S.UNREACHABLE, M.REPEAT): S.WAITING,

@@ -169,6 +169,8 @@ class ClaimGrant(AttemptScopedModel):
     """
     pickle_key: ShortString = ""
     """For a job or a driver's call, the key for its pickled values. It depends on the worker's pool."""
+    dispatched_at: UtcDatetime | None = None
+    """When the attempt was last offered to the workers. It identifies this grant in `AttemptClaim.releases`."""
 
 
 class ClaimRejection(AttemptScopedModel):

@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 from pydantic import Field, StringConstraints
 
 from warrener.core.errors import FailureCause
-from warrener.core.field_types import Count, ExitCode, SanitizeForStorage, Seconds, SequenceNumber
+from warrener.core.field_types import Count, ExitCode, SanitizeForStorage, Seconds, SequenceNumber, UtcDatetime
 from warrener.core.json_utils import Json
 from warrener.messages.base import (
     AttemptScopedModel,
@@ -38,9 +38,13 @@ class AttemptClaim(AttemptScopedModel):
     """A worker's request for a scheduler's permission to run an attempt that it has received.
 
     `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.
+
+    With `releases`, the worker instead gives back a grant that it will not use, and the reply is a rejection. The value
+    is the grant's `dispatched_at`, so that a late copy of the request cannot end a later grant of the same attempt.
     """
 
     token: Token | None = None
+    releases: UtcDatetime | None = None
 
 
 class ClaimBatch(MessageBody):

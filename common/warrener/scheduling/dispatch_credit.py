@@ -19,13 +19,13 @@ FREE_SOON_WINDOW = timedelta(milliseconds=50)
 """A slot that will be free within this time counts as free, because a dispatch can take this long to arrive."""
 
 MAX_BATCH_SIZE = 50
-"""The maximum number of short calls per dispatch message. Larger batches gain little and delay urgent tasks."""
+"""The maximum number of short tasks per dispatch message. Larger batches gain little and delay urgent tasks."""
 
 BRIEF_BATCH_DURATION = timedelta(milliseconds=2)
 """Function calls with at most this total run time are sent in one message, as a second would cost more than it saves.
 """
 
-LONG_TASK_DURATION = timedelta(milliseconds=50)
+LONG_TASK_DURATION = timedelta(milliseconds=100)
 """A task that is expected to run longer than this is never batched or prefetched.
 
 It waits in the scheduler until a slot is free or should be within `FREE_SOON_WINDOW`. Calls without a history are not
@@ -46,7 +46,9 @@ class DispatchCredit(NamedTuple):
     """The credit for tasks that must not wait in a broker queue: the free slots only."""
 
 
-def compute_credit(*, slots: int, in_flight: int, per_second: float, ending_soon: float = math.inf) -> DispatchCredit:
+def compute_credit(
+    *, slots: int, in_flight: int, per_second: float, ending_soon: float = math.inf, refills_in_bulk: bool = False
+) -> DispatchCredit:
     """Return how many more slots' worth of tasks may be dispatched to a task queue now. Without workers, it is zero.
 
     Args:
@@ -54,11 +56,15 @@ def compute_credit(*, slots: int, in_flight: int, per_second: float, ending_soon
         in_flight: The number of slots that its in-flight tasks use.
         per_second: The rate at which tasks complete.
         ending_soon: The number of tasks that are expected to finish in a moment.
+        refills_in_bulk: Whether to wait until half of the prefetch is used up. Otherwise each report is answered by a
+            dispatch of its own size, and small messages stay small.
     """
     if slots <= 0:
         return DispatchCredit(0, 0, 0)
     free = slots - in_flight
     prefetch = math.ceil(per_second * PREFETCH_WINDOW.total_seconds())
+    if refills_in_bulk and free + prefetch < prefetch // 2:
+        return DispatchCredit(0, 0, 0)
     return DispatchCredit(max(0, free + prefetch), max(0, free + int(min(prefetch, ending_soon))), max(0, free))
 
 
@@ -171,3 +177,12 @@ def compute_batch_size(*, dispatches: int, workers: int, mean: timedelta, has_hi
     short, brief = (int(FREE_SOON_WINDOW / mean), int(BRIEF_BATCH_DURATION / mean)) if mean else (MAX_BATCH_SIZE, 0)
     per_worker = dispatches // max(1, workers)
     return max(1, min(MAX_BATCH_SIZE, short, max(per_worker // 2, min(brief, per_worker) if has_history else 0)))
+
+
+def compute_job_batch_size(*, in_flight: int, workers: int) -> int:
+    """Return how many short jobs of one task queue to put in each dispatch message.
+
+    Each worker's part of the jobs in flight makes two messages, so that it can start on one while the other is
+    reported and replaced. The credit limits how much work that is.
+    """
+    return max(1, min(MAX_BATCH_SIZE, in_flight // max(1, workers) // 2))

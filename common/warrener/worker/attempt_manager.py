@@ -7,6 +7,10 @@ An attempt starts in one of two ways:
 * A *direct* call runs immediately. If it is still running after a second, the worker requests a lease, and the grant
   turns it into a claimed attempt.
 
+Short jobs arrive several to a message, and share their commits. They are all claimed when the first gets a slot, and
+reported when the last has ended. If they turn out not to be short, the grants of those that have not started are
+released, and the message returns to its queue.
+
 A finished attempt is reported through the spool if it was claimed, and in the next batch if it was direct. It is not
 reported at all if it now belongs to another worker.
 
@@ -17,11 +21,11 @@ thread running, no other attempt of the same task starts on this worker until th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Literal
+from typing import Any, Literal, TypeAlias, TypeVar
 
 import structlog
 
@@ -33,13 +37,22 @@ from warrener.worker import results
 from warrener.worker.attempt_runner import AttemptRunner, discard_log
 from warrener.worker.executor import AssignedAttempt, PoolSecretsKey, RecoverableExecutor, TaskExecutor
 from warrener.worker.instance_context import WorkerInstanceContext
-from warrener.worker.models import ActiveAttempt, PendingDispatch, ack_finished_deliveries, requeue_deliveries
+from warrener.worker.models import (
+    ActiveAttempt,
+    DispatchDelivery,
+    PendingDispatch,
+    ack_finished_deliveries,
+    requeue_deliveries,
+)
 from warrener.worker.persistence.running_attempts import RunningAttemptTable
 from warrener.worker.protocol.claims import AttemptClaimSender, GrantedClaim
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
 from warrener.worker.protocol.reports import DirectCallReportSender, SpooledReportSender, clean_up_attempt
 from warrener.worker.slots import SlotPool, is_direct
+
+T = TypeVar("T")
+ClaimTask: TypeAlias = asyncio.Future[GrantedClaim | ClaimRejection | None]
 
 MAX_RECENT_ATTEMPTS = 50_000
 RECENT_ATTEMPT_TTL_S = 600.0
@@ -159,7 +172,7 @@ class AttemptManager:
         """Attempts with an unanswered claim, each with the reason of any stop request that has already arrived."""
         self._recently_started = RecentAttemptSet()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._claiming_tasks: set[asyncio.Task[None]] = set()
+        self._claiming_tasks: set[asyncio.Future[Any]] = set()
         self._long_call_poll_scheduled = False
 
     # ── Starting ──
@@ -170,8 +183,17 @@ class AttemptManager:
             if is_direct(item):
                 self._spawn_tracked(self._run_direct(self._register_direct(item)))
             else:
-                self._pending_claims[item.ref] = None
-                self._spawn_tracked(self._run_claimed(item))
+                claim = item.batch.early_claims.pop(item.ref, None) or self._claim_with_batch(item)
+                item.batch.running += 1
+                self._spawn_tracked(self._run_claimed(item, claim))
+
+    async def requeue(self, batches: Sequence[DispatchDelivery]) -> None:
+        """Return messages to their queue. One whose waiting dispatches were claimed first waits for their release."""
+        for batch in batches:
+            if batch.early_claims and not batch.is_withdrawn:
+                batch.is_withdrawn = True
+                self._spawn_claiming(self._release_and_requeue(batch))
+        await requeue_deliveries(batch for batch in batches if not batch.early_claims)
 
     async def recover(self) -> bool:
         """Resume the attempts that an earlier worker process left running or unreported; return whether that worked."""
@@ -198,20 +220,25 @@ class AttemptManager:
         A dispatch is blocked while the thread of a stopped attempt of the same task is still running.
         """
         ref = item.ref
+        if ref in item.batch.early_claims:
+            return False
         attempt = self._active.get(ref)
         if attempt is not None and attempt.batches and not attempt.claimed:
             # The duplicate is acknowledged together with the original, once the report is confirmed.
             attempt.batches.append(item.batch)
             return True
-        if (
-            attempt is None
-            and ref not in self._recently_started
-            and ref not in self._pending_claims
-            and ref not in self._spooled_reports
-        ):
+        if not self._is_known(ref):
             return self._lingering_threads.defer(item)
         self._spawn(ack_finished_deliveries([item.batch]))
         return True
+
+    def _is_known(self, ref: AttemptRef) -> bool:
+        return (
+            ref in self._active
+            or ref in self._recently_started
+            or ref in self._pending_claims
+            or ref in self._spooled_reports
+        )
 
     def _register(self, attempt: ActiveAttempt) -> None:
         attempt.assignment.secrets_key = self.secrets_key
@@ -229,16 +256,18 @@ class AttemptManager:
 
     # ── Claimed attempts ──
 
-    async def _run_claimed(self, item: PendingDispatch) -> None:
+    async def _run_claimed(self, item: PendingDispatch, claim: ClaimTask) -> None:
         attempt: ActiveAttempt | None = None
+        batch = item.batch
         try:
-            attempt = await self._claim(item)
+            attempt = await self._wait_for_grant(item, claim)
             if attempt is not None:
-                await ack_finished_deliveries([item.batch])
+                await ack_finished_deliveries([batch])
                 crash_point("worker.dispatch-acknowledged")
                 await self._execute(attempt)
-                self._finish_claimed(attempt)
+                self._finish_claimed(attempt, expects_more=batch.running > 1 or bool(batch.early_claims))
         finally:
+            batch.running -= 1
             self._release_slots(item.dispatch, attempt)
             self.start_pending()
 
@@ -273,19 +302,55 @@ class AttemptManager:
         finally:
             self._attempt_table.remove(attempt)
 
-    async def _claim(self, item: PendingDispatch) -> ActiveAttempt | None:
-        """Request a scheduler's permission to run a dispatched attempt, and return the attempt if it may start."""
+    def _claim_with_batch(self, item: PendingDispatch) -> ClaimTask:
+        """Claim a dispatch that has got a slot, and with it the waiting jobs of its message. Return its own claim."""
+        batch = item.batch
+        claim = self._start_claim(item)
+        # The jobs of a message that comes back have already proved not to be short.
+        if self._identity.kind is TaskKind.JOB and batch.remaining > 1 and not batch.delivery.redelivered:
+            for other in self._slots.list_waiting():
+                if other.batch is batch and not self._is_known(other.ref):
+                    batch.early_claims[other.ref] = self._start_claim(other)
+        return claim
+
+    def _start_claim(self, item: PendingDispatch) -> ClaimTask:
+        self._pending_claims[item.ref] = None
+        return self._spawn_claiming(self._request_claim(item.dispatch))
+
+    def _spawn_claiming(self, request: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+        """Start an exchange with a scheduler, which `close` cancels."""
+        task = self._spawn(request) or asyncio.Future()  # Without a task, the worker is cancelling all that could wait.
+        self._claiming_tasks.add(task)
+        task.add_done_callback(self._claiming_tasks.discard)
+        return task
+
+    async def _release_and_requeue(self, batch: DispatchDelivery) -> None:
+        try:
+            await asyncio.gather(*(self._release(ref, claim) for ref, claim in batch.early_claims.items()))
+        finally:
+            for ref in batch.early_claims:
+                del self._pending_claims[ref]
+            batch.early_claims.clear()
+        await requeue_deliveries([batch])
+
+    async def _release(self, ref: AttemptRef, claim: ClaimTask) -> None:
+        reply = await claim
+        if isinstance(reply, GrantedClaim):
+            await self._claims.release(ref, reply)
+
+    async def _wait_for_grant(self, item: PendingDispatch, claim: ClaimTask) -> ActiveAttempt | None:
+        """Wait for the reply to a claim, and return the attempt if it may start."""
         dispatch = item.dispatch
         reply: GrantedClaim | ClaimRejection | None = None
         try:
-            reply = await self._request_claim(dispatch)
+            reply = await claim
             self._on_claim_result(reply is not None)
             if isinstance(reply, ClaimRejection) and reply.requeue:
                 reply = None
         finally:
             stop = self._pending_claims.pop(dispatch.ref, None)
             if reply is None:
-                await requeue_deliveries([item.batch])
+                await self.requeue([item.batch])
         if isinstance(reply, GrantedClaim):
             crash_point("worker.granted")
             if reply.run_site is not None or reply.pickle_key:
@@ -305,14 +370,8 @@ class AttemptManager:
         return None
 
     async def _request_claim(self, dispatch: Dispatch) -> GrantedClaim | ClaimRejection | None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._claiming_tasks.add(task)
-        try:
-            await self._leases.wait_for_instance_token()
-            return await self._claims.claim(dispatch)
-        finally:
-            self._claiming_tasks.discard(task)
+        await self._leases.wait_for_instance_token()
+        return await self._claims.claim(dispatch)
 
     def _register_granted(
         self, dispatch: Dispatch, token: str, until_s: float, stop: Literal["cancelled", "revoked"] | None
@@ -324,7 +383,7 @@ class AttemptManager:
         self._register(attempt)
         return attempt
 
-    def _finish_claimed(self, attempt: ActiveAttempt) -> None:
+    def _finish_claimed(self, attempt: ActiveAttempt, *, expects_more: bool = False) -> None:
         """Queue a finished attempt's report for storage and delivery, or drop it if the attempt was revoked."""
         self._leases.release(attempt)
         self._forget(attempt)
@@ -334,8 +393,9 @@ class AttemptManager:
             return
         crash_point("worker.executed")
         report = attempt.result.to_report(attempt.ref, attempt.assignment.token)
+        log_chunks = self._log_sender.finish(attempt)
         self._spooled_reports.add(
-            report, attempt.assignment.instance_id, attempt.result.size_bytes, self._log_sender.finish(attempt)
+            report, attempt.assignment.instance_id, attempt.result.size_bytes, log_chunks, expects_more=expects_more
         )
 
     # ── Direct calls ──

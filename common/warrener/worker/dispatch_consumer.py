@@ -28,13 +28,13 @@ from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.attempt_manager import AttemptManager
 from warrener.worker.instance_context import WorkerInstanceContext
-from warrener.worker.models import DispatchDelivery, requeue_deliveries
+from warrener.worker.models import DispatchDelivery
 from warrener.worker.slots import SlotPool
 
 _CALL_FETCH_LIMIT = 64
 _PAUSE_TIMEOUT_S = 2.0
 _CLAIMED_SLOT_WAIT_S = 0.05
-_CALL_SLOT_WAIT_S = 0.5
+_BATCH_SLOT_WAIT_S = 0.5
 _MAX_SLOT_WAIT_S = 1.5
 _MULTI_SLOT_WAIT_S = 5.0
 _INITIAL_BACKOFF_S = 5.0
@@ -47,10 +47,17 @@ log = structlog.get_logger("warrener.worker")
 class DispatchConsumer:
     """Consumes a worker's task queues, and passes verified dispatches to its slot pool."""
 
-    def __init__(self, instance: WorkerInstanceContext, slots: SlotPool, on_queue_lost: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        instance: WorkerInstanceContext,
+        slots: SlotPool,
+        attempts: AttemptManager,
+        on_queue_lost: Callable[[str], None],
+    ) -> None:
         """Create the consumer. `on_queue_lost` is called with the name of a task queue that has been deleted."""
         self._instance = instance
         self._slots = slots
+        self._attempts = attempts
         self._queue_lost_callback = on_queue_lost
         self._identity = instance.identity
         pool = self._identity.pool
@@ -67,7 +74,7 @@ class DispatchConsumer:
         self._backing_off = False
         self._wakeup = asyncio.Event()
 
-    async def run(self, attempts: AttemptManager, subscribed: Callable[[], None]) -> None:
+    async def run(self, subscribed: Callable[[], None]) -> None:
         """Consume dispatches until cancelled, and resubscribe if the subscription is lost."""
         queues = [QueueDeclaration(name, passive=True) for name in self._task_queues]
         broker = self._instance.broker
@@ -81,7 +88,7 @@ class DispatchConsumer:
                 await subscription.pause()
             subscribed()
             try:
-                await self._consume(subscription, attempts)
+                await self._consume(subscription)
             except BrokerUnavailableError:
                 await asyncio.sleep(compute_backoff_s(1, self._instance.rng, initial_s=1, max_s=1))
 
@@ -123,11 +130,11 @@ class DispatchConsumer:
             return min(self._slots.count + 32, 500)
         return min(self._slots.count, 100)
 
-    async def _consume(self, subscription: QueueSubscription, attempts: AttemptManager) -> None:
+    async def _consume(self, subscription: QueueSubscription) -> None:
         while True:
             await self._unpaused.wait()
             await self._wait_for_capacity()
-            await attempts.direct_reports.has_capacity.wait()
+            await self._attempts.direct_reports.has_capacity.wait()
             limit = _CALL_FETCH_LIMIT if self._identity.kind is TaskKind.CALL else max(1, self._slots.available)
             deliveries = await subscription.receive(limit)
             if self._pause_reasons:
@@ -135,7 +142,7 @@ class DispatchConsumer:
                 continue
             for delivery in deliveries:
                 self._accept(delivery, subscription)
-            attempts.start_pending()
+            self._attempts.start_pending()
 
     def _accept(self, delivery: BrokerDelivery, subscription: QueueSubscription) -> None:
         try:
@@ -190,7 +197,8 @@ class DispatchConsumer:
     async def _wait_for_capacity(self) -> None:
         if self._slots.has_capacity.is_set():
             return
-        timeout_s = _CALL_SLOT_WAIT_S if self._identity.kind is TaskKind.CALL else _CLAIMED_SLOT_WAIT_S
+        is_in_batch = any(item.batch.started for item in self._slots.list_waiting())
+        timeout_s = _BATCH_SLOT_WAIT_S if is_in_batch or self._identity.kind is TaskKind.CALL else _CLAIMED_SLOT_WAIT_S
         # On a slow network, a slot often becomes free in less time than it takes to pause and to resume.
         timeout_s = max(timeout_s, min(2 * self._pause_duration_s, _MAX_SLOT_WAIT_S))
         if not await wait_for_event(self._slots.has_capacity, timeout_s):
@@ -230,7 +238,7 @@ class DispatchConsumer:
         async with self._lock:
             if self._subscription is not None:
                 await self._subscription.pause()
-            await requeue_deliveries(self._slots.remove_waiting())
+            await self._attempts.requeue(self._slots.remove_waiting())
 
     async def _resume(self, reason: str) -> None:
         async with self._lock:

@@ -211,7 +211,7 @@ class WorkerInstanceContext:
         """Set this to shut the worker down cleanly."""
         self._main: asyncio.Task[Any] | None = None
         self._group: asyncio.TaskGroup | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[Any]] = set()
 
     def attach_task_group(self, group: asyncio.TaskGroup) -> None:
         """Use a task group of the current task for all tasks that are spawned from now on."""
@@ -222,7 +222,7 @@ class WorkerInstanceContext:
         """Return whether the worker is shutting down or has not started."""
         return self.stopping.is_set() or self._main is None or self._main.cancelling() > 0
 
-    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
+    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T] | None:
         """Start a task in the worker's task group. Returns `None` if the group is already aborting."""
         assert self._group is not None
         try:

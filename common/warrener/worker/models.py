@@ -6,7 +6,7 @@ import asyncio
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Literal, NamedTuple
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from warrener.broker.base import BrokerDelivery, QueueSubscription
 from warrener.core import task_queues
@@ -14,13 +14,16 @@ from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.dispatches import Dispatch
+from warrener.messages.dispatches import ClaimRejection, Dispatch
 from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import LogChunk
 from warrener.messages.usage_and_progress import ProgressReport
 from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import AttemptResult
+
+if TYPE_CHECKING:
+    from warrener.worker.protocol.claims import GrantedClaim
 
 
 @dataclass(slots=True, eq=False)
@@ -39,6 +42,12 @@ class DispatchDelivery:
     """The number of dispatches that still need the delivery to stay unacknowledged."""
     started: bool = False
     requeued: bool = False
+    is_withdrawn: bool = False
+    """Whether no more of its dispatches start here, because it has been requeued or is about to be."""
+    running: int = 0
+    """The number of its claimed attempts that have a slot."""
+    early_claims: dict[AttemptRef, asyncio.Future[GrantedClaim | ClaimRejection | None]] = field(default_factory=dict)
+    """The claims of its dispatches that are still waiting for a slot."""
 
 
 async def ack_finished_deliveries(batches: Iterable[DispatchDelivery]) -> None:
@@ -59,7 +68,7 @@ async def requeue_deliveries(batches: Iterable[DispatchDelivery]) -> None:
     """
     unfinished = [batch for batch in batches if not batch.requeued and batch.remaining > 0]
     for batch in unfinished:
-        batch.requeued = True
+        batch.requeued = batch.is_withdrawn = True
     for subscription, deliveries in _group_by_subscription(unfinished):
         await subscription.requeue(deliveries)
 

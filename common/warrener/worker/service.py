@@ -97,7 +97,6 @@ class WorkerService:
             holds_leases=lambda: bool(self._leases.held),
             on_restored=self._on_inbox_restored,
         )
-        self._consumer = DispatchConsumer(instance, self.slots, self._on_queue_lost)
         self._attempts = AttemptManager(
             instance,
             executor,
@@ -109,6 +108,7 @@ class WorkerService:
             attempt_table=self._history.attempt_table,
             on_claim_result=self._on_claim_result,
         )
+        self._consumer = DispatchConsumer(instance, self.slots, self._attempts, self._on_queue_lost)
         self._control = ControlMessageHandler(instance, executor, self.heartbeats, self._resend_all)
 
     def get_tag(self) -> WorkerGossipTag:
@@ -210,7 +210,7 @@ class WorkerService:
         consuming any work.
         """
         with suppress(asyncio.CancelledError):
-            await self._consumer.run(self._attempts, self._on_ready)
+            await self._consumer.run(self._on_ready)
         raise_if_cancelled()
         raise RuntimeError("the dispatch consumer stopped unexpectedly")
 

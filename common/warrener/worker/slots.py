@@ -112,7 +112,7 @@ class SlotPool:
         while (queue := next(filter(None, self._waiting.values()), None)) is not None:
             item = queue[0]
             need = self._get_required_slots(item.dispatch)
-            if item.batch.requeued or handle_duplicate(item):
+            if item.batch.is_withdrawn or handle_duplicate(item):
                 queue.popleft()
                 self._waiting_slots -= need
                 continue
@@ -129,6 +129,9 @@ class SlotPool:
             return item
         self.update_capacity()
         return None
+
+    def list_waiting(self) -> list[PendingDispatch]:
+        return [item for queue in self._waiting.values() for item in queue]
 
     def remove_waiting(self) -> list[DispatchDelivery]:
         """Remove the dispatches that are waiting for a slot, and return their broker messages for requeuing.

@@ -20,7 +20,7 @@ from warrener.messages.base import MessageBody, decode, encode, split_into_batch
 from warrener.messages.dispatches import Dispatch, DispatchBatch
 from warrener.messages.reports import ClaimBatch, LogBatch, LogChunk
 from warrener.messages.submissions import SubmitMessage
-from warrener_services.scheduler.dispatch.batches import serialize_dispatches
+from warrener_services.scheduler.dispatch.batches import _serialize_each, _serialize_message
 from warrener_services.scheduler.tick.tick import Tick
 
 RUN_IDS = st.text("0123456789abcdefghjkmnpqrstvwxyz", min_size=16, max_size=16)
@@ -309,10 +309,11 @@ def test_hand_serialized_dispatches_match_model(harness: SchedulerHarness) -> No
 
     def write(tx: Any) -> tuple[DispatchBatch, DispatchBatch]:
         tick = Tick(harness.engine.state, harness.config, tx, harness.now)
-        read = [
-            decode("dispatches/1", serialize_dispatches(tick, rows, claim=claim, task_queue="job"), DispatchBatch)
-            for claim in (True, False)
-        ]
+        read = []
+        for claim in (True, False):
+            dispatches = _serialize_each(tick, rows, claim=claim)
+            body = _serialize_message(tick, dispatches, claim=claim, task_queue="job", ttl=None)
+            read.append(decode("dispatches/1", body, DispatchBatch))
         return read[0], read[1]
 
     rows[0].project = "flora"

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
+
+import structlog
 
 from warrener.core.backoff import Backoff
 from warrener.core.ids import AttemptRef, get_run_shard
@@ -20,6 +22,8 @@ CLAIM_TIMEOUT_S = 10.0
 _MAX_TRIES = 3
 _MAX_BATCH = 200
 
+log = structlog.get_logger("warrener.worker")
+
 
 @dataclass(frozen=True, slots=True)
 class GrantedClaim:
@@ -32,6 +36,7 @@ class GrantedClaim:
     claimed_s: float
     run_site: RunSite | None = None
     pickle_key: str = ""
+    dispatched_at: datetime | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -59,8 +64,17 @@ class AttemptClaimSender:
         caller must drop duplicates.
         """
         claim = AttemptClaim(run=dispatch.run, n=dispatch.n, attempt=dispatch.attempt, token=dispatch.token)
+        return await self._request(claim)
+
+    async def release(self, ref: AttemptRef, grant: GrantedClaim) -> None:
+        """Give back the grant of an attempt that has not started, and wait until a scheduler has confirmed that."""
+        claim = AttemptClaim(run=ref.run, n=ref.n, attempt=ref.attempt, releases=grant.dispatched_at)
+        while await self._request(claim) is None:
+            log.warning("no scheduler has confirmed the release of an attempt, retrying", attempt=str(ref))
+
+    async def _request(self, claim: AttemptClaim) -> GrantedClaim | ClaimRejection | None:
         pending = _PendingClaim(claim, asyncio.get_running_loop().create_future())
-        self._pending[dispatch.ref] = pending
+        self._pending[claim.ref] = pending
         try:
             for _ in range(_MAX_TRIES):
                 self._enqueue(pending)
@@ -69,7 +83,7 @@ class AttemptClaimSender:
                     return pending.reply.result()
             return None
         finally:
-            self._pending.pop(dispatch.ref, None)
+            self._pending.pop(claim.ref, None)
             pending.reply.cancel()
 
     def handle_reply(self, reply: SchedulerReplyToWorker) -> None:
@@ -77,8 +91,9 @@ class AttemptClaimSender:
         for grant in reply.grants:
             pending = self._pending.get(grant.ref)
             if pending is not None and grant.seq in pending.sent_s and not pending.reply.done():
+                claimed_s = pending.sent_s[grant.seq]
                 pending.reply.set_result(
-                    GrantedClaim(grant.token, pending.sent_s[grant.seq], grant.run_site, grant.pickle_key)
+                    GrantedClaim(grant.token, claimed_s, grant.run_site, grant.pickle_key, grant.dispatched_at)
                 )
         for rejection in reply.rejections:
             pending = self._pending.get(rejection.ref)

@@ -152,6 +152,8 @@ def _build_report(attempt: ActiveAttempt) -> AttemptReport:
     return attempt.result.to_report(attempt.ref, attempt.assignment.token)
 
 
+_MAX_HOLD_S = 0.2
+"""How long a report waits for those of the other attempts from its dispatch message."""
 _INITIAL_BACKOFF_S = 2.0
 _MAX_BACKOFF_S = 60.0
 _MAX_CONCURRENT_CLEANUPS = 16
@@ -187,6 +189,9 @@ class SpooledReportSender:
         self._keeps_files = isinstance(executor, RecoverableExecutor)
         self._entries: dict[AttemptRef, _PendingReport] = {}
         self._unwritten: list[_PendingReport] = []
+        self._due_count = 0
+        """How many of the unwritten reports wait no longer for others."""
+        self._hold: asyncio.TimerHandle | None = None
         self._acknowledged: list[AttemptRef] = []
         self._cleaning_up: set[AttemptRef] = set()
         """The attempts whose files are being removed."""
@@ -218,11 +223,18 @@ class SpooledReportSender:
         self._send_needed.set()
 
     def add(
-        self, report: AttemptReport, instance_id: InstanceId, size_bytes: int, log_chunks: Sequence[LogChunk]
+        self,
+        report: AttemptReport,
+        instance_id: InstanceId,
+        size_bytes: int,
+        log_chunks: Sequence[LogChunk],
+        *,
+        expects_more: bool = False,
     ) -> None:
         """Queue an attempt's report to be stored on disk and then sent, preceded by its log chunks.
 
-        `instance_id` identifies the worker process to which the attempt was granted.
+        `instance_id` identifies the worker process to which the attempt was granted. With `expects_more`, the report
+        waits briefly for the next ones, so that they share a sync, a message and the scheduler's commit.
         """
         spooled = SpooledReport(
             worker=self._instance.identity.name, instance_id=instance_id, report=report, log_chunks=log_chunks
@@ -231,6 +243,16 @@ class SpooledReportSender:
         self._entries[report.ref] = entry
         self._unwritten.append(entry)
         self._progress_made.clear()
+        if not expects_more:
+            self._end_hold()
+        elif self._hold is None:
+            self._hold = asyncio.get_running_loop().call_later(_MAX_HOLD_S, self._end_hold)
+
+    def _end_hold(self) -> None:
+        if self._hold is not None:
+            self._hold.cancel()
+            self._hold = None
+        self._due_count = len(self._unwritten)
         self._write_needed.set()
 
     def handle_receipt(self, ref: AttemptRef) -> None:
@@ -289,7 +311,7 @@ class SpooledReportSender:
                     cleanups.create_task(self._clean_up(ref))
 
     async def _write_new(self) -> None:
-        fresh = list(self._unwritten)
+        fresh = self._unwritten[: self._due_count]
         if not fresh:
             return
         try:
@@ -301,6 +323,7 @@ class SpooledReportSender:
             )
         crash_point("worker.spooled")
         del self._unwritten[: len(fresh)]
+        self._due_count -= len(fresh)
         for entry in fresh:
             entry.due_s = asyncio.get_running_loop().time()
         self._send_needed.set()

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
-from functools import lru_cache
+from functools import lru_cache, partial
+from itertools import groupby
+from typing import NamedTuple
 
 from pydantic_core import from_json
 
@@ -28,7 +30,7 @@ from warrener.messages.encryption import encrypt, unseal
 from warrener.messages.signing import SIGNATURE_HEADER
 from warrener.messages.usage_and_progress import parse_progress
 from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
-from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size
+from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size, compute_job_batch_size
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
@@ -49,18 +51,27 @@ MAX_BATCH_BYTES = 512 * 1024
 """The maximum total size of the specs in one batch, as ASCII JSON. The message size limit is twice this value."""
 
 
+class _SerializedDispatch(NamedTuple):
+    row: TaskRow
+    text: str
+
+
 def send_dispatches(
     tick: Tick, dispatched: Sequence[tuple[TaskRow, float | None]], task_queue: TaskQueue, workers: int
 ) -> None:
-    """Send the dispatch messages for these tasks: one message per task, except that short function calls are batched.
+    """Send the dispatch messages for these tasks: one message per task, except that short jobs and calls are batched.
 
     The single messages go first, in scheduling order. `dispatched` pairs each task with its expected run time in
     seconds, or None if that is unknown.
     """
     batchable: dict[bool, list[TaskRow]] = {False: [], True: []}
+    jobs: list[TaskRow] = []
     has_history = True
     long_s = LONG_TASK_DURATION.total_seconds()
     for row, seconds in dispatched:
+        if _is_batchable_job(row) and seconds is not None and seconds < long_s:
+            jobs.append(row)
+            continue
         if (
             _is_batchable_call(row)
             and row.level != TOP_LEVEL
@@ -83,6 +94,9 @@ def send_dispatches(
     for group in filter(None, batchable.values()):
         for batch in _split_into_batches(tick.state, group, workers, has_history=has_history):
             send_batch(tick, batch, task_queue)
+    if jobs:
+        in_flight = tick.state.attempts.queue_loads[jobs[0].pool_queue].in_flight
+        _send_jobs(tick, jobs, task_queue, compute_job_batch_size(in_flight=in_flight, workers=workers))
 
 
 def is_direct(tick: Tick, row: TaskRow) -> bool:
@@ -99,7 +113,28 @@ def is_direct(tick: Tick, row: TaskRow) -> bool:
 
 
 def _is_batchable_call(row: TaskRow) -> bool:
-    return row.kind == TaskKind.CALL and row.slots == 1 and row.worker is None and not row.policy.once
+    return row.kind == TaskKind.CALL and _can_share_message(row)
+
+
+def _is_batchable_job(row: TaskRow) -> bool:
+    """Return whether a job may be claimed before it has a slot. From then on, it counts as started."""
+    policy = row.policy
+    is_harmless = policy.on_lost == "retry" and policy.start_timeout_s is None
+    return row.kind == TaskKind.JOB and is_harmless and _can_share_message(row)
+
+
+def _can_share_message(row: TaskRow) -> bool:
+    return row.slots == 1 and row.worker is None and not row.policy.once
+
+
+def _send_jobs(tick: Tick, jobs: Sequence[TaskRow], task_queue: TaskQueue, batch_size: int) -> None:
+    """Send jobs in messages of equal priority. A worker claims those of a message together, and reports them so."""
+    for _, rows in groupby(jobs, partial(_get_priority, tick)):
+        dispatches = _serialize_each(tick, list(rows), claim=True)
+        for batch in split_into_batches(
+            dispatches, lambda dispatch: len(dispatch.text), max_items=batch_size, max_size=MAX_BATCH_BYTES
+        ):
+            _send(tick, batch, task_queue, claim=True, ttl=None)
 
 
 def _split_into_batches(
@@ -112,8 +147,19 @@ def _split_into_batches(
 
 def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, ttl: timedelta | None = None) -> None:
     """Send one dispatch message for these tasks to a task queue. The message expires after `ttl`, if given."""
-    direct = is_direct(tick, rows[0])
-    body = serialize_dispatches(tick, rows, claim=not direct, task_queue=task_queue, ttl=ttl)
+    claim = not is_direct(tick, rows[0])
+    _send(tick, _serialize_each(tick, rows, claim=claim), task_queue, claim=claim, ttl=ttl)
+
+
+def _get_priority(tick: Tick, row: TaskRow) -> int:
+    return tick.attempts.boosted_priorities.get(row.ref, row.priority)
+
+
+def _send(
+    tick: Tick, dispatches: Sequence[_SerializedDispatch], task_queue: TaskQueue, *, claim: bool, ttl: timedelta | None
+) -> None:
+    rows = [dispatch.row for dispatch in dispatches]
+    body = _serialize_message(tick, dispatches, claim=claim, task_queue=task_queue, ttl=ttl)
     tick.outbox.add_dispatch(
         rows[0].shard,
         Message(
@@ -122,30 +168,36 @@ def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, tt
             kind=DispatchBatch.KIND,
             body=body,
             message_id=new_token(tick.config.rng),
-            priority=max([tick.attempts.boosted_priorities.get(row.ref, row.priority) for row in rows]),
+            priority=max(_get_priority(tick, row) for row in rows),
             headers={SIGNATURE_HEADER: tick.config.keys.signer.sign(body)},
             expires=ttl,
         ),
     )
 
 
-def serialize_dispatches(
-    tick: Tick, rows: Sequence[TaskRow], *, claim: bool, task_queue: TaskQueue, ttl: timedelta | None = None
+def _serialize_each(tick: Tick, rows: Sequence[TaskRow], *, claim: bool) -> list[_SerializedDispatch]:
+    progress = get_previous_progress(tick, rows)
+    return [
+        _SerializedDispatch(row, _serialize_dispatch(tick, row, progress.get(row.ref), claim=claim)) for row in rows
+    ]
+
+
+def _serialize_message(
+    tick: Tick, dispatches: Sequence[_SerializedDispatch], *, claim: bool, task_queue: TaskQueue, ttl: timedelta | None
 ) -> bytes:
     """Serialize the body of a `DispatchBatch` message. The specs are already JSON and are copied verbatim."""
-    previous_progress = get_previous_progress(tick, rows)
-    dispatches = ",".join(_serialize_dispatch(tick, row, previous_progress.get(row.ref), claim=claim) for row in rows)
     issued_at = tick.now.isoformat()
     flag = "true" if claim else "false"
     # Any of this scheduler's shards would work, but all of its dispatches name the same one.
     home = min(tick.state.epochs)
     expires_at = (tick.now + (ttl or tick.config.dispatch_timeout)).isoformat()
-    address = qualify_name(rows[0].pool, task_queue)
+    address = qualify_name(dispatches[0].row.pool, task_queue)
     head = (
         f'"kind":"{DispatchBatch.KIND}","to":"{address}","expires_at":"{expires_at}","kid":"{tick.config.keys.signer.kid}",'
         f'"issued_at":"{issued_at}","claim":{flag},"report_shard":{home}'
     )
-    return f'{{{head},"dispatches":[{dispatches}]}}'.encode()
+    items = ",".join(dispatch.text for dispatch in dispatches)
+    return f'{{{head},"dispatches":[{items}]}}'.encode()
 
 
 def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None, *, claim: bool) -> str:
@@ -158,7 +210,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     body = from_json(spec)
     if not isinstance(body, dict) or max(len(row.name), len(row.workflow)) > MAX_SHORT_STRING_LENGTH:
         raise ValueError(f"the task {row.n} has an invalid spec or name")
-    priority = tick.attempts.boosted_priorities.get(row.ref, row.priority)
+    priority = _get_priority(tick, row)
     shared_fields = _serialize_shared_fields(
         row.original_name,  # A job can read its task's name.
         row.workflow,

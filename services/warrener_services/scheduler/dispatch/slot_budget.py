@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 
 from warrener.core.pools import PoolQueue
+from warrener.core.task_queues import get_queue_app
 from warrener.core.task_states import WaitReason
 from warrener.scheduling.dispatch_credit import choose_next_scheduler, compute_credit, divide_strict_slots
 from warrener.scheduling.ordering import get_share_weight
@@ -57,9 +58,12 @@ class DispatchBudget:
             )
             slots = min(share, slots - sum(entry.unreserved_in_flight for entry in peer_demands)) if held else share
         self.credit = compute_credit(
-            slots=slots, in_flight=self._in_flight, per_second=0 if self.reserves else load.per_second,
+            slots=slots,
+            in_flight=self._in_flight,
+            per_second=0 if self.reserves else load.per_second,
             ending_soon=load.expected_ends.count_ending_soon(tick.now, state.attempts.in_flight),
-        )  # fmt: skip
+            refills_in_bulk=get_queue_app(queue.task_queue) is None,
+        )
         self.dispatched = 0
 
     def _compute_share(self, slots: int) -> int:

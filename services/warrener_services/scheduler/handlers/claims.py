@@ -79,6 +79,10 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
         message.site, worker.row.site_dir_id if worker.instance_id == message.instance_id else ""
     )
     for claim in message.claims:
+        if claim.releases is not None:
+            _release(tick, message, claim)
+            replies.refusals.append(_build_refusal(message, claim, "released"))
+            continue
         refusal = _check_claim(tick, worker, message, claim) or _check_cache_lease(tick, claim)
         if refusal is not None:
             replies.refusals.append(_build_refusal(message, claim, refusal))
@@ -103,6 +107,7 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
                 seq=message.seq,
                 run_site=run_site,
                 pickle_key=key,
+                dispatched_at=row.dispatched_at,
             )
         )
 
@@ -219,4 +224,26 @@ def _grant(tick: Tick, row: TaskRow, worker: WorkerRecord, message: ClaimBatch) 
         instance_id=message.instance_id,
         started_at=None if outlives else tick.now,
         due_at=due_at,
+    )
+
+
+def _release(tick: Tick, message: ClaimBatch, claim: AttemptClaim) -> None:
+    """Take back an unused grant. The worker then returns the dispatch to its queue, so the attempt keeps its number."""
+    row = tick.state.attempts.get(claim.task, claim.attempt)
+    grant = (message.worker, message.instance_id, claim.releases)
+    if row is None or (row.worker, row.instance_id, row.dispatched_at) != grant:
+        return
+    if row.state is TaskState.CANCELLING:
+        tick.transition(row, TaskTransition.CONFIRM_CANCEL, cause=FailureCause.CANCELLED)
+        return
+    tick.state.attempts.leases.pop(row.ref, None)
+    tick.tasks.set_flag(row, TaskFlag.SURVIVES_WORKER, value=False)
+    tick.transition(
+        row,
+        TaskTransition.RELEASE,
+        worker=None,
+        instance_id=None,
+        dispatched_at=tick.now,
+        started_at=None,
+        due_at=tick.config.get_dispatch_due_time(tick.now, is_shared=True),
     )

@@ -159,9 +159,17 @@ def test_paths_are_recomputed_only_when_estimates_change(
 # ── Long tasks wait in the scheduler, not in a broker queue ───────────────────────────────────────────────────────
 
 
+def test_only_jobs_that_are_known_to_be_short_share_a_message(harness: SchedulerHarness) -> None:
+    harness.add_workers(FakeWorker("job-a", TaskKind.JOB, slots=12))
+    kinds = {"long": job(expected_duration="100ms"), "unknown": job(), "short": job(expected_duration="99ms")}
+    kinds["unrepeatable"] = job(expected_duration="1ms", on_lost="fail")
+    harness.submit({f"{name}{n}": task for name, task in kinds.items() for n in range(3)})
+    assert [sorted(names) for _, names, _ in harness.routes if len(names) > 1] == [["short0", "short1", "short2"]]
+
+
 def test_task_expected_to_be_long_is_not_batched(harness: SchedulerHarness) -> None:
     harness.add_workers(FakeWorker("call-a", slots=100))
-    harness.submit({f"t{n}": call(expected_duration="50ms" if n < 40 else "49ms") for n in range(100)})
+    harness.submit({f"t{n}": call(expected_duration="100ms" if n < 40 else "99ms") for n in range(100)})
     sizes = {name: len(names) for _, names, _ in harness.routes for name in names}
     assert {sizes[f"t{n}"] for n in range(40)} == {1}
     assert {sizes[f"t{n}"] for n in range(40, 100)} == {30}

@@ -112,3 +112,31 @@ def test_worker_without_heartbeat_must_return_dispatch_to_queue(harness: Schedul
         True
     ]
     assert harness.get_task(run).state is TaskState.DISPATCHED
+
+
+def test_released_attempt_keeps_its_number_and_goes_to_the_next_claimant(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    other = FakeWorker("job-b", TaskKind.JOB)
+    harness.add_workers(other)
+    run = harness.submit({"a": job()})
+    dispatch = harness.last_dispatch()
+    grant = harness.grant(worker, dispatch)
+    harness.deliver(other.release(grant))
+    assert harness.get_task(run).state is TaskState.RUNNING
+    harness.deliver(worker.release(grant))
+    assert (harness.get_task(run).state, harness.get_task(run).started_at) == (TaskState.DISPATCHED, None)
+    harness.deliver(other.report(harness.grant(other, dispatch)))
+    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.SUCCEEDED, 1)
+
+
+def test_late_copy_of_a_release_does_not_end_a_later_grant(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    run = harness.submit({"a": job()})
+    dispatch = harness.last_dispatch()
+    release = worker.release(harness.grant(worker, dispatch))
+    harness.advance(seconds=0.5)
+    harness.deliver(release)
+    harness.grant(worker, dispatch)
+    harness.crash()
+    harness.deliver(worker.heartbeat(), release)
+    assert harness.get_task(run).state is TaskState.RUNNING
