@@ -651,6 +651,7 @@ class InputResolver:
                 first_line = os.read(file, 200).partition(b"\n")[0].decode(errors="replace").strip()
             first_line = first_line if first_line.startswith("#!") else ""
             if script.path.endswith(".sh") or first_line.endswith("sh"):
+                self._reader.add_digest(script)  # The job must not get a newer version than the one that is scanned.
                 text = read_regular_file(path, MAX_SCRIPT_BYTES).decode(errors="replace")
                 return [*dict.fromkeys(list_script_words(text, self._spec.env))]
             if script.path.endswith(".py") or "python" in first_line:

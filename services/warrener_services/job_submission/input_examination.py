@@ -70,7 +70,8 @@ from warrener_services.job_submission.input_traces import (
     InputTrace,
     RepeatedTrace,
     Software,
-    hash_answers,
+    hash_host_answers,
+    hash_source_answers,
     repeat_trace,
 )
 
@@ -312,6 +313,8 @@ class InputExaminer:
     def _prepare(self, batch: _Batch, query: InputQuery) -> SelectedInputs | RepeatedTrace | None:
         if query.trace:
             repeated = repeat_trace(query.trace, batch.reader)
+            if repeated is None:  # The job may have other files now, so the trace must not fix any versions.
+                return None
             batch.program_names.update(repeated.trace.software.programs)
             return repeated if self._confirm_versions(batch, query, repeated.trace, repeated.files) else None
         if _is_new_job(query) and not query.is_size_only:
@@ -334,7 +337,7 @@ class InputExaminer:
                 return False
         software = await self._list_software(batch, trace.software, ())
         software[_IMAGE_PART] = self._files.default_image
-        if hash_answers(repeated.answers, [*repeated.files, *absolute], software) != trace.digest:
+        if hash_host_answers(software, absolute) != trace.host_digest:
             return False
         return not trace.absolute.declared or await run_in_thread(self._confirm_versions, batch, query, trace, absolute)
 
@@ -531,6 +534,8 @@ class InputExaminer:
         inputs = selected.inputs
         if inputs.probes is None or spec.setup or any(map(is_url, spec.inputs)):
             return ""
+        if any(entry.kind == "directory" for entry in absolute):  # Only `SourceVersions.fix` records their versions.
+            return ""
         files = [entry for entry in inputs.entries if entry.source]
         fixed = select_sources(spec, [*inputs.entries, *absolute], inputs.code, is_private=True)
         versions = {**software, _IMAGE_PART: self._files.default_image}
@@ -543,7 +548,8 @@ class InputExaminer:
             software=selected.software,
             fixed=[entry.path for entry in fixed],
             code=sorted(inputs.code),
-            digest=hash_answers(inputs.probes.values(), [*files, *absolute], versions),
+            source_digest=hash_source_answers(inputs.probes.values(), files),
+            host_digest=hash_host_answers(versions, absolute),
         ).to_text()
 
     def explain_absence(self, paths: Sequence[str]) -> str:

@@ -2,12 +2,12 @@
 
 Finding a job's inputs means reading its command, its scripts and the manifests of its upstream tasks. But while those
 stay the same, the answer depends only on a few facts about the host: which paths exist, and what some files, programs
-and variables contain. A trace lists these questions, with one digest of the answers. It is stored with the job's
+and variables contain. A trace lists these questions, with digests of the answers. It is stored with the job's
 result. This is a *verifying trace* in the terms of Mokhov, Mitchell and Peyton Jones, "Build Systems à la Carte"
 (ICFP 2018), section 4.2.2.
 
 A trace only saves time. If it no longer holds, or if a job has none, the job's inputs are examined in full. Functions,
-jobs in the workflow's directory, and jobs that read URLs or whole directories of the workflow have none.
+jobs in the workflow's directory, and jobs that read URLs or whole directories have none.
 """
 
 from __future__ import annotations
@@ -45,7 +45,8 @@ class InputTrace(NamedTuple):
         software: Its variables and programs.
         fixed: The files of both kinds of which a run uses one version. See `SourceVersions`.
         code: The scripts and modules among them.
-        digest: The result of `hash_answers`.
+        source_digest: The result of `hash_source_answers`.
+        host_digest: The result of `hash_host_answers`.
     """
 
     directory: str | None
@@ -56,7 +57,8 @@ class InputTrace(NamedTuple):
     software: Software
     fixed: Sequence[str]
     code: Sequence[str]
-    digest: str
+    source_digest: str
+    host_digest: str
 
     def to_text(self) -> str:
         """Return the stored form, or nothing if that would be too long."""
@@ -65,18 +67,17 @@ class InputTrace(NamedTuple):
 
 
 class RepeatedTrace(NamedTuple):
-    """What the probes of a trace answer now, and its files as they are now."""
+    """A trace that holds as far as the workflow's directory is concerned, and its files there."""
 
     trace: InputTrace
-    answers: Sequence[Sequence[str]]
     files: Sequence[Entry]
 
 
 _TRACE = TypeAdapter(InputTrace)
 
 
-def repeat_trace(text: str, reader: SourceReader) -> RepeatedTrace:
-    """Look again at what a trace names in the workflow's directory. This blocks.
+def repeat_trace(text: str, reader: SourceReader) -> RepeatedTrace | None:
+    """Look again at what a trace names in the workflow's directory, and return None if that has changed. This blocks.
 
     Raises:
         OSError: If one of its files cannot be read any more.
@@ -85,7 +86,7 @@ def repeat_trace(text: str, reader: SourceReader) -> RepeatedTrace:
     """
     trace = _TRACE.validate_json(text)
     if trace.directory is None:
-        return RepeatedTrace(trace, [], [])
+        return RepeatedTrace(trace, [])
     directory = reader.resolve_directory(trace.directory, trace.inode)
     answers = [reader.probe(kind, name, directory) for kind, name in trace.probes]
     files = []
@@ -94,11 +95,20 @@ def repeat_trace(text: str, reader: SourceReader) -> RepeatedTrace:
         entry = next(reader.list_entries(name, name if is_absolute else f"{directory}/{name}"), None)
         if entry is not None:
             files.append(reader.add_digest(entry, is_fast=is_absolute and trace.absolute.is_fast))
-    return RepeatedTrace(trace, answers, files)
+    return RepeatedTrace(trace, files) if hash_source_answers(answers, files) == trace.source_digest else None
 
 
-def hash_answers(answers: Iterable[Sequence[str]], files: Iterable[Entry], software: Mapping[str, str]) -> str:
-    """Return the digest of a trace, given the answers to its probes, its files, and the versions of its software."""
+def hash_source_answers(answers: Iterable[Sequence[str]], files: Iterable[Entry]) -> str:
+    """Return a digest of the answers to a trace's probes, and of its files in the workflow's directory."""
+    return _hash_answers(answers, files)
+
+
+def hash_host_answers(software: Mapping[str, str], absolute: Iterable[Entry]) -> str:
+    """Return a digest of the versions of a trace's software, and of the files that its job reads in place."""
+    return _hash_answers(sorted(software.items()), absolute)
+
+
+def _hash_answers(answers: Iterable[Sequence[str]], files: Iterable[Entry]) -> str:
     identities = sorted((entry.path, entry.identity) for entry in files)
-    text = json.dumps([[*answers], identities, sorted(software.items())])
+    text = json.dumps([[*answers], identities])
     return hashlib.sha256(text.encode()).hexdigest()[:32]
