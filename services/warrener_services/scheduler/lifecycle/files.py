@@ -341,12 +341,15 @@ _RECREATE_POLICY = {
 
 
 def _update_cache_entry(tick: Tick, row: TaskRow, files: str | None) -> None:
-    """Give a succeeded task's cached result the files that were created again. Without any, it no longer holds."""
+    """Give a succeeded task's cached result the files that were created again.
+
+    The result no longer holds if there are none, or if they come from other inputs than those in its key.
+    """
     state = row.wait_state
     result = tick.results.load([state.cache_key]).get(state.cache_key) if state.cache_key else None
     if result is None or result.ticket != (state.cache_hit.ticket if state.cache_hit else state.leader_ticket):
         return
-    if files is None:
+    if files is None or parse_task_files(files).input_digest != parse_task_files(result.files).input_digest:
         tick.results.delete(result)
     else:
         tick.results.save(result._replace(files=files, used_at=tick.now, holder_run=row.run))
