@@ -53,6 +53,10 @@ class Work(NamedTuple):
         """Return whether a decision may depend on files that nobody has examined."""
         return inputs is None and self.key.reads_files
 
+    def has_expired(self, result: ResultCacheEntryRow, now: datetime) -> bool:
+        """Return whether a result is too old for the task."""
+        return self.ttl is not None and now - result.at >= self.ttl
+
 
 class Reuse(NamedTuple):
     """The task takes this result."""
@@ -113,7 +117,7 @@ def resolve(
 def _find_stale_reason(result: ResultCacheEntryRow, work: Work, inputs: ExaminedInputs | None, now: datetime) -> str:
     if not parse_task_files(result.files).matches_project(inputs.project_outputs if inputs else None):
         return CHANGED_OUTPUTS_REASON
-    if work.ttl is not None and now - result.at >= work.ttl:
+    if work.has_expired(result, now):
         return "its cached result has expired"
     return ""
 

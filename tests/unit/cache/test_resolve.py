@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections import Counter
+from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -21,6 +22,8 @@ from warrener.db import change_writer
 from warrener.db.changes import ChangeSet
 from warrener.messages.files import FILES_FIELD
 from warrener.messages.heartbeats import HeartbeatAttempt
+from warrener.workflows import job_inputs
+from warrener.workflows.command_words import list_script_words
 from warrener.workflows.planning import unresolved_spec
 
 pytestmark = pytest.mark.expensive
@@ -144,6 +147,99 @@ def test_job_after_a_miss_is_not_examined_early(harness: CacheHarness) -> None:
     assert harness.get_run(harness.last_run).state == "succeeded"
 
 
+@pytest.mark.parametrize("workdir", ["private", "project"])
+def test_jobs_after_an_expired_result_are_not_examined_early(harness: CacheHarness, workdir: str) -> None:
+    tasks = {
+        "fetch": step("f1", "f0", cache={"ttl": "10s"}, workdir=workdir),
+        "second": step("f2", "f1", "other"),
+        "third": step("f3", "f2", "other"),
+    }
+    harness.write("other", "1")
+    harness.run(tasks)
+    harness.advance_and_settle(seconds=10)
+    harness.during_job = lambda _: harness.write("other", "2")
+    assert [*harness.run(tasks)] == ["fetch", "second", "third"]
+    assert harness.get_run(harness.last_run).state == "succeeded"
+
+
+@pytest.mark.parametrize("tasks", [build_chain(2), build_maps(2)], ids=["chain", "maps"])
+def test_result_that_is_invalidated_while_its_trace_is_checked_is_not_used(
+    harness: CacheHarness, tasks: dict[str, Any]
+) -> None:
+    jobs = harness.run(tasks).keys()
+    harness.start(tasks)
+    harness.client.invalidate_cache(workflow="w")
+    assert harness.finish().keys() == jobs
+
+
+def test_outdated_trace_does_not_decide_which_modules_are_kept_with_a_script(harness: CacheHarness) -> None:
+    tasks = build_chain(2, argv=["python", "run.py"])
+    harness.write("run.py", "")
+    harness.write("lib.py", "")
+    harness.run(tasks)
+    harness.write("run.py", "import lib")
+    harness.during_job = lambda _: harness.write("run.py", "")
+    with patch.object(harness, "compute_content", wraps=harness.compute_content) as compute:
+        harness.run(tasks)
+    _, inputs = compute.call_args.args
+    assert inputs[1:] == [("lib.py", b""), ("run.py", b"import lib")]
+
+
+def test_absolute_directory_of_a_hit_must_not_change_before_a_later_job_reads_it(harness: CacheHarness) -> None:
+    tasks = build_chain(3)
+    for name in ("t0", "t2"):
+        tasks[name]["inputs"].append(str(harness.project.parent / "reference"))
+    harness.write("../reference/old", "1")
+    harness.run(tasks)
+    tasks["t1"]["argv"] = ["edited"]
+    run = harness.start(tasks)
+    harness.execute(harness.list_in_flight())
+    harness.write("../reference/new", "1")
+    harness.finish()
+    assert "reference has changed since an earlier task" in str(harness.get_task(run, 2).message)
+
+
+def test_script_that_is_edited_after_its_scan_is_scanned_again(harness: CacheHarness) -> None:
+    def edit_script(text: str, env: dict[str, str]) -> Any:
+        harness.write("run.sh", "cat word")
+        return list_script_words(text, env)
+
+    tasks = build_chain(1, argv=["sh", "run.sh"])
+    harness.write("run.sh", "")
+    harness.write("word", "1")
+    with patch.object(job_inputs, "list_script_words", edit_script):
+        harness.run(tasks)
+    harness.write("word", "2")
+    assert harness.run(tasks) == {"t0": "word changed"}
+
+
+def test_output_that_is_recreated_from_other_inputs_does_not_replace_the_result(harness: CacheHarness) -> None:
+    tasks = {"make": step("f1", "f0", temporary=["f1"]), "use": step("f2", "f1")}
+    harness.run(tasks)
+    expected = harness.get_output_path("f2").read_text()
+    tasks["use"]["env"] = {"UNUSED": "1"}
+    harness.start(tasks)
+    harness.execute(harness.list_in_flight())
+    harness.write("f0.idx", "1")
+    harness.finish()
+    (harness.project / "f0.idx").unlink()
+    harness.run(tasks)
+    assert harness.get_output_path("f2").read_text() == expected
+
+
+def test_map_that_waits_for_its_forecast_is_explained_by_that(harness: CacheHarness) -> None:
+    tasks = build_maps(2)
+    harness.run(tasks)
+    tasks["first"]["requires"] = "cores > 9000"
+    run = harness.start(tasks)
+    harness.advance(seconds=1)
+    reason = harness.client.explain_run(run).wait_reason
+    assert reason is not None
+    assert reason.task == "first"
+    assert "cores > 9000" in reason.explanation
+    assert "to read its inputs for the result cache" in reason.explanation
+
+
 def test_runs_that_need_one_missing_result_compute_it_once(harness: CacheHarness) -> None:
     for _ in range(3):
         harness.start(build_chain(3))
@@ -185,6 +281,59 @@ def apply_change(harness: CacheHarness, action: str, name: str, text: str) -> No
         path.chmod(path.stat().st_mode ^ 0o100)
     elif action == "touch" and path.exists():
         os.utime(path, (1, 1))
+
+
+def test_trace_notices_each_kind_of_change(harness: CacheHarness) -> None:
+    commands = {
+        "content": "cat source",
+        "mode": "cat executable",
+        "type": "echo word",
+        "glob": "cat data/*",
+        "companions": "cat genome",
+        "imports": "python run.py",
+        "symlink": "cat link",
+        "directory": "ls folder",
+        "absolute": f"cat {harness.project.parent}/absolute",
+        "variable": "echo $SEED",
+        "program": "tool",
+    }
+    tasks = {name: {"shell": text, "outputs": [f"{name}.out"]} for name, text in commands.items()}
+    for name in ("source", "executable", "data/a", "genome", "folder/a", "../absolute", "../bin/tool"):
+        harness.write(name, "1")
+    harness.write("run.py", "import lib")
+    (harness.project / "link").symlink_to("f0")
+    (harness.project / "../bin/tool").chmod(0o755)
+    harness.inherited_env = {"PATH": f"{harness.project.parent}/bin", "SEED": "1"}
+    harness.run(tasks)
+    assert harness.run(tasks) == {}
+    for name in ("source", "word", "data/b", "genome.idx", "lib.py", "folder/b", "../absolute", "../bin/tool"):
+        harness.write(name, "changed")
+    (harness.project / "executable").chmod(0o755)
+    (harness.project / "link").unlink()
+    (harness.project / "link").symlink_to("word")
+    harness.inherited_env["SEED"] = "2"
+    assert harness.run(tasks).keys() == commands.keys()
+
+
+def test_trace_id_covers_what_a_job_is_rendered_from(harness: CacheHarness) -> None:
+    tasks = {
+        "template": step("template"),
+        "options": step("options"),
+        "source": step("f1", "f0"),
+        "layers": step("layers", "f1"),
+        "tickets": step("tickets", needs=["effect"]),
+        "effect": {"argv": ["work"], "cache": {"version": 1}},
+        "context": step("context", argv=["work", "{{ item }}"], for_each=[1]),
+    }
+    harness.run(tasks)
+    tasks["template"]["argv"] = ["edited"]
+    tasks["options"]["cache"] = {"version": 2, "scope": "task"}
+    tasks["effect"]["cache"] = {"version": 2}
+    tasks["context"]["for_each"] = [2]
+    harness.write("f0", "2")
+    changed = {"template", "options", "source", "layers", "tickets", "effect", "context[0]"}
+    assert harness.run(tasks).keys() == changed
+    assert harness.run(tasks, logical_time=datetime(2026, 1, 1, tzinfo=UTC)).keys() == changed
 
 
 @settings(max_examples=case_count(40), deadline=None, phases=[Phase.generate])

@@ -116,7 +116,8 @@ def _load_visible(tx: Transaction, task: TaskRow) -> TaskRow:
         task = tx.tasks.load([task.ref]).get(task.ref, task)
     if task.role not in FILE_REQUEST_ROLES:
         return task
-    waiters = tx.tasks.load([TaskRef(task.run, n) for n in task.wait_state.waiters[:_SAMPLE_SIZE]]).values()
+    numbers = {task.parent, *task.wait_state.waiters[:_SAMPLE_SIZE]}  # A map waits for the helper of its next items.
+    waiters = tx.tasks.load([TaskRef(task.run, n) for n in numbers if n is not None]).values()
     return next((row for row in waiters if row.wait_state.awaited_helper == task.n), task)
 
 

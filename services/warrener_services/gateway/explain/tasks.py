@@ -19,8 +19,8 @@ from warrener.core.task_states import (
     FILE_REQUEST_ROLES,
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
-    DeferredWaitType,
     TaskFlag,
+    TaskRole,
     TaskState,
 )
 from warrener.db.rows.runs import RunRow
@@ -135,7 +135,7 @@ def explain_tasks(
             )
         )
         if task.state is TaskState.DEFERRED and (helper := helpers.get(task.wait_state.awaited_helper)) is not None:
-            views[-1] = _add_helper_state(views[-1], task, *helper)
+            views[-1] = _add_helper_state(views[-1], *helper)
     return views
 
 
@@ -153,13 +153,11 @@ def _explain_awaited_helpers(
     return {row.n: (row, view) for row, view in zip(rows, views, strict=True)}
 
 
-def _add_helper_state(
-    view: TaskExplanationView, task: TaskRow, helper: TaskRow, state: TaskExplanationView
-) -> TaskExplanationView:
+def _add_helper_state(view: TaskExplanationView, helper: TaskRow, state: TaskExplanationView) -> TaskExplanationView:
     """Return the explanation of a task that waits for a helper, with the reason why that has not finished."""
     summary = view.summary
     text = view.explanation
-    if task.wait_type is DeferredWaitType.CACHE:
+    if helper.role is TaskRole.INPUTS:
         summary = "Checking the cache"
         text = "It is waiting for a job worker to read its inputs for the result cache."
     subject = "That request" if helper.role in FILE_REQUEST_ROLES else helper.name

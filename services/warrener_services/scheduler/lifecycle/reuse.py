@@ -264,22 +264,28 @@ def _check_without_rendering(tick: Tick, task: CachedTask) -> bool:
         if forecast.inputs.digest:
             tick.update_wait_state(row, inputs=forecast.inputs)
         return True
-    result = tick.tx.events.get_traced_results([trace_id]).get(trace_id)
-    if result is not None:
-        _wait_for_answer(tick, _build_trace_query(tick, task, trace_id, result))
-    return result is None
+    queries = _list_trace_queries(tick, [(task, trace_id)])
+    for query in queries:
+        _wait_for_answer(tick, query)
+    return not queries
 
 
 def _reuse_traced(tick: Tick, task: CachedTask, forecast: Forecast) -> bool:
     """Give a job the result whose trace a worker has confirmed, if `resolve` agrees. Return whether it does."""
-    result = forecast.result
     if forecast.inputs is None or not forecast.inputs.digest:
         return False
-    key = WorkKey(result.work_key, result.task_id, {}, reads_files=True, has_inputs=True)  # The trace ID implies it.
-    if not isinstance(resolve(_build_work(tick, task, key), forecast.inputs, [result], tick.now), Reuse):
+    result = tick.results.load([forecast.key]).get(forecast.key)
+    if result is None:
+        return False
+    if not isinstance(resolve(_build_traced_work(tick, task, result), forecast.inputs, [result], tick.now), Reuse):
         return False
     _reuse(tick, task.row, result)
     return True
+
+
+def _build_traced_work(tick: Tick, task: CachedTask, result: ResultCacheEntryRow) -> Work:
+    """Return the work of a job that has the trace ID of a result, and therefore its work key."""
+    return _build_work(tick, task, WorkKey(result.work_key, result.task_id, {}, reads_files=True, has_inputs=True))
 
 
 def _check_rendered(tick: Tick, task: CachedTask) -> bool:
@@ -298,7 +304,7 @@ def _check_rendered(tick: Tick, task: CachedTask) -> bool:
         case Follow(lease):
             _follow(tick, row, lease)
         case Examine():
-            request_input_digests(tick, row, body, expected=_find_likely_result(resolution))
+            request_input_digests(tick, row, body, expected=_find_likely_result(tick, work, resolution))
         case Execute(reason):
             previous = None if reason else tick.tx.events.get_latest_result(work.key.task_id)
             miss = CacheMiss(work.key.digest, key, work.key.has_inputs, _hash_entries(entries))
@@ -312,9 +318,10 @@ def _can_examine_in_dispatch(tick: Tick, row: TaskRow, work: Work, entries: Sequ
     return row.ref in tick.results.likely_misses and work.key.has_inputs and has_few_results
 
 
-def _find_likely_result(resolution: Resolution) -> ResultCacheEntryRow | None:
+def _find_likely_result(tick: Tick, work: Work, resolution: Resolution) -> ResultCacheEntryRow | None:
     entries = resolution.entries if isinstance(resolution, Examine) else ()
-    return max((entry for entry in entries if not entry.is_lease), key=lambda entry: entry.used_at, default=None)
+    results = (entry for entry in entries if not entry.is_lease and not work.has_expired(entry, tick.now))
+    return max(results, key=lambda entry: entry.used_at, default=None)
 
 
 def _add_trace(
@@ -555,10 +562,17 @@ def _build_full_query(
     return _build_query(row, job, expected, {"job": job, "layers": layers, "is_fast": row.spec.has_fast_inputs})
 
 
-def _build_trace_query(tick: Tick, task: CachedTask, trace_id: str, result: ResultCacheEntryRow) -> PendingQuery:
-    """Return the query that checks the trace of a result, and make room for its answer."""
-    tick.state.runs.forecasts.setdefault(task.row.run, {})[task.row.n] = Forecast(trace_id, result, is_traced=True)
-    return _build_query(task.row, task.spec["template"], result, {"trace": result.trace})
+def _list_trace_queries(tick: Tick, tasks: Sequence[tuple[CachedTask, str]]) -> list[PendingQuery]:
+    """Return a query for each job whose trace ID is that of an unexpired result, and make room for the answers."""
+    results = tick.tx.events.get_traced_results([trace_id for _, trace_id in tasks])
+    queries = []
+    for task, trace_id in tasks:
+        result = results.get(trace_id)
+        if result is not None and not _build_traced_work(tick, task, result).has_expired(result, tick.now):
+            forecasts = tick.state.runs.forecasts.setdefault(task.row.run, {})
+            forecasts[task.row.n] = Forecast(trace_id, result.key, is_traced=True)
+            queries.append(_build_query(task.row, task.spec["template"], result, {"trace": result.trace}))
+    return queries
 
 
 def _build_query(
@@ -628,7 +642,9 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
         helper.output = "null"
     tick.tasks.replace_spec(helper, ENDED_REQUEST, templated=False)  # It is large, and of no more use.
     forecasts = tick.state.runs.forecasts.get(helper.run, {})
-    for n in answers.keys() & forecasts.keys():
+    answered = answers.keys() & forecasts.keys()
+    tick.results.load([forecasts[n].key for n in answered])  # This saves each job a query of its own.
+    for n in answered:
         forecasts[n].inputs = answers[n].to_examined()
     for row in waiters:
         answer = answers.get(row.n)
@@ -716,13 +732,12 @@ def _forecast_successor(tick: Tick, row: TaskRow, assumed: Mapping[int, ResultCa
 def _forecast(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQuery:
     row = task.row
     trace_id = _compute_trace_id(tick, task, hash_layers(layers))
-    result = tick.tx.events.get_traced_results([trace_id]).get(trace_id) if task.may_have_trace else None
-    if result is not None:
-        return _build_trace_query(tick, task, trace_id, result)
+    if task.may_have_trace and (queries := _list_trace_queries(tick, [(task, trace_id)])):
+        return queries[0]
     body, work = _render(tick, task)
-    result = _find_likely_result(resolve(work, None, tick.results.list_by_work(work.key.digest), tick.now))
+    result = _find_likely_result(tick, work, resolve(work, None, tick.results.list_by_work(work.key.digest), tick.now))
     if result is not None:
-        tick.state.runs.forecasts.setdefault(row.run, {})[row.n] = Forecast(trace_id, result, is_traced=False)
+        tick.state.runs.forecasts.setdefault(row.run, {})[row.n] = Forecast(trace_id, result.key, is_traced=False)
     return _build_full_query(row, body, layers, result)
 
 
@@ -734,8 +749,7 @@ def forecast_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[Task
         active_map: Their map. It must wait while it has `awaited_helpers`.
         items: A row and an unresolved spec for each of them. All their dependencies have succeeded.
     """
-    assert active_map.template is not None
-    tasks: dict[int, tuple[CachedTask, str]] = {}
+    tasks: list[tuple[CachedTask, str]] = []
     for row, spec in items:
         with suppress(TaskFailedError):  # The item reports the error when it starts.
             task = _load_cached_task(tick, row, spec)
@@ -743,15 +757,12 @@ def forecast_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[Task
                 return  # All items of a map are alike in this.
             layers, merges = list_layers(tick, row)
             if not merges and "gather" not in spec and evaluate_when(spec, task.results):
-                tasks[row.n] = task, _compute_trace_id(tick, task, hash_layers(layers))
-    results = tick.tx.events.get_traced_results([trace_id for _, trace_id in tasks.values()])
-    queries = [
-        _build_trace_query(tick, task, trace_id, results[trace_id])
-        for task, trace_id in tasks.values()
-        if trace_id in results
-    ]
-    for batch in _split_queries(queries):
-        active_map.awaited_helpers.add(_add_request(tick, active_map.template.task, batch).n)
+                tasks.append((task, _compute_trace_id(tick, task, hash_layers(layers))))
+    for batch in _split_queries(_list_trace_queries(tick, tasks)):
+        map_task = tick.tasks.load([active_map.row.ref])[active_map.row.ref]
+        helper = _add_request(tick, map_task, batch)
+        active_map.awaited_helpers.add(helper.n)
+        tick.update_wait_state(map_task, awaited_helper=helper.n)  # `why` explains the map's wait by it.
 
 
 def reuse_forecast(tick: Tick, row: TaskRow, spec: Mapping[str, Any]) -> bool:

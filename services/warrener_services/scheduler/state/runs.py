@@ -18,7 +18,6 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.core.site_location import SiteLocation
 from warrener.db.base import Transaction
 from warrener.db.rows.map_tasks import MapItemChunkRow
-from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.retention import DIGEST_CACHE_TTL
 from warrener.db.rows.run_graphs import TaskGroupingRow
 from warrener.db.rows.runs import RunRow
@@ -109,13 +108,13 @@ class Forecast:
 
     Attributes:
         trace_id: The job's trace ID at that time. The answer is of no use to a job that has another one.
-        result: The cached result that the job is expected to reuse.
+        key: The key of the result that the job is expected to reuse. That may be invalidated meanwhile.
         is_traced: Whether the question is only whether the trace of that result holds.
         inputs: The answer, once it has come.
     """
 
     trace_id: str
-    result: ResultCacheEntryRow
+    key: str
     is_traced: bool
     inputs: ExaminedInputs | None = None
 
