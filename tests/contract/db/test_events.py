@@ -70,7 +70,7 @@ async def test_only_interested_waits_are_woken(store: Store) -> None:
 
 
 async def test_inbox_items_keep_order_and_wakeups_are_filtered_by_shard(store: Store) -> None:
-    inbox_items = [EventProcessorInboxRow(0, "result_computed", str(n), "x" * 400_000, NOW) for n in range(3)]
+    inbox_items = [EventProcessorInboxRow(0, "produced", str(n), "x" * 400_000, NOW) for n in range(3)]
     changes = ChangeSet(
         events=EventProcessorQueueChanges(
             inbox_items=inbox_items, wakeups=[TaskWakeupRow(0, shard, RUN, 0, "t", "met", "", "[]") for shard in (1, 2)]

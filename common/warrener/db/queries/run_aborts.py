@@ -21,6 +21,7 @@ from warrener.db.tables import (
     history,
     inbox_items,
     maps,
+    results,
     retained_limits,
     run_commands,
     runs,
@@ -60,6 +61,7 @@ class RunAbortQueries(BaseQueries):
         self._connection.execute(update(maps).where(maps.c.run == run).values(is_open=False))
         for table in (retained_limits, history, driver_processes):
             self._delete(table, table.c.run == run)
+        self._delete(results, (results.c.run == run) & results.c.output.is_(None))  # Its cache leases.
         statement = update(runs).where(runs.c.id == run, runs.c.state.not_in(sorted(FINAL_RUN_STATES)))
         statement = statement.values(
             state=RunState.FAILED,
@@ -94,7 +96,7 @@ class RunAbortQueries(BaseQueries):
         return has_invalid_values
 
     def _end_tasks(self, run: RunId, message: str, now: datetime) -> None:
-        # The event processor closes the waits of these tasks, and hands their cache keys to other tasks.
+        # The event processor closes the waits of these tasks.
         # It is told about all of them, because their policies may not show which ones it knows.
         items = select(
             literal(EventProcessorInboxType.TASK_ENDED.value, Text),
