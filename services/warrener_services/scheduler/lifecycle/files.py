@@ -630,7 +630,9 @@ def delete_temporary_outputs(tick: Tick, finished: Sequence[TaskRow]) -> None:
         is_relevant = (
             row.policy.has_temporary_outputs or row.policy.reads_temporary_files or row.role is TaskRole.RECREATE
         )
-        if not is_relevant or row.state not in _DONE_STATES or not can_add_helpers(tick, row.run):
+        # A task that has failed keeps its own inputs, but not the files from which those were created again.
+        has_ended = row.state in _DONE_STATES or row.state is TaskState.FAILED
+        if not is_relevant or not has_ended or not can_add_helpers(tick, row.run):
             continue
         if row.run not in runs:
             runs[row.run] = _RunFiles(tick, tick.runs.read_many({row.run})[row.run])

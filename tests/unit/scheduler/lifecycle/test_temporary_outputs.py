@@ -140,6 +140,19 @@ EDITED = {"argv": ["step", "2"]}
 
 
 @pytest.mark.slow
+def test_file_that_was_needed_to_recreate_an_item_is_deleted_although_the_last_reader_fails(harness: Pipelines) -> None:
+    tasks = {
+        "index": step(["data/A"], "index", temporary=True),
+        "align": step(["index"], "mapped/{{ item }}", for_each=ITEMS, temporary=True),
+        "sort": step(["mapped/A"], "sorted"),
+    }
+    harness.begin(tasks).complete()
+    harness.failing = {"sort"}
+    harness.begin(tasks | {"sort": tasks["sort"] | EDITED}).complete()
+    assert harness.list_files() == ["mapped/A"]
+
+
+@pytest.mark.slow
 def test_an_item_is_deleted_after_its_own_readers_and_nothing_runs_again(harness: Pipelines) -> None:
     harness.begin(chain())
     while attempts := [attempt for attempt in harness.list_in_flight() if attempt.task_name != "stats[B]"]:
