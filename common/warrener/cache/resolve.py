@@ -32,6 +32,7 @@ from warrener.sdk.encoding import is_pickled_output
 FORCED_REASON = "it is forced to run"
 CHANGED_OUTPUTS_REASON = "its outputs in the workflow's directory were changed or deleted"
 _CHANGED_INPUTS_REASON = "its inputs changed"
+_OLD_RESULT_REASON = "its result is from an older version of Warrener"
 
 
 class Work(NamedTuple):
@@ -163,5 +164,5 @@ def explain_miss(key: WorkKey, inputs: ExaminedInputs | None, previous: ResultCa
     if before != after:
         return describe_key_change(before, after)
     if previous.work_key != key.digest:
-        return "the cache scope changed"
+        return _OLD_RESULT_REASON if previous.owner is None else "the cache scope changed"
     return (inputs and inputs.change) or _CHANGED_INPUTS_REASON

@@ -122,6 +122,13 @@ def test_forced_job_with_very_many_results_finds_the_lease_of_another(harness: C
     assert [harness.get_task(run).state for run in runs] == ["dispatched", "deferred"]
 
 
+def test_miss_says_that_the_last_result_is_from_before_an_upgrade(harness: CacheHarness) -> None:
+    harness.run(build_chain(1))
+    (result,) = harness.transact(lambda tx: tx.events.results.find(9))
+    harness.transact(lambda tx: tx.events.results.put(result._replace(work_key=result.key, owner=None, trace_id=None)))
+    assert harness.run(build_chain(1)) == {"t0": "its result is from an older version of Warrener"}
+
+
 def test_source_of_a_hit_must_not_change_before_a_later_job_reads_it(harness: CacheHarness) -> None:
     tasks = build_chain(3) | {"last": step("out", "f3", "other")}
     tasks["t2"]["inputs"].append("other")

@@ -176,7 +176,8 @@ CREATE INDEX results_run ON results (run);
 ALTER TABLE results ADD COLUMN owner TEXT;
 ALTER TABLE results ADD COLUMN pool TEXT;
 
--- Ticks decide about cached results themselves. A task that was waiting for one, or for its inputs, asks again.
+-- Ticks decide about cached results themselves. A task that was waiting for one asks again. A task that was waiting
+-- for a helper to examine its inputs still gets the answer.
 ALTER TABLE results ADD COLUMN work_key TEXT NOT NULL DEFAULT '';
 ALTER TABLE results ADD COLUMN trace_id TEXT;
 ALTER TABLE results ADD COLUMN trace TEXT;
@@ -191,7 +192,8 @@ DELETE FROM wakeups WHERE reason IN ('lead', 'hit', 'hand_over');
 DELETE FROM inbox_items WHERE type IN ('results_used', 'result_recreated', 'released')
     OR (type = 'wait' AND subject LIKE '%/cache');
 UPDATE inbox_items SET type = 'task_ended' WHERE type = 'result_computed';
-UPDATE tasks SET state = 'waiting', wait_type = NULL, message = NULL, due_at = 0 WHERE wait_type = 'cache';
+UPDATE tasks SET state = 'waiting', wait_type = NULL, message = NULL, due_at = 0
+WHERE wait_type = 'cache' AND wait_state NOT LIKE '%"awaited_helper":%';
 
 ALTER TABLE waits DROP COLUMN root;
 UPDATE inbox_items SET body = regexp_replace(body, '"root":"\w+",', '') WHERE type = 'wait';
