@@ -1086,6 +1086,11 @@ components:
           - $ref: '#/components/schemas/TaskFiles'
           - type: 'null'
           default: null
+        inputs:
+          anyOf:
+          - $ref: '#/components/schemas/InputDigests'
+          - type: 'null'
+          default: null
         is_uncacheable:
           default: false
           title: Is Uncacheable
@@ -1773,6 +1778,14 @@ components:
           default: false
           title: Is Cached
           type: boolean
+        known_inputs:
+          default: []
+          items:
+            pattern: ^[0-9a-f]{0,32}$
+            type: string
+          maxItems: 16
+          title: Known Inputs
+          type: array
         has_auto_memory:
           default: false
           title: Has Auto Memory
@@ -2464,6 +2477,11 @@ components:
           - $ref: '#/components/schemas/TargetJobReport'
           - type: 'null'
           default: null
+        input_digest:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Input Digest
+          type: string
       required:
       - run
       - n
@@ -2677,6 +2695,21 @@ components:
           - type: 'null'
           default: null
           title: Project Outputs
+        trace:
+          default: ''
+          maxLength: 4000
+          pattern: ^[ -~]*$
+          title: Trace
+          type: string
+        layers_digest:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Layers Digest
+          type: string
+        is_outdated:
+          default: false
+          title: Is Outdated
+          type: boolean
         copied_bytes:
           default: 0
           maximum: 9007199254740991
@@ -2722,8 +2755,29 @@ components:
           type: integer
         job:
           additionalProperties: true
+          default: {}
           title: Job
           type: object
+        trace:
+          default: ''
+          maxLength: 4000
+          pattern: ^[ -~]*$
+          title: Trace
+          type: string
+        expected:
+          anyOf:
+          - $ref: '#/components/schemas/TaskFiles'
+          - type: 'null'
+          default: null
+        after:
+          default: []
+          items:
+            maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          maxItems: 200
+          title: After
+          type: array
         layers:
           default: []
           items:
@@ -2765,7 +2819,6 @@ components:
           type: boolean
       required:
       - n
-      - job
       title: InputQuery
       type: object
     Layer:

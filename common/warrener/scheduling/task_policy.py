@@ -148,7 +148,7 @@ class TaskPolicy(BaseModel):
     spread: PlacementSpread | None = None
     together: PlacementAffinity | None = None
     uses_events: bool = False
-    """Whether the event processor handles the task, because it has `awaits`, `produces`, `defer` or `cache`."""
+    """Whether the task has `awaits`, `produces` or `defer`, which the event processor handles, or `cache`."""
 
     @property
     def has_start_gate(self) -> bool:

@@ -147,7 +147,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     # Datasets, events and the cache
     "GET /api/v1/datasets": VIEW_PROJECT,
     "GET /api/v1/dataset": VIEW_PROJECT,
-    "GET /api/v1/cache": VIEW_PROJECT,
     "GET /api/v1/cache/entries": VIEW_PROJECT,
     "GET /api/v1/subscriptions/{name}/events": VIEW_PROJECT,
     "GET /api/v1/subscriptions/{name}/stream": VIEW_PROJECT,

@@ -136,8 +136,9 @@ def test_query_service_runs_identical_queries_once(tmp_path: Path) -> None:
             example.terminal.environment["PORT"] = banner.rpartition(":")[2].strip()
             example.run("python ask.py snowman snowman")
             example.run("python ask.py")
-        statistics = example.terminal.check_output("data", "cache", "stats")
-    assert re.match(r"7 lookups = .* \+ 2 executed", statistics), statistics
+        runs = json.loads(example.terminal.check_output("runs", "list", "--json"))["runs"]
+        searches = [job for run in runs for job in list_jobs(example, run["id"]) if job["name"] != "workflow"]
+    assert sorted(job["cache_hit"] for job in searches) == [False] * 2 + [True] * 5
 
 
 @pytest.mark.slow  # It downloads and compiles the packages of its environment.
