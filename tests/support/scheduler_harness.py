@@ -727,7 +727,7 @@ def submit_run(
     """Submit a run of a workflow by message, and return its ID. `request` has further fields of the submission."""
     workflow = {"workflow": "w", "tasks": tasks, **top}
     accepted = harness.submit_and_get_reply(
-        SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(key="k", **(request or {}))])
+        SubmitMessage(owner="me", workflow=workflow, runs=[RunSubmission(**{"key": "k", **(request or {})})])
     ).results[0]
     assert accepted.run is not None, accepted.problems
     return accepted.run

@@ -31,8 +31,9 @@ _FORBIDDEN_ROWS = {
     "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'both', 'latest', 'defers')
         AND id NOT IN (SELECT run FROM deliveries WHERE run NOT NULL)""",
 }
-_ABANDONED_LEASES = """SELECT key, l.run, l.n FROM results l LEFT JOIN tasks t USING (run, n) WHERE l.output IS NULL
-    AND coalesce(t.state, '') NOT IN ('dispatched', 'running', 'cancelling') AND t.wait_type IS NOT 'callback'"""
+_ABANDONED_LEASES = """SELECT key, l.run, l.n FROM results l LEFT JOIN tasks t USING (run, n)
+    WHERE l.output IS NULL AND t.wait_type IS NOT 'callback'
+    AND coalesce(t.state, '') NOT IN ('dispatched', 'running', 'unreachable', 'cancelling')"""
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL AND name NOT LIKE '%][]'"""
 _PRODUCERS = f"""SELECT run, t.name,

@@ -80,6 +80,7 @@ def test_job_is_launched_once_and_polled_to_completion_despite_server_errors(tmp
     for _ in range(5):
         events_harness.launch()
         events_harness.advance_and_settle(seconds=2)
+    events_harness.advance_and_settle(seconds=1)  # The scheduler reports why tasks wait.
     assert "blocked: external:http-lab down" in events_harness.explain(run)
     service.status = 200
     events_harness.advance_and_settle(seconds=10)

@@ -19,6 +19,7 @@ MUTABLE_CLASSES = {
     "RunChanges",
     "TaskChanges",
     "MapTaskChanges",
+    "ResultCacheChanges",
     "DriverChanges",
     "AttemptChanges",
     "BrokerMessageChanges",

@@ -43,12 +43,12 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 357),
+        ("gateway", 358),
         ("scheduler", 428),
-        ("gossip", 294),
-        ("job_submission", 254),
-        ("env_setup", 171),
-        ("data_staging", 210),
+        ("gossip", 295),
+        ("job_submission", 256),
+        ("env_setup", 172),
+        ("data_staging", 211),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

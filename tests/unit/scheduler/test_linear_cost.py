@@ -14,6 +14,7 @@ import pytest
 from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import NO_FILES, job, make_job_worker
 from warrener.core.run_states import RunState
+from warrener.messages.files import InputDigests, hash_layers
 
 FILES = NO_FILES._replace(outputs="a" * 64, output_digest="b" * 32)
 STEPS_PER_CALLBACK = 10
@@ -41,7 +42,10 @@ def measure_run(harness: EventsHarness, tasks: dict[str, Any], top: dict[str, An
         harness.now += timedelta(milliseconds=50)
         if harness.dispatches:
             counts["jobs"] += 1
-            report = worker.report(harness.grant(worker, harness.dispatches.pop(0)), files=FILES)
+            dispatch = harness.dispatches.pop(0)
+            layers_digest = hash_layers(dispatch.layers)
+            inputs = InputDigests(n=dispatch.n, digest=FILES.input_digest, trace="[]", layers_digest=layers_digest)
+            report = worker.report(harness.grant(worker, dispatch), files=FILES, inputs=inputs)
             harness.deliver(report, worker.heartbeat())
         else:
             harness.settle()

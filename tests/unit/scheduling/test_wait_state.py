@@ -8,6 +8,8 @@ import pytest
 
 from warrener.scheduling.wait_state import (
     CacheHit,
+    CacheMiss,
+    ExaminedInputs,
     LastAwaitRecord,
     MergedManifest,
     MissingFiles,
@@ -20,7 +22,8 @@ STATE = TaskWaitState(
     ticket="t",
     last_await=LastAwaitRecord("digest", NOW, is_met=True),
     awaited='[{"n":1}]',
-    input_parts={"in/\udc80": "0"},
+    inputs=ExaminedInputs("d", {"in/\udc80": "0"}),
+    miss=CacheMiss("w", None, has_inputs=True, lease="w+"),
     first_lookup_at=NOW,
     cache_hit=CacheHit("null", {"run": "r", "n": 0, "attempt": 1}, "u", "cache hit"),
     missing=MissingFiles((1, 2), "x", NOW),
@@ -42,7 +45,7 @@ def test_templates_see_the_awaited_values_and_the_defer_token() -> None:
     assert STATE.template_values == {"awaited": [{"n": 1}], "defer_token": "new"}
 
 
-@pytest.mark.parametrize("text", ["", "{", "[]", '{"handovers": "many"}'])
+@pytest.mark.parametrize("text", ["", "{", "[]", '{"recreations": "many"}'])
 def test_corrupt_state_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):
         parse_wait_state(text)

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.run_driver import RunDriver
 from tests.support.sampling import SEED, case_count
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, answer_file_request, job
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, answer_file_request, job, submit_run
 from warrener.core.errors import FailureCause
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.files import FILES_FIELD, MAX_LAYERS, UNKNOWN_MANIFEST, FilesRequest, Layer, TaskFiles
@@ -187,33 +187,51 @@ def test_invalid_result_of_a_merge_fails_only_its_reader(output: Any) -> None:
     assert (driver.harness.get_states(driver.run)["b"], driver.state) == ("failed", "failed")
 
 
+def run_again(tasks: dict[str, Any]) -> FileDriver:
+    """Start the second run of some tasks. Only a job that may have a cached result has its inputs examined first."""
+    driver = FileDriver(tasks)
+    driver.finish()
+    driver.run = submit_run(driver.harness, tasks, {"key": "again"})
+    driver.settle()
+    return driver
+
+
 @pytest.mark.sampled
 @pytest.mark.parametrize("output", [None, [], [{"n": 7, "digest": "0"}], [{"n": 0}], [{"n": 0, "digest": "?"}]])
 def test_job_runs_without_the_cache_if_its_inputs_are_unknown(output: Any) -> None:
-    driver = FileDriver({"a": CACHED})
+    driver = run_again({"a": CACHED})
     driver.succeed("a[inputs][]", output=output)
     assert driver.finish() == ["a"]
 
 
 def test_jobs_share_a_query_only_if_the_same_workers_can_take_them_equally_soon() -> None:
     fields: list[dict[str, Any]] = [{}, {"retries": 1}, {"priority": 9}, {"start_timeout": "1h"}]
-    driver = FileDriver({f"t{n}": CACHED | {"outputs": [f"{n}"]} | more for n, more in enumerate(fields)})
+    driver = run_again({f"t{n}": CACHED | {"outputs": [f"{n}"]} | more for n, more in enumerate(fields)})
     assert driver.running == ["t0[inputs][]", "t2[inputs][]", "t3[inputs][]"]
 
 
 def test_explicit_key_is_looked_up_without_a_worker() -> None:
-    driver = FileDriver({"a": CACHED | {"cache": {"key": "k"}}})
-    assert (driver.running, driver.harness.get_task(driver.run).wait_type) == ([], "cache")
+    driver = run_again({"a": CACHED | {"cache": {"key": "k"}}})
+    assert driver.state == "succeeded"
+    assert len(driver.harness.dispatches) == 1
 
 
 def test_start_timeout_of_a_cached_job_applies_while_no_worker_examines_its_inputs() -> None:
-    driver = RunDriver({"a": CACHED | {"start_timeout": "10s"}})
+    tasks = {"a": CACHED | {"start_timeout": "10s"}}
+    driver = FileDriver(tasks)
+    driver.finish()
+    driver.worker = FakeWorker("other", TaskKind.CALL)
+    driver.harness.add_workers(driver.worker)
+    driver.harness.expire_other_workers(driver.worker)
+    driver.run = submit_run(driver.harness, tasks, {"key": "again"})
+    driver.settle()
+    assert driver.harness.get_task(driver.run).wait_type == "cache"
     driver.settle(seconds=11)
     assert (driver.harness.get_states(driver.run)["a"], driver.state) == ("expired", "failed")
 
 
 def test_query_does_not_keep_a_run_at_a_lost_site() -> None:
-    driver = FileDriver({"a": CACHED})
+    driver = run_again({"a": CACHED})
     driver.succeed("a[inputs][]")
     driver.harness.grant(driver.worker, driver.get_dispatch("a"))
     driver.harness.add_workers(other := FakeWorker("other", TaskKind.JOB, site="other"))
