@@ -12,15 +12,16 @@ The public exceptions, such as `InvalidWorkflowError`, are exported too. Each na
 from __future__ import annotations
 
 import sys
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
 
 if sys.platform == "win32":
     raise ImportError(
         "Warrener does not run directly on Windows. Install it in WSL: https://learn.microsoft.com/windows/wsl/install"
     )
 
+TYPE_CHECKING = False  # Every command imports this package, and `typing` is slow to import.
 if TYPE_CHECKING:
+    from typing import Any
+
     from warrener.api.runs import RunRequest
     from warrener.client.async_client import AsyncClient
     from warrener.client.sync_client import Client
@@ -121,6 +122,8 @@ _EXPORT_MODULES = {
 
 def __getattr__(name: str) -> Any:
     if name in _EXPORT_MODULES:
+        from importlib import import_module
+
         return getattr(import_module(_EXPORT_MODULES[name]), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 

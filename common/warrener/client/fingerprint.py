@@ -34,13 +34,18 @@ def compute_fingerprint(environment: Mapping[str, str], *arguments: object) -> s
 
     Its part before the colon covers only what matters to a command that reads: software, settings and credentials.
     """
-    variables = sorted(item for item in environment.items() if not _IGNORED_VARIABLES.fullmatch(item[0]))
+    variables = list_relevant_variables(environment)
     files = [value for name, value in variables if name.startswith(_FILE_VARIABLES)]
     files += [f"{environment.get('HOME')}/{name}" for name in _CREDENTIAL_FILES]
     versions = [*map(_get_file_version, files), *list_installation_times()]
     settings = [item for item in variables if item[0].startswith((*_FILE_VARIABLES, "SSH_AUTH_SOCK"))]
     parts = (sys.executable, arguments, settings, versions), (variables, system.read_process_context())
     return ":".join(hashlib.sha256(ascii(part).encode()).hexdigest()[:32] for part in parts)
+
+
+def list_relevant_variables(environment: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return the sorted variables, without those that describe only a shell or a terminal."""
+    return sorted(item for item in environment.items() if not _IGNORED_VARIABLES.fullmatch(item[0]))
 
 
 def list_installation_times() -> list[int]:

@@ -42,6 +42,7 @@ SERVER_LOCK = "server.lock"
 SERVER_LOG = "server.log"
 START_LOCK = "start.lock"
 _SOCKET_DIR_PREFIX = "warrener-server-"
+COMMAND_SOCKET = "command.sock"
 CONTROL_SOCKET = "control.sock"
 GATEWAY_SOCKET = "gateway.sock"
 HEALTH_SOCKET = "health.sock"
@@ -440,6 +441,6 @@ def _remove_socket_dir(record: ServerRecord) -> None:
     directory = Path(record.socket_dir)
     if directory.name.startswith(_SOCKET_DIR_PREFIX) and _is_owned(directory):
         with suppress(OSError):
-            for name in (CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET):
+            for name in (COMMAND_SOCKET, CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET):
                 (directory / name).unlink(missing_ok=True)
             directory.rmdir()

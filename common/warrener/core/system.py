@@ -809,14 +809,14 @@ def send_without_signal(connection: socket.socket, data: bytes) -> None:
     connection.sendall(data, getattr(socket, "MSG_NOSIGNAL", 0))
 
 
-def get_peer_user(connection: socket.socket) -> int:
+def get_peer_user(connection: socket.SocketType) -> int:
     """Return the ID of the user at the other end of a Unix socket."""
     if sys.platform == "darwin":
         user = ctypes.c_uint32()
         group = ctypes.c_uint32()
         _check_result(_LIBC.getpeereid(connection.fileno(), ctypes.byref(user), ctypes.byref(group)))
         return user.value
-    from socket import SO_PEERCRED, SOL_SOCKET
+    from _socket import SO_PEERCRED, SOL_SOCKET
 
     return int.from_bytes(connection.getsockopt(SOL_SOCKET, SO_PEERCRED, 12)[4:8], sys.byteorder)
 

@@ -1,11 +1,9 @@
-"""Garbage collector tuning. This module imports no other Warrener module, so that it can be loaded first."""
+"""Garbage collector tuning. Every process loads this module first, so it imports only built-in modules."""
 
 from __future__ import annotations
 
 import atexit
 import gc
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 GC_THRESHOLDS = (10_000, 20, 20)
 """The thresholds for `gc.set_threshold`.
@@ -39,13 +37,16 @@ def end_service_imports() -> None:
         gc.enable()
 
 
-@contextmanager
-def pause_collection() -> Iterator[None]:
-    """Collect no garbage during the imports within the context. If collection is already paused, it stays so."""
-    was_collecting = gc.isenabled()
-    begin_service_imports()
-    try:
-        yield
-    finally:
-        if was_collecting:
+class _CollectionPause:
+    def __enter__(self) -> None:
+        self._was_collecting = gc.isenabled()
+        begin_service_imports()
+
+    def __exit__(self, *_: object) -> None:
+        if self._was_collecting:
             end_service_imports()
+
+
+def pause_collection() -> _CollectionPause:
+    """Collect no garbage during the imports within the context. If collection is already paused, it stays so."""
+    return _CollectionPause()

@@ -1,4 +1,4 @@
-"""The entry point of the `warrener` command. The commands themselves are loaded on demand."""
+"""The root of the `warrener` command, which `launch.entry_point` runs. The commands themselves are loaded on demand."""
 
 from __future__ import annotations
 

@@ -19,6 +19,8 @@ from warrener.plugins import PluginError, PluginGroup
 from warrener_services.cli.core_commands import CORE_COMMANDS
 
 COMMANDS = PluginGroup("warrener.commands", "command", typer.Typer)
+_built_commands: dict[str, Any] = {}
+"""The commands that no plug-in can change, by their paths. The command server builds them once for all its children."""
 
 
 def command(epilog: str | None = None) -> Callable[[Callable[..., None]], typer.Typer]:
@@ -98,7 +100,7 @@ class _LazyCliCommands(Mapping[str, Any]):
     def __getitem__(self, name: str) -> Any:
         is_core = "." not in name and self._prefix + name in CORE_COMMANDS
         if name not in self._loaded and (is_core or name in self._names):
-            self._loaded[name] = _load_command(self._prefix + name)
+            self._loaded[name] = load_command(self._prefix + name)
             self._loaded[name].name = name
         return self._loaded[name]
 
@@ -117,8 +119,10 @@ def load_command_app(name: str) -> typer.Typer:
     return app
 
 
-def _load_command(path: str) -> Any:
+def load_command(path: str) -> Any:
     """Load a command or group. If that fails, return a substitute that reports the error when it is run."""
+    if path in _built_commands:
+        return _built_commands[path]
     try:
         loaded = typer.main.get_command(load_command_app(path))
     except PluginError as error:
@@ -129,6 +133,8 @@ def _load_command(path: str) -> Any:
     _set_metavars(loaded)
     if isinstance(loaded, ExtensibleCommandGroup):
         loaded.add_entry_points(f"{path}.")
+    elif path in CORE_COMMANDS:
+        _built_commands[path] = loaded
     return loaded
 
 

@@ -78,7 +78,7 @@ class ControlServer:
         self._actions: set[asyncio.Event] = set()
         """The requests of browsers that need the scheduler. Each event is set when its request can be answered."""
         self._detached_runs: set[str] = set()
-        self._installation = list_installation_times()
+        self.installation = list_installation_times()
         self._waits_for_all_runs = self._is_outdated = self._is_serving = self._is_stopping = self.has_scheduler = False
         self._may_keep_services = True
         self._has_no_idle_services = asyncio.Event()
@@ -90,6 +90,7 @@ class ControlServer:
         self._client_envs: dict[ControlConnection, dict[str | None, CommandContext]] = {}
         self.envs: CommandEnvStore | None = None
         """The variables of commands, while the scheduler runs."""
+        self.command_server_pid: int | None = None
         self.targets: frozenset[str] = frozenset()
         self.default_target: str | None = None
         self.notice = ""
@@ -272,13 +273,14 @@ class ControlServer:
                 touched_s = time.monotonic()
                 with suppress(OSError):
                     os.utime(self._claim.lock_fd)
-                self._is_outdated = not self.has_scheduler and list_installation_times() != self._installation
+                self._is_outdated = not self.has_scheduler and list_installation_times() != self.installation
             time.sleep(_LOCK_POLL_S)  # This is cheaper than waiting for the event.
 
     def _exit_if_lost(self) -> None:
         """Exit at once if the state directory is gone. A clean shutdown would recreate it, or damage its successor."""
         if self._claim.is_lost(self._state):
-            for pid in system.list_descendants():
+            commands = system.list_descendants(self.command_server_pid) if self.command_server_pid else ()
+            for pid in {*system.list_descendants()}.difference(commands):
                 with suppress(OSError):
                     os.kill(pid, signal.SIGTERM)
             with suppress(OSError):

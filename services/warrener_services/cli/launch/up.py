@@ -62,6 +62,7 @@ from warrener.runtime.ui_address import find_ui_url
 from warrener.scheduling.placement.resources import MIB
 from warrener_services.cli.latest_link import LATEST_LINK, remove_outdated_link
 from warrener_services.cli.launch.command_envs import start_command_envs
+from warrener_services.cli.launch.command_server import start_command_server
 from warrener_services.cli.launch.control import ControlServer
 from warrener_services.cli.launch.disk_reserve import RESERVE_FILE, keep_reserve
 from warrener_services.cli.launch.local_settings import BROKER, get_local_settings, load_local_settings
@@ -202,6 +203,9 @@ def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, projec
     is_transient = "idle_timeout" not in settings.model_fields_set and any(map(os.environ.get, _JOB_VARIABLES))
     if is_transient or not states.is_project_state(state):
         settings = settings.model_copy(update={"idle_timeout": timedelta(0)})
+    if settings.idle_timeout and system.SUPPORTS_FORK_SERVERS:
+        with suppress(OSError):  # Commands then run in their own processes.
+            control.command_server_pid = start_command_server(claim, control.installation)
     return _run(settings, claim, control, ())
 
 

@@ -1,0 +1,160 @@
+"""The entry point of the `warrener` program, which hands common commands over to a running embedded server.
+
+Importing a command's modules takes far longer than most commands do. An embedded server therefore has a command server
+(see `command_server`), which has imported them already, and forks a child for each command. This process then only
+forwards signals and waits. If there is no such server, or if it declines, the command runs here. The messages are:
+
+    command  4 bytes of length, and a `Request` in the format of `marshal`
+    child    4 bytes with its process ID, if it accepts
+    command  1 byte with the descriptors 0, 1 and 2; only now can the command have an effect
+    child    1 byte with the exit code, unless a signal has killed it
+
+This module avoids even `socket`, `signal`, `json` and `pathlib`, because they would double its time. For the same
+reason, it repeats a few file names of `warrener.client.state_directory`.
+"""
+
+from __future__ import annotations
+
+import _signal  # type: ignore[import-not-found]
+import _socket
+import marshal
+import os
+import sys
+
+# ruff: noqa: PTH100, PTH118, PTH120, PTH123
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    Request = tuple[list[str], dict[str, str], str]
+    """The arguments, the environment variables, and the result of `describe_process`."""
+
+NUMBER_BYTES = 4
+_ACCEPT_TIMEOUT_S = 5.0
+_MAX_RECORD_BYTES = 4096
+_FORWARDED_SIGNALS = (_signal.SIGINT, _signal.SIGTERM, _signal.SIGHUP, _signal.SIGQUIT, _signal.SIGWINCH)
+
+
+def main() -> None:
+    """Run a command, in a child of the command server if possible."""
+    if can_hand_over(sys.argv[1:]) and None not in (sys.stdin, sys.stdout, sys.stderr):
+        connection = _socket.socket(_socket.AF_UNIX)
+        if child := _request_child(connection):
+            os._exit(_wait_for_child(connection, child))
+        connection.close()
+    from warrener_services.cli.__main__ import main as run_command
+
+    run_command()
+
+
+def can_hand_over(args: list[str]) -> bool:
+    """Return whether a command needs no controlling terminal, no further descriptor, and none of the user's modules."""
+    if any("/dev/" in arg or "/proc/" in arg for arg in args):  # A shell turns `<(command)` into `/dev/fd/63`.
+        return False
+    match args:
+        case ["run" | "validate", *rest]:
+            is_special = any(arg.startswith(("--target", "--profile")) or ".py" in arg or arg == "-" for arg in rest)
+            return not is_special and find_workflow_directory(rest) is not None
+        case ["runs", subcommand, *_]:
+            return subcommand == "list" or subcommand.startswith("-")
+        case ["runs" | "status" | "logs" | "why" | "cancel", *_]:
+            return True
+    return False
+
+
+def find_workflow_directory(args: list[str]) -> str | None:
+    """Return the directory of the first YAML file among some arguments."""
+    return next((os.path.dirname(arg) or "." for arg in args if arg.endswith((".yaml", ".yml"))), None)
+
+
+def describe_process() -> str:
+    """Return a text that is equal in two processes if they differ only in their variables, files and sessions."""
+    from warrener.core import system
+
+    return ascii((sys.executable, system.read_process_context()))
+
+
+def _find_socket_dir() -> str:
+    """Return where the nearest server has its sockets. A wrong guess is harmless, as the child chooses the server."""
+    if state := os.environ.get("WARRENER_STATE"):
+        return _read_socket_dir(state)
+    directory = os.path.abspath(find_workflow_directory(sys.argv) or ".")
+    while not (found := _read_socket_dir(os.path.join(directory, ".warrener"))) and directory.strip("/"):
+        directory = os.path.dirname(directory)
+    return found
+
+
+def _read_socket_dir(state: str) -> str:
+    try:
+        file = os.open(os.path.join(state, "server.lock"), os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
+        with open(file, "rb", buffering=0) as lock:
+            record = lock.read(_MAX_RECORD_BYTES) or b""
+    except OSError:
+        return ""
+    return os.fsdecode(record.partition(b'"socket_dir": "')[2].partition(b'"')[0])
+
+
+def _request_child(connection: _socket.socket) -> int:
+    """Return the ID of a process that is ready to run this command, or 0."""
+    try:
+        if not (directory := _find_socket_dir()):
+            return 0
+        connection.settimeout(_ACCEPT_TIMEOUT_S)  # The server may be suspended.
+        connection.connect(os.path.join(directory, "command.sock"))
+        from warrener.core import system
+
+        if system.get_peer_user(connection) != os.geteuid():
+            return 0
+        request: Request = (sys.argv, dict(os.environ), describe_process())
+        data = marshal.dumps(request)
+        connection.sendall(len(data).to_bytes(NUMBER_BYTES) + data)
+        return int.from_bytes(connection.recv(NUMBER_BYTES))
+    except (OSError, ValueError):
+        return 0
+
+
+def _wait_for_child(connection: _socket.socket, child: int) -> int:
+    """Start the command in the child, forward signals to it, and return its exit code or die of its signal."""
+    from warrener.core import system
+
+    fatal_signal = _signal.SIGKILL
+
+    def send_signal(number: int) -> None:
+        try:  # noqa: SIM105 - see the module's docstring
+            os.killpg(child, number)
+        except ProcessLookupError:
+            pass
+
+    def forward(number: int, _: object) -> None:
+        nonlocal fatal_signal
+        if number != _signal.SIGWINCH:
+            fatal_signal = number
+        send_signal(number)
+
+    def suspend(number: int, _: object) -> None:
+        send_signal(_signal.SIGSTOP)  # The kernel discards SIGTSTP for a process group without a terminal.
+        _raise_unhandled(number)
+        _signal.signal(number, suspend)
+        send_signal(_signal.SIGCONT)
+
+    system.set_kill_pipe_owner(system.open_kill_pipe(), child)
+    for number, handler in (dict.fromkeys(_FORWARDED_SIGNALS, forward) | {_signal.SIGTSTP: suspend}).items():
+        if _signal.getsignal(number) != _signal.SIG_IGN:  # `nohup` ignores SIGHUP, for example.
+            _signal.signal(number, handler)
+    descriptors = b"".join(number.to_bytes(NUMBER_BYTES, sys.byteorder) for number in range(3))
+    connection.settimeout(None)
+    reply = b""
+    try:
+        connection.sendmsg([b"\0"], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, descriptors)])
+        while data := connection.recv(1):  # The connection closes when the child has released its locks and files.
+            reply = data
+    except ConnectionError:
+        pass
+    if not reply:
+        _raise_unhandled(fatal_signal)
+    return reply[0] if reply else 1
+
+
+def _raise_unhandled(number: int) -> None:
+    if number != _signal.SIGKILL:
+        _signal.signal(number, _signal.SIG_DFL)
+    os.kill(os.getpid(), number)
