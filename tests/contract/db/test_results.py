@@ -96,5 +96,5 @@ async def test_trace_finds_its_most_recently_used_result(store: Store) -> None:
 async def test_work_key_finds_results_and_leases_up_to_a_limit(store: Store) -> None:
     entries = [make_result("a", work_key="w"), make_result("b", work_key="w"), make_lease("w+", work_key="w")]
     await write(store, saved=[*entries, make_result("c", work_key="v")])
-    assert sorted(await store.read(lambda tx: tx.events.list_work_entries("w", 9))) == entries
-    assert len(await store.read(lambda tx: tx.events.list_work_entries("w", 2))) == 2
+    assert sorted(await store.read(lambda tx: tx.events.list_work_entries(["w", "absent"], 9))) == entries
+    assert len(await store.read(lambda tx: tx.events.list_work_entries(["w"], 2))) == 2

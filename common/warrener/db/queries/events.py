@@ -235,7 +235,6 @@ _SELECT_LATEST_RESULT = (
     .order_by(results.c.used_at.desc(), results.c.key)
     .limit(1)
 )
-_SELECT_WORK_ENTRIES = select(results).where(results.c.work_key == bindparam("work_key")).limit(LIMIT_PARAMETER)
 _SELECT_WAKEUPS = select(wakeups)
 _RUN_COLUMNS = runs.c.id, runs.c.state, runs.c.finished_at
 _NOMINAL_TIME = func.coalesce(runs.c.logical_time, runs.c.first_accepted_at, runs.c.accepted_at)
@@ -300,9 +299,10 @@ class EventQueries(BaseQueries):
         found = self.results.read(query, bound.bind_values(trace_ids)) if trace_ids else []
         return {result.trace_id: result for result in found}
 
-    def list_work_entries(self, work_key: str, limit: int) -> list[ResultCacheEntryRow]:
-        """Return some of the results and leases that have a work key."""
-        return self.results.read(_SELECT_WORK_ENTRIES, {"work_key": work_key, "limit": limit})
+    def list_work_entries(self, work_keys: Collection[str], limit: int) -> list[ResultCacheEntryRow]:
+        """Return up to `limit` of the results and leases that have one of some work keys."""
+        query, bound = _build_select_work_entries(self._dialect)
+        return self.results.read(query, {**bound.bind_values(work_keys), "limit": limit})
 
     def invalidate_leases(self, keys: Collection[str]) -> None:
         """Mark those of some cache leases that still exist, so that their results are not stored."""
@@ -468,6 +468,12 @@ def _build_select_latest(dialect: str) -> tuple[Select[Any], SqlRowListParameter
     last = last.where(inner.c.partition.between(bound.table.c.partition, bound.table.c.partition))
     last = last.order_by(inner.c.partition.desc(), inner.c.offset.desc()).limit(1).correlate(bound.table)
     return select(versions).where(versions.c.offset.in_(select(last.scalar_subquery()).select_from(bound.table))), bound
+
+
+@lru_cache
+def _build_select_work_entries(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    query, bound = _build_select_in(results, dialect, ("work_key",), ())
+    return query.limit(LIMIT_PARAMETER), bound
 
 
 @lru_cache

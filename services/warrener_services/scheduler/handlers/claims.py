@@ -16,7 +16,7 @@ from warrener_services.scheduler.dispatch.placement_inputs import explain_worker
 from warrener_services.scheduler.handlers.worker_authentication import is_task_of_pool
 from warrener_services.scheduler.handlers.worker_failures import record_silence
 from warrener_services.scheduler.lifecycle.attempts import expire_if_late
-from warrener_services.scheduler.lifecycle.reuse import is_still_miss, recall
+from warrener_services.scheduler.lifecycle.reuse import is_still_miss, preload_entries, recall
 from warrener_services.scheduler.lifecycle.sites import (
     get_cross_site_origin,
     get_required_location,
@@ -78,6 +78,7 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
     location = build_stable_location(
         message.site, worker.row.site_dir_id if worker.instance_id == message.instance_id else ""
     )
+    preload_entries(tick, message.claims)
     for claim in message.claims:
         if claim.releases is not None:
             _release(tick, message, claim)

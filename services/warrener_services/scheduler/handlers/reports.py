@@ -45,7 +45,7 @@ from warrener_services.scheduler.lifecycle.attempts import (
 from warrener_services.scheduler.lifecycle.environments import rebuild_missing_environment
 from warrener_services.scheduler.lifecycle.files import handle_missing_files
 from warrener_services.scheduler.lifecycle.maps import save_page
-from warrener_services.scheduler.lifecycle.reuse import handle_known_inputs, record_reported_inputs
+from warrener_services.scheduler.lifecycle.reuse import handle_known_inputs, preload_entries, record_reported_inputs
 from warrener_services.scheduler.lifecycle.waits import defer_if_requested, succeed_task
 from warrener_services.scheduler.state.run_times import (
     MIN_RUN_TIME_S,
@@ -71,6 +71,7 @@ def handle_reports(tick: Tick, message: ReportBatch) -> None:
     """
     unmatched: list[AttemptReport] = []
     foreign: list[AttemptReport] = []
+    preload_entries(tick, message.reports)
     for report in message.reports:
         if not tick.owns(get_run_shard(report.run)):
             foreign.append(report)

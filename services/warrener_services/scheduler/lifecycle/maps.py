@@ -72,7 +72,7 @@ from warrener_services.scheduler.lifecycle.attempts import serialize_spec
 from warrener_services.scheduler.lifecycle.commands import cancel_task
 from warrener_services.scheduler.lifecycle.expansion import build_child_row
 from warrener_services.scheduler.lifecycle.files import load_linked_items
-from warrener_services.scheduler.lifecycle.reuse import forecast_items, reuse_forecast
+from warrener_services.scheduler.lifecycle.reuse import forecast_items, preload_forecasts, reuse_forecast
 from warrener_services.scheduler.lifecycle.waits import succeed_task
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
 from warrener_services.scheduler.tick.scheduling_keys import is_ready_queue_short
@@ -313,6 +313,8 @@ def _advance_map(tick: Tick, active_map: ActiveMap, run: RunRow) -> None:
         return
     if active_map.awaited_helpers:
         return
+    next_n = active_map.row.first + active_map.row.created
+    preload_forecasts(tick, run.id, range(next_n, next_n + _FORECAST_ITEMS))
     if active_map.row.ended < active_map.row.created == active_map.row.size and not active_map.policy.fail_fast:
         return
     is_linked = any(link.is_map for link in list_links(template.unresolved_spec["for_each"]))
@@ -399,7 +401,8 @@ def _start_linked_items(tick: Tick, active_map: ActiveMap, template: MapItemTemp
     maps = {link.n: found for link in links if link.is_map and (found := tick.maps.get_row(TaskRef(run.id, link.n)))}
     startable = list[tuple[MapItem, list[tuple[ItemLink, bool, TaskRef]]]]()
     edges = 0
-    for item in _list_next_items(tick, active_map, MAX_ITEMS_PER_TICK):
+    forecast_left = max(0, active_map.forecast_count - row.created)
+    for item in _list_next_items(tick, active_map, min(_FORECAST_ITEMS, forecast_left or _FORECAST_ITEMS)):
         needs = [(link, indexes) for link, indexes in zip(links, item.needs, strict=True) if link.is_map and indexes]
         if edges > 5 * MAX_ITEMS_PER_TICK or any(
             link.n not in maps or max(of) >= maps[link.n].created for link, of in needs

@@ -70,7 +70,7 @@ from warrener.messages.files import (
     hash_layers,
     parse_task_files,
 )
-from warrener.messages.reports import AttemptOutcome, AttemptReport
+from warrener.messages.reports import AttemptClaim, AttemptOutcome, AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.wait_state import CHECKING_CACHE, CacheHit, CacheMiss, ExaminedInputs
@@ -215,12 +215,35 @@ def _load_entries(tick: Tick, row: TaskRow, work_key: str, key: str | None) -> l
         entries = [*tick.results.load(list_entry_keys(work_key, key, get_pickle_scope(tick, row.run))).values()]
     found = []
     for entry in entries:
-        holder = tick.tasks.find(entry.run, entry.n) if entry.is_lease else None
+        holder = _find_holder(tick, entry) if entry.is_lease else None
         if entry.is_lease and (holder is None or not holder.holds_cache_lease):
             tick.results.drop_abandoned(entry)  # It has ended since the read, or a backup was restored.
         elif holder is None or holder.ref != row.ref:
             found.append(entry)
     return found
+
+
+def _find_holder(tick: Tick, lease: ResultCacheEntryRow) -> TaskRow | None:
+    return tick.state.attempts.in_flight.get(TaskRef(lease.run, lease.n)) or tick.tasks.find(lease.run, lease.n)
+
+
+def preload_entries(tick: Tick, attempts: Iterable[AttemptClaim | AttemptReport]) -> None:
+    """Read together what the claims or the reports of one message will need from the cache."""
+    keys = list[str]()
+    work_keys = list[str]()
+    for attempt in attempts:
+        row = tick.state.attempts.get(attempt.task, attempt.attempt)
+        if row is None or (miss := row.wait_state.miss) is None:
+            continue
+        keys.append(miss.lease)
+        if miss.key is not None:
+            keys += list_entry_keys(miss.work_key, miss.key, get_pickle_scope(tick, row.run))
+        elif isinstance(attempt, AttemptClaim):
+            work_keys.append(miss.work_key)
+        elif attempt.inputs is not None:
+            keys.append(join_key(miss.work_key, attempt.inputs.digest))
+    tick.results.preload_work(work_keys)
+    tick.results.load(keys)
 
 
 def _hash_entries(entries: Iterable[ResultCacheEntryRow]) -> str:
@@ -763,6 +786,13 @@ def forecast_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[Task
         helper = _add_request(tick, map_task, batch)
         active_map.awaited_helpers.add(helper.n)
         tick.update_wait_state(map_task, awaited_helper=helper.n)  # `why` explains the map's wait by it.
+
+
+def preload_forecasts(tick: Tick, run: RunId, numbers: range) -> None:
+    """Read together the results that `reuse_forecast` will need for the tasks with these numbers."""
+    forecasts = tick.state.runs.forecasts.get(run, {})
+    found = (forecasts[n] for n in numbers if n in forecasts)
+    tick.results.load([forecast.key for forecast in found if forecast.inputs and forecast.inputs.digest])
 
 
 def reuse_forecast(tick: Tick, row: TaskRow, spec: Mapping[str, Any]) -> bool:

@@ -10,6 +10,9 @@ from warrener.db.changes import ResultCacheChanges
 from warrener.db.rows.results import ResultCacheEntryRow, ResultUse
 from warrener.messages.files import MAX_KNOWN_INPUTS
 
+_MAX_WORK_ENTRIES = MAX_KNOWN_INPUTS + 2
+"""The lease of the task that asks must not hide the one entry too many."""
+
 
 class TickResults:
     """A tick's view of the result cache, which overlays its uncommitted changes on the database."""
@@ -41,13 +44,25 @@ class TickResults:
 
     def list_by_work(self, work_key: str) -> list[ResultCacheEntryRow]:
         """Return the entries with a work key. Of more than `MAX_KNOWN_INPUTS`, some are left out."""
-        if work_key not in self._stored_by_work:
-            limit = MAX_KNOWN_INPUTS + 2  # The lease of the task that asks must not hide the one entry too many.
-            stored = self._tx.events.list_work_entries(work_key, limit)
-            self._stored_by_work[work_key] = stored
-            self._stored |= {entry.key: entry for entry in stored}
+        self.preload_work([work_key])
         keys = [entry.key for entry in self._stored_by_work[work_key]]
         return self._list_current(dict.fromkeys([*keys, *self._new_keys_by_work.get(work_key, ())]))
+
+    def preload_work(self, work_keys: Iterable[str]) -> None:
+        """Read the entries for several calls of `list_by_work` in one query."""
+        unknown = {work_key for work_key in work_keys if work_key not in self._stored_by_work}
+        if not unknown:
+            return
+        limit = len(unknown) * _MAX_WORK_ENTRIES
+        entries = self._tx.events.list_work_entries(unknown, limit)
+        if len(entries) == limit and len(unknown) > 1:
+            return  # One of them has so many that those of the others may be incomplete.
+        self._stored |= {entry.key: entry for entry in entries}
+        for work_key in unknown:
+            self._stored_by_work[work_key] = []
+        for entry in entries:
+            if len(found := self._stored_by_work[entry.work_key]) < _MAX_WORK_ENTRIES:
+                found.append(entry)
 
     def _list_current(self, keys: Iterable[str]) -> list[ResultCacheEntryRow]:
         entries = (self._changed[key] if key in self._changed else self._stored[key] for key in keys)
