@@ -31,6 +31,8 @@ _FILE_CLASSES = frozenset({io.IOBase, io.TextIOWrapper, io.BufferedWriter, io.Bu
 PRELOAD_VARIABLE = "WARRENER_PRELOAD"
 """Has a JSON list: the path of `fork_server.py`, the directory of the attempts, and the names of the modules."""
 _IDLE_TIMEOUT_S = 60.0
+_JOB_MODULES = ("cloudpickle", "hmac", "sqlite3", "traceback", "warrener.sdk.decorators", "warrener.sdk.exceptions")
+"""What every job would otherwise import for itself."""
 _SERVER_MODULES = ("fork_server", "runner", "system")
 
 
@@ -43,7 +45,7 @@ def serve(main: Callable[[], None]) -> None:
     search_path = [*sys.path]
     descriptors = os.listdir("/dev/fd")
     versions = _list_versions(sys.path)
-    for name in ("cloudpickle", "hmac", "traceback", "warrener.sdk.decorators", "warrener.sdk.exceptions", *modules):
+    for name in (*_JOB_MODULES, *modules):
         with suppress(ImportError):  # The name may be that of a class. Otherwise the job reports the error.
             importlib.import_module(name)
     if sys.version_info < (3, 11) or threading.active_count() > 1 or os.listdir("/dev/fd") != descriptors:
