@@ -142,6 +142,15 @@ def test_tasks_that_were_ready_together_compute_once_and_keep_their_age(events_h
     assert len(events_harness.dispatches) == 2
 
 
+@pytest.mark.parametrize("count", [3, 8])
+def test_throttled_task_that_becomes_a_hit_makes_room_for_the_next(events_harness: EventsHarness, count: int) -> None:
+    run = events_harness.start_run({f"t{n}": call(cache=True) for n in range(count)}, top={"max_parallel": 1})
+    events_harness.finish_attempts()
+    events_harness.advance_and_settle(seconds=1)
+    assert events_harness.get_run(run).state == "succeeded"
+    assert len(events_harness.dispatches) == 1
+
+
 def test_follower_gets_the_result_after_a_lost_attempt_and_a_crash(events_harness: EventsHarness) -> None:
     runs = [submit_cached(events_harness), submit_cached(events_harness)]
     events_harness.finish_attempts(cause="lost")

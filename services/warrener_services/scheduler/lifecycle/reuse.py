@@ -263,6 +263,7 @@ def check_cache(tick: Tick, row: TaskRow) -> bool:
         return True
     if row.wait_state.miss is not None:
         tick.update_wait_state(row, miss=None)
+        tick.throttles.review(row)  # `recall` gives up its slot after the tick has released the held tasks.
     try:
         task = _load_cached_task(tick, row, get_unresolved_spec(row))
         return _check_without_rendering(tick, task) and _check_rendered(tick, task)

@@ -50,6 +50,12 @@ class TickThrottles:
         if change < 0:
             self.freed_runs.add(row.run)
 
+    def review(self, row: TaskRow) -> None:
+        """Let a task's run start the tasks that it has room for, because an earlier tick may have freed a slot."""
+        if row.policy.groups:
+            self.get(row.run)
+            self.freed_runs.add(row.run)
+
     def update_limits(self, run: RunRow) -> None:
         """Apply a run's changed limits, and let it start more tasks if they now allow that."""
         throttle = self.get(run.id)
