@@ -7,6 +7,7 @@ import io
 import os
 import sys
 import warnings
+from contextlib import AbstractContextManager
 from typing import Annotated, Any
 
 import typer
@@ -126,8 +127,12 @@ def _show_warning(message: Warning | str, *_: object, **__: object) -> None:
     print_stderr(f"warning: {message}")
 
 
-def main() -> None:
-    """Run a command. Expected errors are printed to stderr without a traceback, and set the exit code."""
+def main(early_start: AbstractContextManager[object] | None = None) -> None:
+    """Run a command. Expected errors are printed to stderr without a traceback, and set the exit code.
+
+    Args:
+        early_start: Holds the server that the caller has already started for `run`, which takes it over.
+    """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             # Flush every line, so that the reader of a pipe sees it immediately. Escape the bytes in paths that are not
@@ -135,7 +140,7 @@ def main() -> None:
             stream.reconfigure(line_buffering=True, errors="backslashreplace")
     warnings.showwarning = _show_warning
     try:
-        app()
+        app(obj=early_start)
     except WarrenerError as error:
         print_error(error)
         sys.exit(2 if isinstance(error, InvalidRequestError) else 1)

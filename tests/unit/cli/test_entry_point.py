@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -40,3 +42,17 @@ def test_handing_over_needs_few_modules() -> None:
     )
     loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
     assert len(loaded) <= 60, loaded
+
+
+def test_run_starts_its_server_before_importing_typer_and_removes_it_if_the_file_is_invalid(tmp_path: Path) -> None:
+    script = (
+        "import sys; from warrener_services.cli.launch.entry_point import main\n"
+        "sys.addaudithook(lambda event, _: event == 'subprocess.Popen' and print('typer' in sys.modules))\n"
+        "main()"
+    )
+    (tmp_path / "empty.yaml").touch()
+    variables = {name: value for name, value in os.environ.items() if name != "WARRENER_STATE"}
+    command = [sys.executable, "-c", script, "run", "empty.yaml"]
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (2, "False\n")
+    assert not (tmp_path / ".warrener").exists()

@@ -129,7 +129,8 @@ def run(
     path = Path(file)
     if path.is_file() and not (dry_run and path.suffix == ".py"):
         directory = path.absolute().parent
-        ctx.with_resource(start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run))
+        starting = ctx.obj or start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run)
+        ctx.with_resource(starting)
     with pause_collection():
         from warrener.client.requests import build_run_request, is_python_workflow
         from warrener_services.cli.input_parsing import parse_datetime, read_workflow

@@ -21,7 +21,7 @@ import marshal
 import os
 import sys
 
-# ruff: noqa: PTH100, PTH118, PTH120, PTH123
+# ruff: noqa: PTH100, PTH113, PTH118, PTH120, PTH123
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -41,9 +41,27 @@ def main() -> None:
         if child := _request_child(connection):
             os._exit(_wait_for_child(connection, child))
         connection.close()
-    from warrener_services.cli.__main__ import main as run_command
+    _run_here(sys.argv[1:])
 
-    run_command()
+
+def _run_here(args: list[str]) -> None:
+    """Run a command in this process. A `run` without options starts its server even before Typer is imported."""
+    import warnings
+    from contextlib import ExitStack
+
+    with ExitStack() as early_start:
+        is_plain_run = len(args) > 1 and args[0] == "run" and not any(arg.startswith("-") for arg in args)
+        starts_early = is_plain_run and os.path.isfile(args[1])
+        if starts_early:
+            from pathlib import Path
+
+            from warrener.local.embedded import start_early
+
+            with warnings.catch_warnings(action="ignore"):  # The command reads the settings again, and shows them.
+                early_start.enter_context(start_early(Path(args[1]).absolute().parent))
+        from warrener_services.cli.__main__ import main as run_command
+
+        run_command(early_start if starts_early else None)
 
 
 def can_hand_over(args: list[str]) -> bool:
