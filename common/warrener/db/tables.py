@@ -26,6 +26,7 @@ from sqlalchemy import (
     CheckConstraint,
     Column,
     ColumnElement,
+    DefaultClause,
     Dialect,
     Double,
     Index,
@@ -815,5 +816,6 @@ interests = _build_event_table("interests", events.TaskWaitTopicRow, 3, "wait")
 results = _build_event_table(
     "results", ResultCacheEntryRow, 1, "run", "due_at", "task_id used_at", "holder_run", "work_key", "trace_id used_at"
 )
+results.c.work_key.server_default = DefaultClause(text("''"))  # SQLite cannot add a required column without one.
 circuits = _build_event_table("circuits", Circuit, 1)
 subscriptions = _build_event_table("subscriptions", events.EventSubscriptionRow, 1)
