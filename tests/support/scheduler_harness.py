@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import sqlite3
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
@@ -32,9 +33,10 @@ from warrener.core.ids import AttemptRef, InstanceId, RunId, TaskRef, WorkerName
 from warrener.core.json_utils import dump_json
 from warrener.core.pools import get_worker_pool, qualify_name
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
+from warrener.core.task_states import IN_FLIGHT_STATES, TaskFlag, TaskState
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges
+from warrener.db.rows.map_tasks import MapItemCounts
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.db.rows.suspensions import SuspensionRow
 from warrener.db.rows.tasks import TaskRow
@@ -630,7 +632,9 @@ class SchedulerHarness:
         _check_in_flight(state, [row for row in rows if row.state in IN_FLIGHT_STATES])
         _check_ready(state, {row.ref: row for row in rows if row.state is TaskState.READY})
         for run in runs.values():
-            _check_run(run, [row for row in rows if row.run == run.id])
+            run_rows = [row for row in rows if row.run == run.id]
+            _check_run(run, run_rows)
+            _check_item_counts(tx, run, run_rows)
 
 
 def _list_run_ids(tx: Transaction) -> list[RunId]:
@@ -683,6 +687,16 @@ def _check_run(run: RunRow, rows: list[TaskRow]) -> None:
     assert run.cancelled == counted[TaskState.CANCELLED]
     assert (run.state in final) == (run.unfinished == 0)
     assert (run.state in final) == (run.finished_at is not None)
+
+
+def _check_item_counts(tx: Transaction, run: RunRow, rows: list[TaskRow]) -> None:
+    map_rows = tx.maps.list_with_items(run.id)
+    counts = tx.maps.count_items(map_rows)
+    for map_row in map_rows:
+        items = [row for row in rows if map_row.is_waiting_for(row.n)]
+        states = Counter[str](row.visible_state for row in items)
+        cached = sum(TaskFlag.CACHE_HIT in row.flags for row in items)
+        assert counts[map_row.ref] == MapItemCounts(map_row.size, states, cached)
 
 
 def call(function: str = "demo.f", **fields: Any) -> dict[str, Any]:

@@ -418,7 +418,7 @@ _TASK_EDITS = (
 
 # Maps
 
-_MAP_CHANGES = ("size", "created", "ended", "failed", "is_open")
+_MAP_CHANGES = ("size", "created", "ended", "failed", "is_open", "succeeded", "skipped", "cached")
 
 _MAP_EDITS = (
     _TableWriteSpec("maps.removed_items", "delete", items, ("run", "n", "first"), tuple),

@@ -61,8 +61,9 @@ _MAX_QUIET_POLL_S = 5.0
 """While a run neither changes nor prints, a long poll lasts for this fraction of that time, up to this limit."""
 _MIN_PAUSE_S = 0.2
 _MAX_PAUSE_S = 1.0
-_PAUSE_PER_TASK_S = 0.0001
-"""The pause after an update grows while a run keeps changing, and with the tasks that the server has to count."""
+_PAUSE_PER_OMITTED_TASK_S = 0.0001
+"""The pause after an update grows while a run keeps changing, and with the tasks outside maps that the server has
+to count."""
 _EXPLAIN_AFTER_S = 3.0
 _EXPLAIN_EVERY_S = 5.0
 _SLOW_BUILD_S = 10.0
@@ -284,9 +285,8 @@ class RunFollower:
             etag = detail.etag
             is_busy = time.monotonic() - polled_s < _POLL_S
             pause_s = min(1.5 * pause_s, _MAX_PAUSE_S) if is_busy else _MIN_PAUSE_S
-            self.retry(
-                partial(self.client.has_finished, run, wait_s=pause_s + min(_PAUSE_PER_TASK_S * detail.task_count, 20))
-            )
+            wait_s = pause_s + min(_PAUSE_PER_OMITTED_TASK_S * detail.omitted, 20)
+            self.retry(partial(self.client.has_finished, run, wait_s=wait_s))
             polled_s = time.monotonic()
         return detail
 

@@ -20,7 +20,7 @@ async def test_map_is_open_until_its_items_have_finished(store: Store) -> None:
     )
     await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[active, empty, other_shard]))))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == [active]
-    finished = replace(active, created=3, ended=3, failed=1, is_open=False)
+    finished = replace(active, created=3, ended=3, failed=1, is_open=False, succeeded=1, skipped=1, cached=1)
     await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(updated=[finished]))))
     assert await store.read(lambda tx: tx.maps.list_open([0, 1])) == []
     assert await store.read(lambda tx: tx.maps.load([finished.ref, other_shard.ref])) == {
@@ -63,13 +63,13 @@ async def test_map_progress_is_computed_from_its_items(store: Store) -> None:
     """Items from before an operator retried the map are not counted, and a map without items is omitted."""
     states = [TaskState.FAILED, TaskState.SUCCEEDED, TaskState.SUCCEEDED, TaskState.READY]
     items = [make_task_row(RUN, n, parent=0, state=state, output=f"{n}") for n, state in enumerate(states, start=2)]
-    row = MapTaskRow(RUN, 0, 1, first=3, size=9, created=3)
+    row = MapTaskRow(RUN, 0, 1, first=3, size=9, created=3, succeeded=2)
     await insert_tasks(store, make_task_row(RUN, 0, state=TaskState.DEFERRED), make_task_row(RUN, 1), *items)
     others = [MapTaskRow(RUN, 1, 1, 12, 2), MapTaskRow(RUN, 9, 1, 14, 0)]
     await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[row, *others]))))
-    assert await store.read(lambda tx: tx.maps.get_progress(RUN)) == {
-        0: MapItemCounts(9, {"succeeded": 2, "ready": 1}),
-        1: MapItemCounts(2),
+    assert await store.read(lambda tx: tx.maps.count_items(tx.maps.list_with_items(RUN))) == {
+        TaskRef(RUN, 0): MapItemCounts(9, {"succeeded": 2, "ready": 1}),
+        TaskRef(RUN, 1): MapItemCounts(2),
     }
     assert await store.read(lambda tx: tx.maps.list_item_results(row)) == [
         (3, TaskState.SUCCEEDED, "3"),

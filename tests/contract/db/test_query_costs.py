@@ -17,13 +17,14 @@ from tests.support.databases import NOW, POSTGRESQL, SHARDS, insert_tasks, make_
 from warrener.core.ids import RunId, new_run_id
 from warrener.core.task_states import TaskState
 from warrener.db.base import Store, Transaction
-from warrener.db.changes import ChangeSet, RunChanges
+from warrener.db.changes import ChangeSet, MapTaskChanges, RunChanges
 from warrener.db.queries import runs
 from warrener.db.rows.events import DatasetReadRow, DatasetVersionRow
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.runs import RunFilter, RunRow, build_annotations
 from warrener.db.rows.tasks import TaskFilter
 from warrener_services.gateway.queries import datasets
-from warrener_services.gateway.queries.runs import get_task
+from warrener_services.gateway.queries.runs import build_run_detail, get_task
 
 pytestmark = [pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True), pytest.mark.new_database]
 Queries = Mapping[object, Callable[[Transaction], object]]
@@ -168,6 +169,53 @@ async def test_work_for_one_run_does_not_grow_with_its_succeeded_and_waiting_tas
     await store.read(queries["name"])  # Only the first lookup of a name scans the run.
     assert not await find_growing(store, queries, lambda: add_tasks(range(1_000, 5_000)))
     assert await store.read(queries["name"]) == 9_000
+
+
+async def test_work_of_a_status_request_does_not_grow_with_the_items(store: Store) -> None:
+    run = make_run_row(state="running", tasks=4, unfinished=3)
+    items = MapTaskRow(run.id, 0, run.shard, first=1, size=9_000, created=2)
+    await insert_tasks(
+        store,
+        make_task_row(run.id, 0, state=TaskState.DEFERRED),
+        make_task_row(run.id, 1, parent=0),
+        make_task_row(run.id, 2, parent=0, state=TaskState.FAILED, finished_at=NOW),
+        make_task_row(run.id, 9_001),
+    )
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=[run]))))
+    states: list[dict[str, Any]] = [
+        {"state": TaskState.SUCCEEDED, "finished_at": NOW},
+        {"state": TaskState.SKIPPED, "finished_at": NOW},
+        {"state": TaskState.WAITING, "unmet_needs": 1},
+    ]
+
+    async def add_items(per_state: int) -> None:
+        start = items.first + items.created
+        numbers = range(start, start + 3 * per_state)
+        await insert_tasks(store, *(make_task_row(run.id, n, parent=0, **states[n % 3]) for n in numbers))
+        run.tasks += len(numbers)
+        items.created += len(numbers)
+        items.succeeded += per_state
+        items.skipped += per_state
+        await store.transact(lambda tx: tx.write(ChangeSet(maps=MapTaskChanges(new=[items]))))
+
+    await add_items(40)
+    queries: Queries = {
+        "all": lambda tx: build_run_detail(tx, run, with_progress=True),
+        "some": lambda tx: build_run_detail(tx, run, 1),
+    }
+    assert not await find_growing(store, queries, lambda: add_items(960))
+    detail = await store.read(lambda tx: build_run_detail(tx, run, with_progress=True))
+    assert detail.counts == {
+        "deferred": 1,
+        "ready": 2,
+        "failed": 1,
+        "succeeded": 1_000,
+        "skipped": 1_000,
+        "waiting": 1_000,
+    }
+    assert [task.n for task in detail.tasks] == [0, 2, 9_001]
+    assert detail.progress is not None
+    assert (detail.progress.succeeded, detail.progress.failed, detail.progress.total) == (1_000, 1, 9_001)
 
 
 @pytest.mark.slow

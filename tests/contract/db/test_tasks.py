@@ -197,7 +197,7 @@ async def test_successors_and_dependencies_are_listed(store: Store) -> None:
 
 async def test_display_lists_failed_tasks_first_and_only_failed_items(store: Store) -> None:
     plain = [make_task_row(RUN, n, state=state) for n, state in enumerate(TaskState)]
-    items = [make_task_row(RUN, 50 + n, parent=0, state=state) for n, state in enumerate(TaskState)]
+    items = [make_task_row(RUN, 50 + n, parent=0, state=state, finished_at=NOW) for n, state in enumerate(TaskState)]
     await insert_tasks(store, *plain, *items, make_task_row(make_run_row().id))
     displayed = await store.read(lambda tx: tx.tasks.list_for_display(RUN, 5))
     assert [row.state for row in displayed] == [*[TaskState.FAILED] * 2, *[TaskState.EXPIRED] * 2, TaskState.RUNNING]

@@ -321,6 +321,7 @@ class _Timeline:
                 task.state, task.message = TaskState.FAILED, f"{failed:,} of its {size:,} items failed"
         return MapTaskRow(
             run.id, task.n, run.shard, self._items[0].n, size, len(items), ended, failed, is_open=ended < size,
+            succeeded=sum(item.state is TaskState.SUCCEEDED for item in items),
         )  # fmt: skip
 
 

@@ -1,15 +1,35 @@
-"""SQL queries for map tasks and their items."""
+"""SQL queries for map tasks and their items.
+
+A map can have millions of items, and a run's progress is read about once a second. Therefore nothing reads all items to
+count them. The map's row counts the succeeded, skipped and cached ones. Those that are ready, in flight, deferred or
+unsuccessful are found through partial indexes, and the rest are waiting. Queries for the other tasks of a run skip the
+ranges of task numbers that belong to items.
+"""
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from functools import cache
 
-from sqlalchemy import ColumnElement, Executable, Text, and_, bindparam, case, exists, func, literal_column, select
+from sqlalchemy import (
+    ColumnElement,
+    Executable,
+    FromClause,
+    Text,
+    and_,
+    bindparam,
+    exists,
+    func,
+    literal_column,
+    select,
+    union_all,
+)
 
-from warrener.core.ids import RunId, TaskRef
+from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.task_states import (
     FILE_REQUEST_ROLES,
+    FINAL_TASK_STATES,
     HELPER_ROLES,
     HIDDEN_ROLES,
     DeferredWaitType,
@@ -17,9 +37,19 @@ from warrener.core.task_states import (
     TaskRole,
     TaskState,
 )
-from warrener.db.queries.base import BaseQueries, SqlRowListParameter, build_task_refs_parameter
+from warrener.db.queries.base import BaseQueries, SqlRowListParameter, build_task_refs_parameter, build_text_parameter
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapItemCounts, MapTaskRow
-from warrener.db.tables import IS_OPEN, items, maps, tasks
+from warrener.db.tables import (
+    IS_DELAYED,
+    IS_IN_FLIGHT,
+    IS_OPEN,
+    IS_READY,
+    IS_UNSUCCESSFUL,
+    build_creation_key,
+    items,
+    maps,
+    tasks,
+)
 
 
 def _has_role(roles: Collection[TaskRole]) -> ColumnElement[bool]:
@@ -41,18 +71,14 @@ VISIBLE_STATE = literal_column(
     Text,
 )
 """`TaskRow.visible_state` in SQL. It has no bound parameters, so that PostgreSQL accepts it in GROUP BY."""
-_IS_CURRENT_ITEM = and_(
-    maps.c.run == tasks.c.run,
-    maps.c.n == tasks.c.parent,
-    tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1),
+_IS_CURRENT_ITEM = (
+    exists()
+    .where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent)
+    .where(tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1))
+    .correlate(tasks)
 )
-_SELECT_PROGRESS = (
-    select(maps.c.n, maps.c.size, VISIBLE_STATE, func.count(), func.count(case((IS_CACHE_HIT, 1))))
-    .select_from(maps)
-    .outerjoin(tasks, _IS_CURRENT_ITEM)
-    .where(maps.c.run == bindparam("run"), maps.c.size > 0)
-    .group_by(maps.c.n, maps.c.size, VISIBLE_STATE)
-)
+_UNSUCCESSFUL_STATES = sorted(FINAL_TASK_STATES - {TaskState.SUCCEEDED, TaskState.SKIPPED})
+_SELECT_WITH_ITEMS = select(maps).where(maps.c.run.in_(bindparam("runs", expanding=True)), maps.c.size > 0)
 _SELECT_LAST_NUMBERS = select(
     select(func.max(tasks.c.n)).where(tasks.c.run == bindparam("run")).scalar_subquery(),
     select(func.max(maps.c.first + maps.c.size - 1)).where(maps.c.run == bindparam("run")).scalar_subquery(),
@@ -63,6 +89,45 @@ _SELECT_LAST_NUMBERS = select(
 def _build_select_by_refs(dialect: str) -> tuple[Executable, SqlRowListParameter]:
     bound = build_task_refs_parameter(dialect)
     return select(maps).join(bound.table, and_(maps.c.run == bound.table.c.run, maps.c.n == bound.table.c.n)), bound
+
+
+@cache
+def _build_count_other_items() -> Executable:
+    """Return a query that counts the items that are not waiting, succeeded or skipped, by run, map and state."""
+    in_runs = tasks.c.run.in_(bindparam("runs", expanding=True))
+    # A comparison of the runs' IDs would make the database read all of their tasks by their primary key.
+    in_shards = and_(
+        tasks.c.shard.in_(bindparam("shards", expanding=True)),
+        build_creation_key(tasks.c.run).in_(bindparam("keys", expanding=True)),
+    )
+    key = (tasks.c.run, tasks.c.parent, VISIBLE_STATE)
+    counts = select(*key, func.count()).where(_IS_CURRENT_ITEM).group_by(*key)
+    return union_all(
+        counts.where(IS_READY, in_shards),
+        counts.where(IS_IN_FLIGHT, in_shards),
+        counts.where(IS_DELAYED, in_runs),
+        counts.where(IS_UNSUCCESSFUL, in_runs, tasks.c.state.in_(_UNSUCCESSFUL_STATES)),
+    )
+
+
+def join_tasks_outside_maps(dialect: str, *conditions: ColumnElement[bool]) -> tuple[FromClause, SqlRowListParameter]:
+    """Return a join that has the matching tasks outside the current item lists, and its parameter for the run IDs.
+
+    It is an outer join from the gaps between the lists, because that makes the database search each gap instead of
+    reading the whole run. A gap without a matching task yields a row of NULLs.
+    """
+    bound = build_text_parameter(dialect)
+    run = bound.table.c.text
+    lists = union_all(
+        select(maps.c.run, maps.c.first, maps.c.size).join(bound.table, maps.c.run == run).where(maps.c.size > 0),
+        select(run, literal_column("-1"), literal_column("1")),  # The first gap follows this imaginary list.
+    ).subquery()
+    next_first = func.lead(lists.c.first).over(partition_by=lists.c.run, order_by=lists.c.first)
+    start = (lists.c.first + lists.c.size).label("start")
+    stop = func.coalesce(next_first, literal_column(str(2**31 - 1))).label("stop")
+    gaps = select(lists.c.run.label("gap_run"), start, stop).subquery()
+    in_gap = and_(tasks.c.run == gaps.c.gap_run, tasks.c.n >= gaps.c.start, tasks.c.n < gaps.c.stop)
+    return gaps.outerjoin(tasks, and_(in_gap, *conditions)), bound
 
 
 class MapTaskQueries(BaseQueries):
@@ -106,18 +171,29 @@ class MapTaskQueries(BaseQueries):
             (n, TaskState(state), output) for n, state, output in self._connection.execute(query.order_by(tasks.c.n))
         ]
 
-    def list_with_items(self, run: RunId) -> Sequence[MapTaskRow]:
-        """Return the maps of a run that have items."""
-        return self._fetch_all(MapTaskRow, select(maps).where(maps.c.run == run, maps.c.size > 0))
+    def list_with_items(self, *runs: RunId) -> Sequence[MapTaskRow]:
+        """Return the maps of these runs that have items."""
+        return self._fetch_all(MapTaskRow, _SELECT_WITH_ITEMS, {"runs": runs})
 
-    def get_progress(self, run: RunId, only: Collection[int] | None = None) -> dict[int, MapItemCounts]:
-        """Count the items of a run's maps, or `only` of those with these task numbers. The keys are task numbers."""
-        query = _SELECT_PROGRESS
-        if only is not None:
-            query = query.where(maps.c.n.in_(sorted(only)))
-        found: dict[int, MapItemCounts] = {}
-        for n, size, state, number, cached in self._connection.execute(query, {"run": run}):
-            previous = found.setdefault(n, MapItemCounts(size))
-            if state is not None:
-                found[n] = MapItemCounts(size, previous.counts | {state: number}, previous.cached + cached)
+    def count_items(self, rows: Collection[MapTaskRow]) -> dict[TaskRef, MapItemCounts]:
+        """Count the items of these maps, each of which must have items."""
+        others = self._count_other_items([row for row in rows if row.other_count])
+        found = dict[TaskRef, MapItemCounts]()
+        for row in rows:
+            counts = others[row.ref]
+            counts[TaskState.SUCCEEDED.value] = row.succeeded
+            counts[TaskState.SKIPPED.value] = row.skipped
+            counts[TaskState.WAITING.value] += row.created - counts.total()
+            found[row.ref] = MapItemCounts(row.size, dict(sorted((+counts).items())), row.cached)
+        return found
+
+    def _count_other_items(self, rows: Collection[MapTaskRow]) -> defaultdict[TaskRef, Counter[str]]:
+        found = defaultdict[TaskRef, Counter[str]](Counter)
+        if not rows:
+            return found
+        runs = sorted({row.run for row in rows})
+        shards = sorted({row.shard for row in rows})
+        parameters = {"runs": runs, "shards": shards, "keys": [*map(get_creation_key, runs)]}
+        for run, n, state, number in self._connection.execute(_build_count_other_items(), parameters):
+            found[TaskRef(run, n)][state] += number
         return found

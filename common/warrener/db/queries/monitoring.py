@@ -29,7 +29,6 @@ from sqlalchemy import (
     case,
     exists,
     func,
-    or_,
     select,
     tuple_,
     type_coerce,
@@ -43,14 +42,21 @@ from warrener.db.queries.base import (
     LIMIT_PARAMETER,
     BaseQueries,
     SqlRowListParameter,
-    build_in_condition,
     build_shard_condition,
     build_task_refs_parameter,
     build_text_parameter,
     select_fields,
     to_shard_tuple,
 )
-from warrener.db.queries.map_tasks import IS_CACHE_HIT, IS_COUNTED, IS_FILE_REQUEST, IS_REPLACED, VISIBLE_STATE
+from warrener.db.queries.map_tasks import (
+    IS_CACHE_HIT,
+    IS_COUNTED,
+    IS_FILE_REQUEST,
+    IS_REPLACED,
+    VISIBLE_STATE,
+    MapTaskQueries,
+    join_tasks_outside_maps,
+)
 from warrener.db.queries.tasks import HAS_FAILED
 from warrener.db.rows.monitoring import (
     NO_RUN_END,
@@ -251,26 +257,36 @@ class MonitoringQueries(BaseQueries):
         run, such as switches. The task that publishes files counts, because a run would otherwise look complete while
         that task is running, or after it has failed.
 
-        That requires reading each task. If a run has more than `max_tasks` tasks, its counts come from its counters and
-        from indexes instead. Only maps are left out there.
+        That requires reading each task other than the items. If a run has more than `max_tasks` of those, its counts
+        come from its counters and from indexes instead. Only maps are left out there.
         """
         ids = [run.id for run in rows]
         if not ids:
             return {}
-        small = {run.id for run in rows if run.task_count <= max_tasks}
-        counts = self._count_each_task(small) | self._read_counters({*ids} - small)
-        uncreated = self._count_uncreated_items(ids)
-        return {
-            run: counts.get(run, RunProgressCounts()) + RunProgressCounts(total=uncreated.get(run, 0)) for run in ids
-        }
+        map_queries = MapTaskQueries(self._connection)
+        map_rows = map_queries.list_with_items(*ids)
+        item_counts = Counter[RunId]()
+        for row in map_rows:
+            item_counts[row.run] += row.created
+        small = {run.id for run in rows if run.task_count - item_counts[run.id] <= max_tasks}
+        counts = dict.fromkeys(ids, RunProgressCounts()) | self._count_top_level(small)
+        counts |= self._read_counters({*ids} - small)
+        for ref, items in map_queries.count_items([row for row in map_rows if row.run in small]).items():
+            states = Counter(items.counts)
+            failed = sum(states[state] for state in COUNTS_AS_FAILED)
+            running = states[TaskState.RUNNING]
+            counts[ref.run] += RunProgressCounts(states[TaskState.SUCCEEDED], states.total(), failed, running)
+        for row in map_rows:
+            counts[row.run] += RunProgressCounts(total=row.size - row.created)
+        return counts
 
-    def _count_each_task(self, ids: Collection[RunId]) -> dict[RunId, RunProgressCounts]:
-        """Count the tasks of these runs one by one."""
+    def _count_top_level(self, ids: Collection[RunId]) -> dict[RunId, RunProgressCounts]:
+        """Count the top-level tasks of these runs one by one, except for maps with items."""
         if not ids:
             return {}
         query, bound = _build_select_progress(self._dialect)
         rows = self._connection.execute(query, bound.bind_values(ids))
-        return {run: RunProgressCounts(*numbers) for run, *numbers in rows}
+        return {run: RunProgressCounts(*numbers) for run, *numbers in rows if run is not None}
 
     def _read_counters(self, ids: Collection[RunId]) -> dict[RunId, RunProgressCounts]:
         """Count the tasks of these runs, except for maps with items, without reading the ordinary ones."""
@@ -315,10 +331,6 @@ class MonitoringQueries(BaseQueries):
             )
             for run, total in totals.items()
         }
-
-    def _count_uncreated_items(self, ids: Collection[RunId]) -> dict[RunId, int]:
-        query = select(maps.c.run, func.sum(maps.c.size - maps.c.created)).where(self._is_in(maps.c.run, ids))
-        return self._fetch_dict(query.where(maps.c.size > 0).group_by(maps.c.run))
 
     def find_failure(self, run: RunId) -> RunFailure | None:
         """Return the earliest failure that counts against a run, looking inside its maps."""
@@ -604,19 +616,14 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
     """Return a query for the ID of each of the bound runs, followed by the fields of `RunProgressCounts`."""
     has_succeeded = tasks.c.state == TaskState.SUCCEEDED
     has_items = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n, maps.c.size > 0).correlate(tasks)
-    in_list = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
-    is_item = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, in_list).correlate(tasks)
-    is_top_level = and_(tasks.c.parent.is_(None), ~has_items)
     is_overridden = tasks.c.flags.bitwise_and(int(TaskFlag.OVERRIDDEN)) != 0
-    is_empty = and_(tasks.c.parent.is_(None), has_succeeded, tasks.c.attempt == 0, ~IS_CACHE_HIT, ~is_overridden)
-    is_counted = and_(or_(is_top_level, is_item), ~is_empty)
+    is_empty = and_(has_succeeded, tasks.c.attempt == 0, ~IS_CACHE_HIT, ~is_overridden)
     succeeded, failed, running, handled = (
         func.count(case((condition, 1))) for condition in (has_succeeded, _HAS_FAILED_STATE, _IS_RUNNING, _IS_HANDLED)
     )
-    in_runs, bound = build_in_condition(tasks, dialect, ("run",))
+    source, bound = join_tasks_outside_maps(dialect, tasks.c.parent.is_(None), ~has_items, ~is_empty, IS_COUNTED)
     query = select(tasks.c.run, succeeded, func.count(), failed - handled, running, handled)
-    query = query.where(in_runs, is_counted, IS_COUNTED)
-    return query.group_by(tasks.c.run), bound
+    return query.select_from(source).group_by(tasks.c.run), bound
 
 
 @lru_cache

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
 from datetime import datetime, timedelta
@@ -65,6 +66,8 @@ from warrener.db.queries.map_tasks import (
     IS_HIDDEN,
     IS_REPLACED,
     VISIBLE_STATE,
+    MapTaskQueries,
+    join_tasks_outside_maps,
 )
 from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
@@ -173,17 +176,10 @@ IS_LISTED = and_(~IS_REPLACED, ~IS_HIDDEN)
 """The condition that users see a task."""
 _IS_SPENT = ~IS_COUNTED & (tasks.c.n > 0) & tasks.c.state.in_([TaskState.SUCCEEDED, TaskState.CANCELLED])
 """A workflow function's timers, and its reads of the time and the state, matter only while they wait."""
-_IS_VISIBLE_WHEN_COLLAPSED = or_(
-    tasks.c.parent.is_(None) & ~_IS_SPENT,
-    tasks.c.state.in_([TaskState.FAILED, TaskState.EXPIRED]) & IS_LISTED,
+_SELECT_FAILED_CHILDREN = select(*_COLUMNS).where(
+    tasks.c.run == bindparam("run"), IS_UNSUCCESSFUL, _COUNTS_AS_FAILED, tasks.c.parent.is_not(None), IS_LISTED
 )
-_COUNT_BY_STATE = (
-    select(VISIBLE_STATE, func.count())
-    .where(tasks.c.run == bindparam("run"), IS_LISTED, IS_COUNTED)
-    .group_by(VISIBLE_STATE)
-)
-_SELECT_COLLAPSED = _SELECT_BY_RUN.where(_IS_VISIBLE_WHEN_COLLAPSED)
-_SELECT_FOR_DISPLAY = _SELECT_COLLAPSED.order_by(None).order_by(_DISPLAY_RANK, tasks.c.n).limit(LIMIT_PARAMETER)
+_SELECT_FIRST_FAILED_CHILDREN = _SELECT_FAILED_CHILDREN.order_by(_DISPLAY_RANK, tasks.c.n).limit(LIMIT_PARAMETER)
 HAS_FAILED = and_(
     IS_UNSUCCESSFUL,
     tasks.c.state.in_(sorted({*COUNTS_AS_FAILED, TaskState.UPSTREAM_FAILED})),
@@ -227,7 +223,15 @@ class TaskQueries(BaseQueries):
 
     def list_by_run(self, run: RunId, *, collapse_maps: bool = False) -> Sequence[TaskRow]:
         """Return a run's tasks, sorted by number. With `collapse_maps`, map items are included only if they failed."""
-        return self._select(_SELECT_COLLAPSED if collapse_maps else _SELECT_BY_RUN, {"run": run})
+        if not collapse_maps:
+            return self._select(_SELECT_BY_RUN, {"run": run})
+        rows = [*self._list_shown_top_level(run), *self._select(_SELECT_FAILED_CHILDREN, {"run": run})]
+        return sorted(rows, key=lambda row: row.n)
+
+    def _list_shown_top_level(self, run: RunId, limit: int | None = None) -> Sequence[TaskRow]:
+        query, bound = _build_select_shown_top_level(self._dialect, has_limit=limit is not None)
+        rows = self._connection.execute(query, {**bound.bind_values([run]), "limit": limit})
+        return _parse_rows(row for row in rows if row.n is not None)
 
     def list_outputs(self, run_ids: Collection[RunId]) -> Sequence[TaskOutputRow]:
         """Return the outputs of the succeeded tasks of these runs, except map items, sorted by task number."""
@@ -248,15 +252,23 @@ class TaskQueries(BaseQueries):
 
         Map items are included only if they failed.
         """
-        return self._select(_SELECT_FOR_DISPLAY, {"run": run, "limit": limit})
+        failed_children = self._select(_SELECT_FIRST_FAILED_CHILDREN, {"run": run, "limit": limit})
+        rows = [*self._list_shown_top_level(run, limit), *failed_children]
+        return sorted(rows, key=lambda row: (_DISPLAY_ORDER.index(row.state), row.n))[:limit]
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
-        """Return the number of a run's tasks in each state."""
-        return self._fetch_dict(_COUNT_BY_STATE, {"run": run})
+        """Return the number of a run's tasks in each state, including the items of its maps."""
+        counts, _ = self.count_outside_maps(run)
+        maps_of_run = MapTaskQueries(self._connection)
+        for items in maps_of_run.count_items(maps_of_run.list_with_items(run)).values():
+            counts.update(items.counts)
+        return counts
 
-    def count_cache_hits(self, run: RunId) -> int:
-        """Return how many of a run's tasks outside maps got a cached result."""
-        return self._count(select(tasks.c.n).where(tasks.c.run == run, IS_CACHE_HIT, tasks.c.parent.is_(None)))
+    def count_outside_maps(self, run: RunId) -> tuple[Counter[str], int]:
+        """Return the number of a run's tasks other than map items in each state, and how many got a cached result."""
+        query, bound = _build_count_outside_maps(self._dialect)
+        rows = self._connection.execute(query, bound.bind_values([run])).all()
+        return Counter({state: number for state, number, _ in rows if number}), sum(cached for *_, cached in rows)
 
     def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
         """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
@@ -714,6 +726,20 @@ def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[
     bound = build_task_refs_parameter(dialect)
     is_given = and_(tasks.c.run == bound.table.c.run, tasks.c.n == bound.table.c.n)
     return select(*(tasks.c[name] for name in names)).join(bound.table, is_given), bound
+
+
+@lru_cache
+def _build_select_shown_top_level(dialect: str, *, has_limit: bool) -> tuple[Select[Any], SqlRowListParameter]:
+    source, bound = join_tasks_outside_maps(dialect, tasks.c.parent.is_(None), ~_IS_SPENT)
+    query = select(*_COLUMNS).select_from(source)
+    return query.order_by(_DISPLAY_RANK, tasks.c.n).limit(LIMIT_PARAMETER) if has_limit else query, bound
+
+
+@lru_cache
+def _build_count_outside_maps(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+    source, bound = join_tasks_outside_maps(dialect, IS_LISTED, IS_COUNTED)
+    cached = func.count(case((IS_CACHE_HIT & tasks.c.parent.is_(None), 1)))
+    return select(VISIBLE_STATE, func.count(tasks.c.n), cached).select_from(source).group_by(VISIBLE_STATE), bound
 
 
 @lru_cache

@@ -14,7 +14,7 @@ class MapTaskRow:
     Each item is a task in the map's run, and `first` is the task number of the first item.
 
     `size` is 0 if the map used to have items, but ran again and ended without any. It is also 0 while the items are
-    being read or built. In that case, `created` and `ended` count the reader task, if there is one.
+    being read or built. In that case, the counters count the reader task, if there is one.
     """
 
     run: RunId
@@ -27,6 +27,10 @@ class MapTaskRow:
     failed: int = 0
     is_open: bool = True
     """Whether the map's items are still in progress."""
+    succeeded: int = 0
+    skipped: int = 0
+    cached: int = 0
+    """How many of the succeeded items got a cached result."""
 
     @property
     def ref(self) -> TaskRef:
@@ -36,6 +40,11 @@ class MapTaskRow:
     def reader(self) -> TaskRef:
         """The task that reads the items from a file, for an open map that has no items yet."""
         return TaskRef(self.run, self.first)
+
+    @property
+    def other_count(self) -> int:
+        """The number of created items that have neither succeeded nor been skipped."""
+        return self.created - self.succeeded - self.skipped
 
     def is_waiting_for(self, n: int) -> bool:
         """Return whether task number `n` is one of this map's items, or the task that reads its items from a file."""

@@ -6,7 +6,6 @@ import hashlib
 import json
 import re
 import threading
-from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from itertools import takewhile
@@ -46,6 +45,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import IN_FLIGHT_STATES, LEASED_STATES, TaskFlag, TaskState
 from warrener.core.validation_messages import format_name, suggest_name
 from warrener.db.base import Transaction
+from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.monitoring import RunEndPosition
 from warrener.db.rows.run_commands import TICKET_FIELD, RunAuditEntry
 from warrener.db.rows.runs import RunFilter, RunRow
@@ -74,7 +74,7 @@ _MAX_RUN_OUTPUT_CHARS = 32 * 1024 * 1024
 _MAX_SUGGESTION_CANDIDATES = 1_000
 """The maximum number of tasks that are searched for a suggestion when a task name is not found."""
 _MAX_COUNTED_TASKS = 10_000
-"""The number of tasks up to which the progress of a single run is counted task by task."""
+"""The number of tasks outside maps up to which the progress of a single run is counted task by task."""
 _RUN_ID_PREFIX = re.compile(r"[0-9a-hjkmnp-tv-z]{1,16}")
 _DATE_PREFIX = re.compile(r"\d{4}-\d\d-\d\d")
 _MAX_SCANNED_TASKS = 1_000
@@ -326,8 +326,9 @@ def _build_chain_member_view(run: RunRow, members: Mapping[RunId, RunRow]) -> Ch
 
 def _read_task_fields(tx: Transaction, run: RunRow, max_tasks: int | None) -> dict[str, Any]:
     """Return the fields of `RunDetailView` that list and count the run's tasks."""
-    maps = build_map_views(tx, run.id)
-    item_count = sum(sum(items.counts.values()) for items in maps.values())
+    map_rows = tx.maps.list_with_items(run.id)
+    maps = _build_items_views(tx, map_rows)
+    item_count = sum(row.created for row in map_rows)
     if max_tasks is None or run.tasks - item_count <= max_tasks:
         rows = tx.tasks.list_by_run(run.id, collapse_maps=True)
     else:
@@ -335,27 +336,24 @@ def _read_task_fields(tx: Transaction, run: RunRow, max_tasks: int | None) -> di
         # These are all of the tasks. `run.tasks` is higher because it also counts replaced items.
         if len(rows) < max_tasks:
             rows = sorted(rows, key=attrgetter("n"))
-    is_complete = len(rows) == run.tasks
-    counted = [row for row in rows if TaskFlag.UNCOUNTED not in row.flags]
-    counts = Counter(row.visible_state.value for row in counted) if is_complete else tx.tasks.count_by_state(run.id)
-    truncated = len(rows) == max_tasks
-    # The task that reads a map's items is not itself an item.
-    top_level_count = sum(row.parent not in maps for row in counted)
-    cached_count = (
-        tx.tasks.count_cache_hits(run.id)
-        if truncated
-        else sum(TaskFlag.CACHE_HIT in row.flags for row in rows if row.parent is None)
-    )
+    counts, cached_count = tx.tasks.count_outside_maps(run.id)
+    omitted = 0
+    if len(rows) == max_tasks:
+        omitted = counts.total() - sum(row.parent not in maps for row in rows if TaskFlag.UNCOUNTED not in row.flags)
+    for view in maps.values():
+        counts.update(view.counts)
+        cached_count += view.cached
     # A map counts as having a log if one of its first items has one.
     owners = {row.n: row.n for row in rows if row.attempt}
-    for items in tx.maps.load([row.ref for row in rows if row.n in maps]).values():
+    listed = {row.n for row in rows}
+    for items in (row for row in map_rows if row.n in listed):
         owners |= dict.fromkeys(range(items.first, items.first + min(items.created, MAX_OUTPUT_ITEMS)), items.n)
     return {
         "tasks_with_logs": sorted({owners[n] for n in tx.tasks.filter_with_logs([TaskRef(run.id, n) for n in owners])}),
-        "counts": counts,
-        "cached": sum(items.cached for items in maps.values()) + cached_count,
+        "counts": dict(sorted(counts.items())),
+        "cached": cached_count,
         "tasks": build_task_views(tx, rows, maps),
-        "omitted": sum(counts.values()) - item_count - top_level_count if truncated else 0,
+        "omitted": omitted,
     }
 
 
@@ -387,15 +385,17 @@ def _build_audit_entry_view(entry: RunAuditEntry) -> AuditEntryView:
     return AuditEntryView.from_row(entry, detail=detail, ticket=ticket)
 
 
-def build_map_views(tx: Transaction, run: RunId, only: Collection[int] | None = None) -> dict[int, MapItemsView]:
-    """Count the items of a run's maps, or `only` of those with these task numbers. The keys are task numbers."""
-    progress = tx.maps.get_progress(run, only)
-    if not progress:
-        return {}
-    maps = tx.maps.load([TaskRef(run, n) for n in progress])
-    first_items = tx.tasks.load([TaskRef(run, row.first) for row in maps.values()]).values()
+def build_map_views(tx: Transaction, run: RunId, numbers: Collection[int]) -> dict[int, MapItemsView]:
+    """Count the items of those of these tasks that have any. The keys are task numbers."""
+    rows = tx.maps.load([TaskRef(run, n) for n in numbers]).values()
+    return _build_items_views(tx, [row for row in rows if row.size])
+
+
+def _build_items_views(tx: Transaction, rows: Sequence[MapTaskRow]) -> dict[int, MapItemsView]:
+    first_items = tx.tasks.load([TaskRef(row.run, row.first) for row in rows]).values()
     starts = {item.parent: item.started_at or item.finished_at for item in first_items}
-    return {n: MapItemsView.from_row(counts, started_at=starts.get(n)) for n, counts in progress.items()}
+    counts = tx.maps.count_items(rows)
+    return {ref.n: MapItemsView.from_row(items, started_at=starts.get(ref.n)) for ref, items in counts.items()}
 
 
 def build_task_views(tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int, MapItemsView]) -> list[TaskView]:

@@ -26,7 +26,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskRole, TaskState, TaskTransition
+from warrener.core.task_states import FINAL_TASK_STATES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
 from warrener.core.validation_messages import format_name
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.runs import RunRow
@@ -253,6 +253,9 @@ def record_item_end(tick: Tick, row: TaskRow) -> None:
     if active_map is not None:
         active_map.row.ended += 1
         active_map.row.failed += counts_as_failed(row)
+        active_map.row.succeeded += row.state is TaskState.SUCCEEDED
+        active_map.row.skipped += row.state is TaskState.SKIPPED
+        active_map.row.cached += TaskFlag.CACHE_HIT in row.flags
         tick.maps.save(active_map.row)
         tick.state.maps.mark_pending(active_map.row.ref)
 

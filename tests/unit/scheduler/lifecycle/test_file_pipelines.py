@@ -207,7 +207,7 @@ def test_glob_lists_thousands_of_files_in_pages(pipeline: Pipeline) -> None:
     pipeline.add_files(*(f"{n:040}.fq" for n in range(3_000)))
     pipeline.submit(a=job(for_each={"over": "data/*.fq", "max_parallel": 1}))
     pipeline.list_glob("a")
-    assert pipeline.harness.transact(lambda tx: tx.maps.get_progress(pipeline.run))[0].size == 3_000
+    assert pipeline.harness.transact(lambda tx: tx.maps.list_with_items(pipeline.run))[0].size == 3_000
     assert pipeline.dispatched == {f"a[{0:040}.fq]"}
 
 

@@ -292,3 +292,16 @@ ALTER TABLE tasks
 
 -- Version 0.2 restored the files that a cached function had returned in the project. Such a call now runs again.
 DELETE FROM results WHERE output LIKE '%s_shared"%';
+
+-- A map counts its succeeded, skipped and cached items.
+ALTER TABLE maps ADD COLUMN succeeded INTEGER DEFAULT 0 NOT NULL;
+ALTER TABLE maps ADD COLUMN skipped INTEGER DEFAULT 0 NOT NULL;
+ALTER TABLE maps ADD COLUMN cached INTEGER DEFAULT 0 NOT NULL;
+UPDATE maps SET (succeeded, skipped, cached) = (
+    SELECT
+        count(*) FILTER (WHERE state = 'succeeded'),
+        count(*) FILTER (WHERE state = 'skipped'),
+        count(*) FILTER (WHERE flags & 16 <> 0)  -- TaskFlag.CACHE_HIT
+    FROM tasks WHERE tasks.run = maps.run AND tasks.n >= maps.first AND tasks.n < maps.first + maps.created
+);
+ALTER TABLE maps ALTER COLUMN succeeded DROP DEFAULT, ALTER COLUMN skipped DROP DEFAULT, ALTER COLUMN cached DROP DEFAULT;

@@ -490,3 +490,32 @@ CREATE INDEX tasks_unsuccessful ON tasks (run, state, cause) WHERE finished_at I
 
 -- Version 0.2 restored the files that a cached function had returned in the project. Such a call now runs again.
 DELETE FROM results WHERE output LIKE '%s_shared"%';
+
+-- A map counts its succeeded, skipped and cached items.
+CREATE TEMPORARY TABLE old_maps AS SELECT * FROM maps;
+DROP TABLE maps;
+CREATE TABLE maps (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    first INTEGER NOT NULL,
+    size INTEGER NOT NULL,
+    created INTEGER NOT NULL,
+    ended INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    is_open BOOLEAN NOT NULL,
+    succeeded INTEGER NOT NULL,
+    skipped INTEGER NOT NULL,
+    cached INTEGER NOT NULL,
+    PRIMARY KEY (run, n)
+);
+INSERT INTO maps SELECT run, n, shard, first, size, created, ended, failed, is_open, 0, 0, 0 FROM old_maps;
+DROP TABLE old_maps;
+CREATE INDEX maps_open ON maps (shard) WHERE is_open;
+UPDATE maps SET (succeeded, skipped, cached) = (
+    SELECT
+        count(*) FILTER (WHERE state = 'succeeded'),
+        count(*) FILTER (WHERE state = 'skipped'),
+        count(*) FILTER (WHERE flags & 16 <> 0)  -- TaskFlag.CACHE_HIT
+    FROM tasks WHERE tasks.run = maps.run AND tasks.n >= maps.first AND tasks.n < maps.first + maps.created
+);
