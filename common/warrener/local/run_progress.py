@@ -285,6 +285,8 @@ class RunFollower:
             etag = detail.etag
             is_busy = time.monotonic() - polled_s < _POLL_S
             pause_s = min(1.5 * pause_s, _MAX_PAUSE_S) if is_busy else _MIN_PAUSE_S
+            # The cost of an update is proportional to the tasks that it lists.
+            pause_s = max(pause_s, _MAX_PAUSE_S * len(detail.tasks) / MAX_FOLLOWED_TASKS)
             wait_s = pause_s + min(_PAUSE_PER_OMITTED_TASK_S * detail.omitted, 20)
             self.retry(partial(self.client.has_finished, run, wait_s=wait_s))
             polled_s = time.monotonic()

@@ -189,7 +189,10 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
     *,
     progress: Annotated[bool, Query(description="Whether to set `progress`.")] = False,
     tasks: Annotated[
-        bool, Query(description="Whether to set `tasks`, `counts`, `cached` and `omitted`. This reads all tasks.")
+        bool,
+        Query(
+            description="Whether to set `tasks`, `counts`, `cached` and `omitted`. This reads all tasks outside maps."
+        ),
     ] = True,
 ) -> Any:
     """Return a run with its tasks.
@@ -204,18 +207,17 @@ async def get_status(  # noqa: PLR0917 - FastAPI passes arguments by name
         with_tasks=tasks,
         has_scheduler=gateway.has_scheduler,
     )
-    detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
-    if wait_s and detail.etag == etag:
-        clock = asyncio.get_running_loop().time
-        run = detail.id
-        deadline_s = clock() + wait_s
+    clock = asyncio.get_running_loop().time
+    deadline_s = clock() + wait_s
+    if wait_s:
         gateway.flush_wakeups()
-        with gateway.run_watchers.watch(run) as watcher:
-            while True:
-                detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
-                if detail.etag != etag or clock() >= deadline_s or gateway.run_watchers.closed:
-                    break
-                await watcher.wait(deadline_s - clock(), debounce_s=_DEBOUNCE_S)
+        run = run if is_run_id(run) else await gateway.read(lambda tx: find_run(tx, run).id)
+    with gateway.run_watchers.watch(run) as watcher:
+        while True:
+            detail = await gateway.read(lambda tx: build_view(tx, find_run(tx, run)))
+            if detail.etag != etag or clock() >= deadline_s or gateway.run_watchers.closed:
+                break
+            await watcher.wait(deadline_s - clock(), debounce_s=_DEBOUNCE_S)
     etag_header = f'"{detail.etag}"'
     # Serializing this many tasks can take seconds, which would block all other requests.
     if len(detail.tasks) > _MAX_INLINE_TASKS:
