@@ -217,7 +217,7 @@ def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None
     counts = run.progress
     done = f"  {counts.succeeded + counts.handled}/{counts.total} tasks done" if counts and counts.total else ""
     done += f", {counts.handled} failure{'s' * (counts.handled > 1)} handled" if counts and counts.handled else ""
-    line = Text.assemble((run.id, "bold"), f"  {run.workflow}  ", render_state(run.state), done)
+    line = Text.assemble((run.id, "bold"), f"  {run.workflow}  ", render_state(run.display_state), done)
     create_console().print(line)
     ended = f", took {format_elapsed(run.accepted_at, run.finished_at)}" if run.finished_at else ""
     if run.paused_at is not None:

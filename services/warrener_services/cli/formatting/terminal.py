@@ -43,6 +43,7 @@ STATE_STYLES = {
     "cached": "green",
     "queued": "cyan",
     "suspended": "yellow",
+    "paused": "yellow",
     "failed": "bold red",
     "cancelled": "magenta",
     "expired": "red",

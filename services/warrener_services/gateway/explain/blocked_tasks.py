@@ -7,17 +7,18 @@ The possible reasons include dependencies, concurrency limits, delays, approvals
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from warrener.api.descriptions.map_progress import get_active_state
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition
 from warrener.db.base import Transaction
 from warrener.db.rows.events import TaskWaitRow
-from warrener.db.rows.map_tasks import MapTaskRow
+from warrener.db.rows.map_tasks import MapItemCounts, MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, is_active
 from warrener.events.topics import EVENT_WAIT_TYPES, format_wait_name
@@ -50,12 +51,22 @@ _MAX_STARTED_TASKS = 10_000
 class RunExplanationContext:
     """The state of a run that is needed to explain some of its tasks.
 
-    `full_groups` maps each group that has reached its concurrency limit to the tasks that occupy it.
+    `full_groups` maps each group that has reached its concurrency limit to the tasks that occupy it. `upstream_items`
+    has the item counts of the unfinished maps for which the tasks are waiting.
     """
 
     full_groups: Mapping[str, Sequence[TaskRow]] = field(default_factory=dict)
     maps: Mapping[TaskRef, MapTaskRow] = field(default_factory=dict)
     waits: Mapping[str, TaskWaitRow] = field(default_factory=dict)
+    upstream_items: Mapping[TaskRef, MapItemCounts] = field(default_factory=dict)
+
+    def format_states(self, rows: Sequence[TaskRow], total: int = 0) -> str:
+        """List tasks with their states. As in `warrener status`, a map has the state of its active items."""
+        return format_list([f"{row.name} ({self._get_shown_state(row)})" for row in rows], total)
+
+    def _get_shown_state(self, task: TaskRow) -> TaskState:
+        items = self.upstream_items.get(task.ref)
+        return task.state if items is None else get_active_state(items.counts) or TaskState.WAITING
 
     def find_full_group(self, task: TaskRow) -> str | None:
         """Return a group of the task that has reached its concurrency limit. The whole run, `""`, comes last."""
@@ -72,8 +83,10 @@ class RunExplanationContext:
         return f" It waited for {wait.message}." if wait else ""
 
 
-def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> RunExplanationContext:
-    """Load the concurrency groups, maps and event waits that may be blocking these tasks.
+def load_run_explanation_context(
+    tx: Transaction, run: RunRow, tasks: Sequence[TaskRow], upstream: Iterable[TaskRow]
+) -> RunExplanationContext:
+    """Load the concurrency groups, maps and event waits that may be blocking these tasks, which depend on `upstream`.
 
     Group usage is counted with the scheduler's own `RunThrottle`, so that both agree.
     """
@@ -93,7 +106,8 @@ def load_run_explanation_context(tx: Transaction, run: RunRow, tasks: Sequence[T
         if item.policy.uses_events
         for wait_type in EVENT_WAIT_TYPES
     )
-    return RunExplanationContext(full, maps, waits)
+    upstream_maps = tx.maps.load({task.ref for task in upstream if task.state is TaskState.DEFERRED}).values()
+    return RunExplanationContext(full, maps, waits, tx.maps.count_items([row for row in upstream_maps if row.size]))
 
 
 def is_throttled(task: TaskRow) -> bool:
@@ -151,7 +165,7 @@ def explain_waiting(  # noqa: PLR0917 - the same arguments as the caller's
 ) -> Explanation:
     """Explain why a task is not ready yet: its dependencies, a pause, a delay or a concurrency limit."""
     if task.unmet_needs:
-        explanation = _explain_finally(task, run) or _explain_dependencies(task, upstream)
+        explanation = _explain_finally(task, run) or _explain_dependencies(task, upstream, context)
     else:
         explanation = (
             _explain_pause(run, now) or _explain_delay(task, attempts, now) or _explain_throttle(task, run, context)
@@ -172,7 +186,9 @@ def _explain_finally(task: TaskRow, run: RunRow) -> Explanation | None:
     return Explanation("Waiting for the rest of the run", f"It is a `finally` task and {others}.")
 
 
-def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> Explanation | None:
+def _explain_dependencies(
+    task: TaskRow, upstream: Sequence[TaskRow], context: RunExplanationContext
+) -> Explanation | None:
     if not upstream and task.unmet_needs > 1:  # A brief explanation does not read them.
         return Explanation("Waiting for upstream tasks", "It is waiting for several upstream tasks to finish.")
     followed = {link.n for link in list_links(task.for_each) if link.is_map and not (link.on or link.splits)}
@@ -183,13 +199,13 @@ def _explain_dependencies(task: TaskRow, upstream: Sequence[TaskRow]) -> Explana
     if not missing:
         return Explanation(
             f"Waiting for the first item of {unfinished[0].name}",
-            f"It processes the items of {_format_task_states(unfinished)} as they finish, "
+            f"It processes the items of {context.format_states(unfinished)} as they finish, "
             "and is waiting for the first one.",
         )
     # Only some dependencies are given if there are many, and then the unfinished ones.
     total = task.unmet_needs if len(missing) == len(upstream) else 0
     policy = task.policy
-    listed = _format_task_states(missing, total)
+    listed = context.format_states(missing, total)
     summary = f"Waiting for {missing[0].name}" if len(missing) == 1 else "Waiting for upstream tasks"
     if policy.join is JoinMode.ANY and len(missing) > 1:
         return Explanation(
@@ -277,7 +293,7 @@ def _describe_full_group(task: TaskRow, run: RunRow, context: RunExplanationCont
         bound = f"its run was started with `--jobs {maximum}`"
     else:
         bound = f"its run has `max_parallel: {maximum}`"
-    return f"{bound}, in use by {_format_task_states(context.full_groups[group])}"
+    return f"{bound}, in use by {context.format_states(context.full_groups[group])}"
 
 
 # Deferred tasks
@@ -387,7 +403,3 @@ def _explain_next_item(task: TaskRow, run: RunRow, items: MapTaskRow, context: R
     if full := _describe_full_group(task, run, context):
         return f"The next item is blocked by a concurrency limit: {full}."
     return "More items are created as workers start the earlier ones."
-
-
-def _format_task_states(rows: Sequence[TaskRow], total: int = 0) -> str:
-    return format_list([f"{row.name} ({row.state})" for row in rows], total)

@@ -50,9 +50,12 @@ class WaitExplainer:
     def describe_missing_scheduler(self, run: RunRow) -> Explanation | None:
         """Explain that no scheduler leads the shard of an unfinished run, or return `None` if one does.
 
-        This replaces all other reasons, because the recorded states of tasks and workers are then out of date.
+        This replaces all other reasons, because the recorded states of tasks and workers are then out of date. A paused
+        run without attempts needs no scheduler, and a local server keeps none for it.
         """
         if run.is_finished or has_live_leader(self._shard_leases[run.shard], self.now):
+            return None
+        if run.paused_at is not None and not self.tx.runs.is_any_active([run.id]):
             return None
         return Explanation(
             "Waiting for a scheduler",

@@ -15,7 +15,7 @@ from warrener.api.runs import RunPage
 from warrener.api.tasks import PilotView, ReferenceView, RunExplanationView, WaitReasonView
 from warrener.core.ids import RunId, TaskRef, get_creation_key
 from warrener.core.run_states import RunState
-from warrener.core.task_states import FILE_REQUEST_ROLES, DeferredWaitType, TaskState
+from warrener.core.task_states import FILE_REQUEST_ROLES, HIDDEN_ROLES, DeferredWaitType, TaskState
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -45,10 +45,9 @@ def build_run_explanation(explainer: WaitExplainer, run: RunRow, max_tasks: int)
     """Explain a run and its first `max_tasks` unfinished tasks, unless a missing scheduler holds up all of them."""
     tx = explainer.tx
     no_scheduler = explainer.describe_missing_scheduler(run)
-    sample = tx.tasks.list_active_sample(run, _SAMPLE_SIZE) if run.hidden_tasks and not run.is_finished else ()
     explanation = explain_run_state(
         run,
-        max(1, run.unfinished - sum(task.role in FILE_REQUEST_ROLES or task.policy.is_driver for task in sample)),
+        _count_unfinished(tx, run),
         explainer.now,
         no_scheduler=no_scheduler,
         others=_list_competing_runs(explainer, run),
@@ -68,6 +67,17 @@ def build_run_explanation(explainer: WaitExplainer, run: RunRow, max_tasks: int)
         tasks=explain_tasks(explainer, run, unfinished),
         pilots=list_pilots(tx, run.id),
     )
+
+
+def _count_unfinished(tx: Transaction, run: RunRow) -> int:
+    """Count a run's unfinished tasks as its progress does: a map counts as its items, and helpers do not count."""
+    if run.is_finished:
+        return 0
+    sample = tx.tasks.list_active_sample(run, _SAMPLE_SIZE)
+    hidden = sum(task.role in HIDDEN_ROLES or task.policy.is_driver for task in sample)
+    open_maps = [row for row in tx.maps.list_with_items(run.id) if row.is_open]
+    uncreated = sum(row.size - row.created for row in open_maps)
+    return max(1, run.unfinished - hidden - len(open_maps) + uncreated)
 
 
 def list_pilots(tx: Transaction, run: RunId) -> list[PilotView]:

@@ -95,12 +95,12 @@ def explain_tasks(
     no_scheduler = explainer.describe_missing_scheduler(run)
     tx = explainer.tx
     progress = get_latest_progress(tx, tasks)
-    context = load_run_explanation_context(tx, run, tasks)
     if is_brief:
         upstream = tx.tasks.list_upstream(run.id, [task.n for task in tasks if task.unmet_needs == 1], 1)
     else:
         blocked = [task.n for task in tasks if task.unmet_needs or task.state is TaskState.READY]
         upstream = tx.tasks.list_upstream(run.id, blocked, _MAX_UPSTREAM_TASKS)
+    context = load_run_explanation_context(tx, run, tasks, (row for rows in upstream.values() for row in rows))
     attempts = tx.tasks.list_attempts_by_task(run.id, [task.n for task in tasks if task.attempt])
     views = []
     helpers = _explain_awaited_helpers(explainer, run, tasks, is_brief=is_brief)

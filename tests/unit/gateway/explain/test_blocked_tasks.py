@@ -89,6 +89,26 @@ def test_reader_task_of_map_is_not_counted_as_omitted(harness: SchedulerHarness,
     assert harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run), 200)).omitted == 0
 
 
+async def test_map_is_counted_and_named_as_in_the_status(harness: SchedulerHarness, gateway: GatewayContext) -> None:
+    run = submit_run(harness, {"a": call(for_each=ONE_AT_A_TIME), "b": call(needs=["a"])})
+    harness.advance(seconds=1)
+    assert (await explain_run(run, gateway)).explanation == "It is waiting for 4 unfinished tasks."
+    assert (await explain_task(run, "b", gateway)).explanation == "It is waiting for a (waiting) to finish."
+
+
+async def test_paused_run_needs_no_scheduler(
+    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
+) -> None:
+    run = submit_run(harness, {"a": call(), "b": call(needs=["a"])})
+    pause = NewRunCommand(run, "pause", harness.now)
+    harness.transact(lambda tx: tx.write(ChangeSet(commands=RunCommandChanges(new=[pause]))))
+    harness.advance(seconds=1)
+    finish_call(harness, call_worker, "a")
+    harness.transact_quietly(lambda tx: tx.shards.release(harness.epochs))
+    assert (await explain_task(run, "b", gateway)).explanation.startswith("Its run has been paused since")
+    assert harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run))).display_state == "paused"
+
+
 async def test_missing_scheduler_is_the_only_reason(harness: SchedulerHarness, gateway: GatewayContext) -> None:
     run = submit_run(harness, {"a": call(), "b": call()})
     harness.advance(seconds=1)
