@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
 from warrener.core.pools import split_name
 from warrener.core.site_location import SiteLocation
@@ -89,6 +90,14 @@ def build_candidate(
     )
 
 
+def get_planned_resources(task: TaskPlan) -> ResourceVector:
+    """Return the resources that a task in a run's plan needs, except for amounts that are unrendered templates."""
+    spec: Mapping[str, Any] = task.spec
+    requested = spec.get("template", spec).get("resources") or {}
+    known = {name: amount for name, amount in requested.items() if not isinstance(amount, str)}
+    return get_required_resources(task.slots, {"resources": known})
+
+
 def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
     """Return what a task in a run's plan requires and prefers of a worker.
 
@@ -96,7 +105,7 @@ def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:
     """
     selectors = build_dedication_selectors(task.policy.task_class, run.owner, run.project)
     location = SiteLocation(task.scheduling_key.site) if task.scheduling_key.site else None
-    return build_candidate(task.policy, get_required_resources(task.slots, task.spec), location, selectors)
+    return build_candidate(task.policy, get_planned_resources(task), location, selectors)
 
 
 def build_dedication_selectors(task_class: str, owner: str, project: str) -> frozenset[str]:

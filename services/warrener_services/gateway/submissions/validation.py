@@ -28,7 +28,7 @@ from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener.events.workflow_links import list_run_windows
 from warrener.messages.submissions import RunSubmission
 from warrener.scheduling.limits import LimitUse
-from warrener.scheduling.placement.resources import get_required_resources
+from warrener.scheduling.placement.resources import ONE_SLOT
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunPlan, TaskPlan
@@ -42,6 +42,7 @@ from warrener.workflows.targets_config import (
     TargetsConfig,
     apply_targets,
 )
+from warrener.workflows.worker_matching import get_planned_resources
 from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.directory_checks import DirectoryNeed, list_directory_needs
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_body
@@ -183,10 +184,7 @@ def _find_violations(
     priorities[plan.run.project] = max([priorities.get(plan.run.project, 0), *(task.priority for task in tasks)])
     if constrained_tasks is not None:
         constrained = filter(_has_placement_constraints, reversed(tasks))
-        different = {
-            (task.scheduling_key, task.policy, get_required_resources(task.slots, task.spec)): task
-            for task in constrained
-        }
+        different = {(task.scheduling_key, task.policy, get_planned_resources(task)): task for task in constrained}
         constrained_tasks += islice(reversed(different.values()), _MAX_CONSTRAINED_TASKS)
     return _find_unconfinable_tasks(plan) if files.pools.requires_containers(plan.run.project) else ()
 
@@ -206,7 +204,7 @@ def _find_unconfinable_tasks(plan: RunPlan) -> list[str]:
 
 def _has_placement_constraints(task: TaskPlan) -> bool:
     policy = task.policy
-    return bool(policy.requires or policy.spread or policy.together or task.slots > 1 or "resources" in task.spec)
+    return bool(policy.requires or policy.spread or policy.together or get_planned_resources(task) != ONE_SLOT)
 
 
 def _parse_definition(workflow: dict[str, object] | str) -> WorkflowDefinition:
