@@ -156,6 +156,7 @@ def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:
     """Return which tasks a new run would execute, and why. The `options` are for `connect` and `Client.dry_run`."""
     workflow, connect_options = _prepare(workflow, options)
     with connect(workflow.project or workflow.directory, **connect_options, read_only=True) as connection:
+        _reject_other_targets(workflow, connection)
         definition = connection.client.upload_workflow(workflow, project=options.get("project"))
         options.setdefault("check_inputs", connection.check_inputs)
         predict = partial(connection.client.dry_run, definition, workflow.params, target=connection.target, **options)
@@ -197,8 +198,7 @@ def _notify_of_page(follower: RunFollower, run: StartedRun, stream: TextIO | Non
 def _create_starter(
     connection: Connection, follower: RunFollower, workflow: LoadedWorkflow, options: dict[str, Any]
 ) -> RunStarter:
-    if connection.is_embedded:
-        _reject_other_targets(workflow, connection.target)
+    _reject_other_targets(workflow, connection)
     workflow = _store_variables(connection, workflow, options.get("project"))
     state_dir = connection.state_dir or Settings.read().state
     options = options | {"target": connection.target}
@@ -226,11 +226,13 @@ def _store_variables(connection: Connection, workflow: LoadedWorkflow, project: 
     return replace(workflow, package=replace(package, are_variables_stored=True))
 
 
-def _reject_other_targets(workflow: LoadedWorkflow, run_target: str | None) -> None:
+def _reject_other_targets(workflow: LoadedWorkflow, connection: Connection) -> None:
     """Raise `InvalidWorkflowError` if a task would wait forever, because no worker can join an embedded server."""
+    if not connection.is_embedded:
+        return
     for task in workflow.definition.task_templates:
         kind, _, name = task.scheduling_key.task_queue.partition(".")
-        if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, run_target):
+        if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, connection.target):
             message = (
                 f"tasks.{task.name}.target: there is no target '{name}'. Remove this field to use the target of "
                 f'--target, or set `target` and `target_name = "{name}"` in warrener.toml'

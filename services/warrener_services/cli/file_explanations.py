@@ -93,6 +93,8 @@ def explain_file(client: Client, name: str) -> FileExplanation:
         origin = client.get_file_origin(run.id, path)
     elif newest := _find_newest(client, path := os.path.normpath(name)):
         run, origin = newest
+    elif file.is_dir():
+        raise NotFoundError(f"{name} is a directory that no task has as an output; name one of its files")
     else:
         raise NotFoundError(
             f"{name} is not a published file, or an output of one of the last {_MAX_SEARCHED_RUNS} runs"
@@ -173,8 +175,14 @@ def _check_workflow(client: Client, run: RunView, found: FileExplanation) -> Non
         "logical_time": run.logical_time,
     }
     tasks = {task.name: task for task in client.dry_run(current, workflow.params, **options).tasks}
-    if (task := tasks.get(found.task) or tasks.get(found.task.partition("[")[0])) is None:
-        found.unchecked.append(f"edits to {files[0].name}, which no longer has the task {found.task}")
+    map_name, bracket, _ = found.task.partition("[")
+    if (task := tasks.get(found.task) or tasks.get(map_name)) is None:
+        if bracket and any(name.startswith(f"{map_name}[") for name in tasks):
+            found.changes.append(
+                f"a new run would not make it, because {found.task} is no longer an item of {map_name}"
+            )
+        else:
+            found.unchecked.append(f"edits to {files[0].name}, which no longer has the task {found.task}")
     elif task.action != "cached":
         while task.depends_on in tasks:
             task = tasks.pop(task.depends_on)

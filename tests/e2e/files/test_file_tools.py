@@ -178,3 +178,8 @@ tasks:
     write(terminal, {"lanes.csv": f"{table}B,4\n"})
     explained = terminal.check_output("why", "results/bam/B")
     assert "  lanes/B_3 (from align[B,3])\nIt is out of date: a new run would run " in explained
+    write(terminal, {"lanes.csv": "sample,lane\nA,1\n"})
+    assert "because merge[B] is no longer an item of merge." in terminal.check_output("why", "results/bam/B")
+    assert "results/bam is a directory" in terminal.run("why", "results/bam").stderr
+    write(terminal, {"w.yaml": workflow.replace("    shell: cat", "    target: hpc\n    shell: cat")})
+    assert "there is no target 'hpc'" in terminal.run("run", "-n", "w.yaml").stderr

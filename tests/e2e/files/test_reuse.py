@@ -249,6 +249,9 @@ def test_rerun_of_mondays_run_keeps_its_id_and_leaves_tuesdays_results(project: 
     assert published.read_text() == "tuesday\n"
     explanation = explain_file(project.client, str(published))
     assert (explanation.run, explanation.changes) == (tuesday.id, [])
+    # Tuesday's run is later and has another version of the file, but it has other parameters.
+    of_monday = project.client.locate_file(linked, "day.txt")
+    assert explain_file(project.client, str(of_monday)).changes == []
 
     changed = project.client.rerun(tuesday.id, params={"day": "wednesday"}).id
     project.finish(changed)

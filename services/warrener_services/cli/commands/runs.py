@@ -166,7 +166,7 @@ def _print_runs(runs: Sequence[RunView]) -> None:
     columns: dict[str, list[str | Text]] = {
         "RUN": [run.id for run in runs],
         "WORKFLOW": [run.workflow for run in runs],
-        "STATE": [render_state(run.state) for run in runs],
+        "STATE": [render_state(run.display_state) for run in runs],
         "TASKS": [_format_task_counts(run) for run in runs],
         "OWNER": [run.owner for run in runs],
         "ACCEPTED": [format_age(run.accepted_at) for run in runs],
@@ -442,7 +442,8 @@ def why(
         try:
             found = explain_file(client, run)
         except NotFoundError as error:
-            raise (error if problem is None or ("." in run and "[" not in run) else problem) from None
+            is_path = os.path.isdir(run) or ("." in run and "[" not in run)  # noqa: PTH112 - it never raises
+            raise (error if problem is None or is_path else problem) from None
     print_result(found, "\n".join(found.format_lines()), as_json=as_json)
 
 
