@@ -1,4 +1,4 @@
-"""The tasks of 0.2.0 get the roles and flags that used to follow from their names and specs."""
+"""The tasks of 0.2.0 get the roles and flags that used to follow from their names and specs, and maps count them."""
 
 from __future__ import annotations
 
@@ -19,15 +19,19 @@ UPDATE {schema}tasks SET name = 'count[a][recreate]', flags = 2048 WHERE name = 
 UPDATE {schema}tasks
 SET templated = TRUE, spec = '{"task":"flaky","kind":"job","task_numbers":{"a":1,"warrener.pip-1":2}}'
 WHERE name = 'flaky';
+UPDATE {schema}tasks SET state = 'skipped' WHERE name = 'count[a][recreate]';
+UPDATE {schema}tasks SET flags = flags | {cache_hit} WHERE name = 'count[a]';
 """
 
 
 @pytest.mark.parametrize("database", ["sqlite", POSTGRESQL])
-def test_roles_are_derived(database: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+def test_roles_and_item_counts_are_derived(database: str, tmp_path: Path, request: pytest.FixtureRequest) -> None:
     url = request.getfixturevalue("postgresql_url") if database == "postgresql" else ""
     release = shutil.copytree(RELEASES / "0.2.0", tmp_path / "release")
     with (release / f"{database}.sql").open("a") as dump:
-        dump.write(OLD_ROWS.replace("{schema}", "public." if url else ""))
+        dump.write(
+            OLD_ROWS.replace("{schema}", "public." if url else "").replace("{cache_hit}", f"{TaskFlag.CACHE_HIT:d}")
+        )
     installation = Installation(tmp_path / "p", url)
     asyncio.run(installation.load(release))
     url = url or f"sqlite:///{installation.database}"
@@ -53,3 +57,4 @@ def test_roles_are_derived(database: str, tmp_path: Path, request: pytest.Fixtur
     assert query(url, "SELECT spec FROM tasks WHERE name = 'flaky'") == [
         ('{"task":"flaky","kind":"job","builder":"warrener.pip-1","task_numbers":{"a":1,"warrener.pip-1":2}}',)
     ]
+    assert query(url, "SELECT created, succeeded, skipped, cached FROM maps") == [(2, 1, 1, 1)]
