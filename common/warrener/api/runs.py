@@ -22,7 +22,7 @@ from warrener.core.durations import format_elapsed
 from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener.core.run_states import FINAL_RUN_STATES, get_shown_run_state
 from warrener.messages.base import MAX_PARALLEL, MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 from warrener.scheduling.alerts import summarize_params
 
@@ -356,18 +356,12 @@ class RunView(ResponseModel):
     def is_finished(self) -> bool:
         return self.state in FINAL_RUN_STATES
 
-    @property
-    def display_state(self) -> str:
-        """The run's state, or `paused` while a pause holds it up."""
-        is_paused = self.paused_at is not None and not self.is_finished and self.state != RunState.CANCELLING
-        return "paused" if is_paused else self.state
-
     def _get_cells(self) -> dict[str, object]:
         failure = self.failure
         return {
             "Run": self.id,
             "Workflow": self.workflow,
-            "State": self.display_state,
+            "State": get_shown_run_state(self.state, is_paused=self.paused_at is not None),
             "Owner": self.owner,
             "Logical time": self.logical_time,
             "Submitted": self.accepted_at,

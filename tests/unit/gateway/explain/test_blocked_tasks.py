@@ -10,6 +10,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.errors import NotFoundError
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import NewRunCommand
+from warrener_services.cli.commands.runs import _print_runs
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import build_run_detail, find_run
 from warrener_services.gateway.routes.runs import explain_run
@@ -97,7 +98,7 @@ async def test_map_is_counted_and_named_as_in_the_status(harness: SchedulerHarne
 
 
 async def test_paused_run_needs_no_scheduler(
-    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext
+    harness: SchedulerHarness, call_worker: FakeWorker, gateway: GatewayContext, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run = submit_run(harness, {"a": call(), "b": call(needs=["a"])})
     pause = NewRunCommand(run, "pause", harness.now)
@@ -106,7 +107,8 @@ async def test_paused_run_needs_no_scheduler(
     finish_call(harness, call_worker, "a")
     harness.transact_quietly(lambda tx: tx.shards.release(harness.epochs))
     assert (await explain_task(run, "b", gateway)).explanation.startswith("Its run has been paused since")
-    assert harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run))).display_state == "paused"
+    _print_runs([harness.transact(lambda tx: build_run_detail(tx, find_run(tx, run)))])
+    assert " paused " in capsys.readouterr().out
 
 
 async def test_missing_scheduler_is_the_only_reason(harness: SchedulerHarness, gateway: GatewayContext) -> None:
