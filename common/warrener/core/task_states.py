@@ -7,6 +7,7 @@ the table as a diagram.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from enum import IntFlag, StrEnum
 
 from warrener.core.errors import IllegalTransitionError
@@ -286,3 +287,8 @@ def apply_transition(state: TaskState, transition: TaskTransition) -> TaskState:
 def can_transition(state: TaskState, transition: TaskTransition) -> bool:
     """Return whether `TRANSITIONS` allows the transition from this state."""
     return (state, transition) in TRANSITIONS
+
+
+def get_active_state(counts: Mapping[str, int]) -> TaskState | None:
+    """Return the state to show for a map with these item counts, or `None` if no worker holds any of its items."""
+    return next(filter(counts.get, (TaskState.RUNNING, TaskState.SUSPENDED, TaskState.QUEUED)), None)

@@ -19,7 +19,7 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple, TextIO, TypeVar
 
-from warrener.api.descriptions.map_progress import format_map_progress, get_active_state
+from warrener.api.descriptions.map_progress import format_map_progress
 from warrener.api.runs import MAX_OUTPUT_ITEMS, RunDetailView
 from warrener.api.tasks import MapItemsView, TaskView
 from warrener.client.sync_client import Client
@@ -37,6 +37,7 @@ from warrener.core.task_states import (
     DeferredWaitType,
     TaskRole,
     TaskState,
+    get_active_state,
 )
 from warrener.files.copy_notes import format_copy_note
 

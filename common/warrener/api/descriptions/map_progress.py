@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from warrener.core.task_states import TaskState
@@ -18,8 +17,3 @@ def format_map_progress(items: MapItemsView) -> str:
     done = items.counts.get(TaskState.SUCCEEDED, 0)
     cached = f" ({items.cached} cached, {done - items.cached} ran)" if items.cached else ""
     return ", ".join([f"{done}/{items.size} done{cached}", *others])
-
-
-def get_active_state(counts: Mapping[str, int]) -> TaskState | None:
-    """Return the state to show for a map with these item counts, or `None` if no worker holds any of its items."""
-    return next(filter(counts.get, (TaskState.RUNNING, TaskState.SUSPENDED, TaskState.QUEUED)), None)

@@ -11,7 +11,7 @@ import typer
 
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
-from warrener.core.run_states import get_shown_run_state
+from warrener.core.run_states import RunState, get_shown_run_state
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
@@ -125,7 +125,6 @@ def list_runs(
 ) -> None:
     """List runs, newest first. A run that was resumed or rerun appears once, as the latest run of its chain."""
     from warrener.core.ids import is_run_id
-    from warrener.core.run_states import RunState
     from warrener_services.cli.formatting.monitoring import print_failed_runs
 
     states = validate_states([*(state or []), *["failed"] * failed], [*RunState])

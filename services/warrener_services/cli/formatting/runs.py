@@ -12,7 +12,7 @@ from rich.text import Text
 
 from warrener.api.descriptions.audit_log import format_audit_action
 from warrener.api.descriptions.job_locations import format_job, format_partial_output
-from warrener.api.descriptions.map_progress import format_map_progress, get_active_state
+from warrener.api.descriptions.map_progress import format_map_progress
 from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.errors import FailureCause
@@ -28,6 +28,7 @@ from warrener.core.task_states import (
     TOP_LEVEL_ROLES,
     DeferredWaitType,
     TaskState,
+    get_active_state,
 )
 from warrener.scheduling.joins import ON_ANY_PRODUCER, ON_EACH, ON_NOT_FAILED, ON_SUCCEEDED
 from warrener.sdk.encoding import VALUES_DIR, get_tag, to_readable

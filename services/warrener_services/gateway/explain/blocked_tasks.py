@@ -11,11 +11,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from warrener.api.descriptions.map_progress import get_active_state
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition
+from warrener.core.task_states import FINAL_TASK_STATES, DeferredWaitType, TaskState, TaskTransition, get_active_state
 from warrener.db.base import Transaction
 from warrener.db.rows.events import TaskWaitRow
 from warrener.db.rows.map_tasks import MapItemCounts, MapTaskRow

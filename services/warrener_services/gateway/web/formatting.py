@@ -13,7 +13,7 @@ from markupsafe import Markup
 
 from warrener.api.admin import LimitView
 from warrener.api.alerts import AlertView
-from warrener.api.descriptions.map_progress import format_map_progress, get_active_state
+from warrener.api.descriptions.map_progress import format_map_progress
 from warrener.api.links import build_run_path, build_task_path, quote_segment
 from warrener.api.run_graphs import TaskGroupView
 from warrener.api.runs import AuditEntryView, RunDetailView, RunView
@@ -23,7 +23,14 @@ from warrener.core.control_characters import MAX_REASON_CHARS, strip_control_cha
 from warrener.core.redaction import redact_param, redact_urls
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import LEASED_STATES, MONITORED_STATES, TOP_LEVEL_ROLES, DeferredWaitType, TaskState
+from warrener.core.task_states import (
+    LEASED_STATES,
+    MONITORED_STATES,
+    TOP_LEVEL_ROLES,
+    DeferredWaitType,
+    TaskState,
+    get_active_state,
+)
 from warrener.core.timezones import get_timezone
 from warrener.local.run_progress import get_display_state
 from warrener.scheduling.alerts import get_alert_kind_info
