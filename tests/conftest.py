@@ -25,7 +25,8 @@ from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, tempora
 from tests.support.servers.kubernetes import KubernetesCluster, Namespace, get_shared_cluster
 from tests.support.servers.oidc import GlewlwydServer, VaultServer
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
+from tests.support.servers.process import find_free_port
+from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode, TlsListener, build_tls_config
 from tests.support.servers.s3 import Bucket, MinioServer
 from tests.support.servers.serf import SerfAgent
 from tests.support.servers.slurm import SlurmServer
@@ -165,9 +166,18 @@ def bucket(minio: MinioServer, monkeypatch: pytest.MonkeyPatch) -> Bucket:
 
 
 @pytest.fixture(scope="session")
-def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]:
+def rabbitmq_tls(tmp_path_factory: pytest.TempPathFactory) -> TlsListener:
+    """Provide the TLS port of the `rabbitmq` node, whose certificate is valid for 127.0.0.1."""
+    from tests.support.mail_server import CertificateAuthority
+
+    return TlsListener(find_free_port(), CertificateAuthority(tmp_path_factory.mktemp("authority")))
+
+
+@pytest.fixture(scope="session")
+def rabbitmq(tmp_path_factory: pytest.TempPathFactory, rabbitmq_tls: TlsListener) -> Iterator[RabbitMQNode]:
     """Provide one RabbitMQ node for all tests. A test that kills or freezes it must restore it."""
-    node = RabbitMQNode(tmp_path_factory.mktemp("rabbitmq"))
+    config = build_tls_config(rabbitmq_tls.port, rabbitmq_tls.authority.issue_certificate("127.0.0.1"))
+    node = RabbitMQNode(tmp_path_factory.mktemp("rabbitmq"), extra_config=config)
     try:
         node.start()
         yield node

@@ -138,7 +138,6 @@ async def test_broker_refuses_everything_outside_own_pool(urls: dict[str, str], 
         await (await open_channel()).queue_purge(own.name)
 
 
-@pytest.mark.slow
 async def test_stolen_token_and_flood_do_not_affect_other_pool(testbed: SchedulerTestbed, urls: dict[str, str]) -> None:
     executor, finish = ScriptedExecutor(), asyncio.Event()
     executor.actions[0] = lambda _: finish.wait()

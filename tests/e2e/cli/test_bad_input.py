@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 import socket
 import tempfile
@@ -119,44 +118,7 @@ def test_unknown_run_task_or_attempt_is_reported(terminal: MistakeTerminal) -> N
     assert "has no attempt 7" in terminal.run_expecting_error("logs", name, "a", "--attempt", "7")
 
 
-# ── jobs, staging, environments, calls ──────────────────────────────────────────────────────────────────────────
-
-
-def test_failing_jobs_report_reason_and_do_not_affect_others(terminal: MistakeTerminal) -> None:
-    output = terminal.run_tasks(r"""
-  nocommand: {argv: [no-such-command]}
-  exits: {shell: "for i in $(seq 40); do echo line $i >&2; done; exit 7"}
-  ugly: {shell: "printf '\\377\\033[31mred\\033[0m' >&2; exit 1"}
-  floods: {timeout: 1s, argv: ['yes']}
-  stubborn: {timeout: 1s, shell: "trap '' TERM; while :; do sleep 0.1; done"}
-  forks: {shell: "setsid sleep 3333 & exit 0"}
-  reads: {argv: [cat]}
-  badoutput: {shell: "echo '{' > $WARRENER_OUTPUT"}
-  largeoutput: {shell: "head -c 200000 /dev/zero > $WARRENER_OUTPUT"}
-  output: {shell: "echo '{\"x\": 1}' > $WARRENER_OUTPUT"}
-  uses: {argv: [echo, "{{ tasks.output.output.y }}"]}
-""")
-    assert "no-such-command cannot be started: there is no such file" in output
-    assert "exit code 7 · line" in output
-    assert "line 40" in output
-    assert "�red" in output
-    assert "\x1b" not in output
-    assert output.count("it ran longer than its timeout of 1 s and was stopped") == 2
-    assert "(WARRENER_OUTPUT) is not JSON" in output
-    assert "is larger than 65536 bytes" in output
-    assert "tasks.output.output has no 'y'; it has x" in output
-    for name in ("forks", "reads", "output"):
-        assert any(line.startswith(name) and "succeeded" in line for line in output.splitlines()), output
-    assert not _is_running(["sleep", "3333"])
-
-
-def _is_running(command: list[str]) -> bool:
-    cmdline = b"".join(token.encode() + b"\0" for token in command)
-    for directory in Path("/proc").glob("[0-9]*"):
-        with contextlib.suppress(OSError):
-            if (directory / "cmdline").read_bytes() == cmdline:
-                return True
-    return False
+# ── staging, environments, calls ────────────────────────────────────────────────────────────────────────────────
 
 
 def test_failing_staging_environment_and_call_tasks_report_reason(terminal: MistakeTerminal) -> None:

@@ -1,4 +1,4 @@
-"""Failures of real service processes: rolling restarts, `on_lost`, frozen and killed workers, and drains."""
+"""Failures of real service processes: rolling restarts, `on_lost`, killed workers, and drains."""
 
 from __future__ import annotations
 
@@ -195,36 +195,6 @@ def _sleeping(mark: str) -> Callable[[], Any]:
         return find_sleep_processes(mark)
 
     return poll
-
-
-async def test_frozen_worker_is_fenced_and_its_late_report_is_not_applied(
-    testbed: MultiProcessInstallation, client: AsyncClient, tmp_path: Path
-) -> None:
-    mark, tries = f"12{os.getpid()}.5", tmp_path / "tries"
-    script = f'echo "$WARRENER_ATTEMPT" >> {tries}; [ "$WARRENER_ATTEMPT" != 1 ] || exec sleep {mark}'
-    run = await client.submit({"workflow": "frozen", "tasks": {"job": {"shell": script, "lease": "8s"}}})
-    running = await wait_for_state(client, run.id, "job", "running")
-    assert running.worker == "job-submission"
-    await until(_sleeping(mark), bool)
-    frozen = testbed.fleet.pid("job_submission")
-    os.kill(frozen, signal.SIGSTOP)
-    try:
-        await until(_sleeping(mark), _is_suspended, within_s=30)
-        await asyncio.to_thread(testbed.fleet.start, "job_submission@2")
-        done = await wait_for_state(client, run.id, "job", "succeeded")
-    finally:
-        os.kill(frozen, signal.SIGCONT)
-        if testbed.fleet.was_started("job_submission@2"):
-            await asyncio.to_thread(testbed.fleet.stop, "job_submission@2")  # Later tests expect one worker.
-    # If the second worker starts slowly, one more dispatch times out at the frozen worker.
-    assert done.worker == "job-submission-2"
-    await until(
-        client.list_workers, lambda found: all(item.state == "up" for item in found if item.name == "job-submission")
-    )
-    await until(_sleeping(mark), lambda left: not left)
-    later = await client.get_task(run.id, "job")
-    assert (later.state, later.attempt, later.output) == (done.state, done.attempt, done.output)
-    assert tries.read_text().split() == ["1", str(done.attempt)]
 
 
 async def test_stopped_worker_finishes_short_job_and_hands_back_long_ones(

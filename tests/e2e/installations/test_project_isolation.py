@@ -122,7 +122,6 @@ def run_task(client: Client, task: dict[str, Any], **fields: Any) -> Any:
     return client.get_task(run.id, "t")
 
 
-@pytest.mark.slow
 def test_canary_secret_appears_nowhere_after_runs_that_try_to_leak_it(server: SharedServer) -> None:
     server.ocean.apply({"secrets": {"db": CANARY}})
     scripts = {

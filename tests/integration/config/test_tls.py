@@ -11,8 +11,8 @@ import pytest
 
 from tests.support.mail_server import CertificateAuthority
 from tests.support.servers.postgresql import PostgreSQLServer
-from tests.support.servers.process import find_free_port, is_listening, run_server
-from tests.support.servers.rabbitmq import RabbitMQNode, build_tls_config
+from tests.support.servers.process import is_listening
+from tests.support.servers.rabbitmq import RabbitMQNode, TlsListener
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until, wait_until_sync
 from warrener.broker.rabbitmq.broker import RabbitMQBroker
@@ -66,31 +66,27 @@ def test_unsupported_url_parameter_is_rejected() -> None:
         open_store("postgresql://hare@db/warrener?ssl=require")
 
 
-@pytest.mark.slow
-@pytest.mark.rabbitmq
 async def test_broker_connection_uses_tls_and_verifies_certificate(
-    authority: CertificateAuthority, tmp_path: Path
+    rabbitmq: RabbitMQNode, rabbitmq_tls: TlsListener, tmp_path: Path
 ) -> None:
-    port = find_free_port()
-    config = build_tls_config(port, authority.issue_certificate("127.0.0.1"))
-    async with run_server(RabbitMQNode(tmp_path / "rabbitmq", extra_config=config)) as node:
-        await wait_until(lambda: is_listening(port))
-        address = node.url.replace("amqp:", "amqps:").replace(f":{node.port}", f":{port}")
-        url = f"{address}?cafile={authority.file}"
-        async with RabbitMQBroker.connect(url, name="test") as broker:
-            await broker.declare([SUBMISSIONS_QUEUE])
+    port = rabbitmq_tls.port
+    await wait_until(lambda: is_listening(port))
+    address = rabbitmq.create_vhost().replace("amqp:", "amqps:").replace(f":{rabbitmq.port}", f":{port}")
+    url = f"{address}?cafile={rabbitmq_tls.authority.file}"
+    async with RabbitMQBroker.connect(url, name="test") as broker:
+        await broker.declare([SUBMISSIONS_QUEUE])
 
-        async def expect_refusal(url: str, reason: str) -> None:
-            async with RabbitMQBroker.connect(url, name="test", timeout_s=3) as broker:
-                with pytest.raises(BrokerUnavailableError, match=reason):
-                    await broker.declare([SUBMISSIONS_QUEUE])
+    async def expect_refusal(url: str, reason: str) -> None:
+        async with RabbitMQBroker.connect(url, name="test", timeout_s=3) as broker:
+            with pytest.raises(BrokerUnavailableError, match=reason):
+                await broker.declare([SUBMISSIONS_QUEUE])
 
-        await asyncio.gather(
-            expect_refusal(address, "not trusted: unable to get local issuer"),
-            expect_refusal(f"{address}?cafile={_make_other_authority(tmp_path).file}", "not trusted"),
-            expect_refusal(url.replace("127.0.0.1", "localhost"), "not trusted: Hostname mismatch"),
-            expect_refusal(url.replace(f":{port}", f":{node.port}"), "does not use TLS on this port"),
-        )
+    await asyncio.gather(
+        expect_refusal(address, "not trusted: unable to get local issuer"),
+        expect_refusal(f"{address}?cafile={_make_other_authority(tmp_path).file}", "not trusted"),
+        expect_refusal(url.replace("127.0.0.1", "localhost"), "not trusted: Hostname mismatch"),
+        expect_refusal(url.replace(f":{port}", f":{rabbitmq.port}"), "does not use TLS on this port"),
+    )
     with pytest.raises(InvalidSettingsError, match="gives as cafile: /absent"):
         RabbitMQBroker.connect(f"{address}?cafile=/absent", name="test")
 

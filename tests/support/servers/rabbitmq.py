@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from tests.support.servers.process import (
     LOOPBACK,
@@ -27,6 +27,9 @@ from tests.support.servers.process import (
     is_listening,
     run_command,
 )
+
+if TYPE_CHECKING:
+    from tests.support.mail_server import CertificateAuthority
 
 USER = "warrener"
 PASSWORD = "rabbits"
@@ -247,6 +250,14 @@ class RabbitMQNode:
             "RABBITMQ_GENERATED_CONFIG_DIR": str(home / "generated"),
             "RABBITMQ_SCHEMA_DIR": str(home / "schema"),
         }
+
+
+@dataclass(frozen=True, slots=True)
+class TlsListener:
+    """A node's port for TLS, and the authority that issues its certificate."""
+
+    port: int
+    authority: CertificateAuthority
 
 
 def build_tls_config(port: int, certificate: Path) -> str:
