@@ -76,6 +76,18 @@ def _run_steps(steps: Sequence[workflows.Step], pattern: str, project: Project) 
     yield project.run_pipeline("unchanged", 0, pattern.format(seed=seed))
 
 
+def _run_large_result(project: Project) -> Iterator[Measurement]:
+    steps = workflows.LARGE_RESULT_STEPS
+    workflows.write_pipeline(project.product, steps, project.directory)
+    source = project.directory / "seed.txt"
+    block = random.randbytes(10**6)
+    with source.open("wb") as file:
+        file.writelines(block for _ in range(workflows.LARGE_FILE_BYTES // len(block)))
+        os.fsync(file)
+    yield project.copy_through_pipeline("first", len(steps), source)
+    yield project.copy_through_pipeline("unchanged", 0, source)
+
+
 def _run_samples(count: int, project: Project) -> Iterator[Measurement]:
     pipeline = _SamplePipeline(project, count)
     yield pipeline.run("first", 3 * count + 1)
@@ -142,6 +154,7 @@ _GROUPS = {
         FILE_PEERS,
         partial(_run_steps, workflows.LARGE_FILE_STEPS, rf"\d+ {workflows.LARGE_FILE_BYTES + 13}\n{{seed}}\n"),
     ),
+    "large-result": Group("A source and a result of 1 GB", FILE_PEERS, _run_large_result),
     "task-one": Group("One function", PYTHON_PEERS, partial(_run_tasks, 1, is_chain=True)),
     "task-map": Group("Map of 200 functions", PYTHON_PEERS, partial(_run_tasks, 200)),
     "task-pandas": Group("Map of 200 functions with pandas", PYTHON_PEERS, partial(_run_tasks, 200, uses_pandas=True)),

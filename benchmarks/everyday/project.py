@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import filecmp
 import os
 import re
 import signal
@@ -91,6 +92,13 @@ class Project:
         """Run the pipeline, which must execute this many tasks and leave a result that matches the pattern."""
         measurement = self._measure(row, _PIPELINE_COMMANDS[self.product], executions)
         is_correct = self.result_file.exists() and re.fullmatch(pattern, self.result_file.read_text())
+        measurement.require(is_correct, "wrong result")
+        return measurement
+
+    def copy_through_pipeline(self, row: str, executions: int, source: Path) -> Measurement:
+        """Run the pipeline, which must execute this many tasks and leave a copy of a file as its result."""
+        measurement = self._measure(row, _PIPELINE_COMMANDS[self.product], executions)
+        is_correct = self.result_file.exists() and filecmp.cmp(source, self.result_file, shallow=False)
         measurement.require(is_correct, "wrong result")
         return measurement
 

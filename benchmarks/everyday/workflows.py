@@ -184,6 +184,10 @@ LARGE_FILE_STEPS = [
     Step("produce", "seed.txt", "large.bin", f"(head -c {LARGE_FILE_BYTES} /dev/zero; cat IN) > OUT"),
     Step("consume", "large.bin", "total.txt", "cksum < IN > OUT; tail -c 13 IN >> OUT"),
 ]
+LARGE_RESULT_STEPS = [
+    Step("copy", "seed.txt", "large.bin", "cat IN > OUT"),
+    Step("again", "large.bin", "total.txt", "cat IN > OUT"),
+]
 
 
 def write_pipeline(product: str, steps: Sequence[Step], directory: Path) -> None:

@@ -1,4 +1,4 @@
-"""Tests for what one more job costs a real server, in counts that do not depend on the machine's speed."""
+"""Tests for what one more job, call or cache hit costs a real server, in counts that do not depend on the machine's speed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def server(directory: Path) -> Iterator[CountedServer]:
-    with start_counted_server(Terminal.create(directory)) as server:
+    with start_counted_server(Terminal.create(directory), "--slots", "40") as server:
         yield server
 
 
@@ -58,7 +58,81 @@ def test_job_in_a_chain_takes_one_dispatch_seven_messages_and_two_commits(
     first = server.count("run", chain)
     assert first["message dispatches/1"] == length
     assert count_messages(first) <= 7 * length + for_each_run
-    assert count_commits(first) <= 2 * length + for_each_run
+    assert count_commits(first) - first["message heartbeat/1"] <= 2 * length + for_each_run  # One may narrow a lease.
     unchanged = server.count("run", chain)
     assert unchanged["message dispatches/1"] <= 2
     assert count_commits(unchanged) <= 2 * for_each_run
+
+
+def write_map(directory: Path, size: int) -> str:
+    name = f"map{size}"
+    (directory / name).mkdir()
+    for n in range(size):
+        (directory / name / f"{n}.txt").write_text(f"{name} {n}")
+    task = {
+        "for_each": f"{name}/{{n}}.txt",
+        "inputs": f"{name}/{{{{ n }}}}.txt",
+        "outputs": "copies/{{ n }}.txt",
+        "shell": "cat {{ inputs }} > {{ outputs }}",
+        "expected_duration": "10ms",
+    }
+    (directory / f"{name}.yaml").write_text(yaml.safe_dump({"workflow": name, "tasks": {"copy": task}}))
+    return f"{name}.yaml"
+
+
+def count_rows(counts: Counter[str]) -> int:
+    """Return the number of written rows that belong to one task. The others are written once for each tick."""
+    return sum(counts[f"row {table}"] for table in ("tasks", "results", "usage", "needs", "history"))
+
+
+def count_thread_calls(counts: Counter[str]) -> int:
+    """Return the number of calls to threads that belong to one task. The others depend on the time that passes."""
+    shared = ("SqliteDriver", "Journal", "Follower", "write_lease")
+    names = (name for name in counts if name.startswith("thread") and not any(part in name for part in shared))
+    return sum(counts[name] for name in names)
+
+
+@pytest.mark.parametrize("size", [12, 36])
+def test_short_jobs_of_a_map_share_their_messages_and_hits_need_none(
+    server: CountedServer, directory: Path, size: int
+) -> None:
+    for_each_run = 40
+    workflow = write_map(directory, size)
+    first = server.count("run", workflow)
+    assert first["message dispatches/1"] <= 5
+    assert first["message claims/1"] <= 5
+    assert count_rows(first) <= 9 * size + for_each_run
+    assert count_thread_calls(first) <= 7 * size + for_each_run
+    unchanged = server.count("run", workflow)
+    assert unchanged["message dispatches/1"] <= 4
+    assert count_commits(unchanged) <= 15
+    assert count_rows(unchanged) <= 2 * size + for_each_run
+    assert count_thread_calls(unchanged) <= for_each_run
+
+
+_PYTHON_CHAIN = """
+from warrener import task, workflow
+
+@task
+def step(x: int) -> int:
+    return x + 1
+
+@workflow
+def chain(length: int) -> int:
+    x = 0
+    for _ in range(length):
+        x = step(x)
+    return x
+"""
+
+
+@pytest.mark.parametrize("length", [4, 12])
+def test_call_in_a_chain_costs_a_job_and_a_turn(server: CountedServer, directory: Path, length: int) -> None:
+    for_each_run = 30
+    (directory / "flow.py").write_text(_PYTHON_CHAIN)
+    counts = server.count("run", "flow.py", "-p", f"length={length}")
+    assert counts["message dispatches/1"] <= 2 * length + 2
+    assert count_commits(counts) <= 4 * length + for_each_run
+    assert count_messages(counts) <= 14 * length + for_each_run
+    assert count_rows(counts) <= 10 * length + for_each_run
+    assert count_thread_calls(counts) <= 11 * length + for_each_run
