@@ -972,7 +972,12 @@ components:
       description: 'A worker''s request for a scheduler''s permission to run an attempt that it has received.
 
 
-        `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.'
+        `token` is set if the attempt was dispatched to run without such permission, but was delayed or redelivered.
+
+
+        With `releases`, the worker instead gives back a grant that it will not use, and the reply is a rejection. The value
+
+        is the grant''s `dispatched_at`, so that a late copy of the request cannot end a later grant of the same attempt.'
       properties:
         run:
           pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -995,6 +1000,13 @@ components:
           - type: 'null'
           default: null
           title: Token
+        releases:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Releases
       required:
       - run
       - n
@@ -1438,6 +1450,13 @@ components:
           maxLength: 255
           title: Pickle Key
           type: string
+        dispatched_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Dispatched At
       required:
       - run
       - n
