@@ -40,12 +40,13 @@ from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import (
     ActiveAttempt,
     DispatchDelivery,
+    GrantedClaim,
     PendingDispatch,
     ack_finished_deliveries,
     requeue_deliveries,
 )
 from warrener.worker.persistence.running_attempts import RunningAttemptTable
-from warrener.worker.protocol.claims import AttemptClaimSender, GrantedClaim
+from warrener.worker.protocol.claims import AttemptClaimSender
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
 from warrener.worker.protocol.reports import DirectCallReportSender, SpooledReportSender, clean_up_attempt
@@ -319,7 +320,8 @@ class AttemptManager:
 
     def _spawn_claiming(self, request: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
         """Start an exchange with a scheduler, which `close` cancels."""
-        task = self._spawn(request) or asyncio.Future()  # Without a task, the worker is cancelling all that could wait.
+        # Without a task, the worker is cancelling all that could wait for the result.
+        task: asyncio.Future[T] = self._spawn(request) or asyncio.Future()
         self._claiming_tasks.add(task)
         task.add_done_callback(self._claiming_tasks.discard)
         return task

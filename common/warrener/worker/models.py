@@ -6,7 +6,8 @@ import asyncio
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from datetime import datetime
+from typing import Literal, NamedTuple
 
 from warrener.broker.base import BrokerDelivery, QueueSubscription
 from warrener.core import task_queues
@@ -14,7 +15,7 @@ from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.core.pools import get_worker_pool
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
-from warrener.messages.dispatches import ClaimRejection, Dispatch
+from warrener.messages.dispatches import ClaimRejection, Dispatch, RunSite
 from warrener.messages.heartbeats import HeartbeatAttempt
 from warrener.messages.reports import LogChunk
 from warrener.messages.usage_and_progress import ProgressReport
@@ -22,8 +23,19 @@ from warrener.scheduling.attempt_progress import AttemptProgressSample
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import AttemptResult
 
-if TYPE_CHECKING:
-    from warrener.worker.protocol.claims import GrantedClaim
+
+@dataclass(frozen=True, slots=True)
+class GrantedClaim:
+    """A scheduler's permission to run an attempt.
+
+    The lease starts at `claimed_s`, which is when the worker sent the request, on the boot-time clock.
+    """
+
+    token: str
+    claimed_s: float
+    run_site: RunSite | None = None
+    pickle_key: str = ""
+    dispatched_at: datetime | None = None
 
 
 @dataclass(slots=True, eq=False)

@@ -77,7 +77,7 @@ from warrener_services.job_submission.input_traces import (
 
 if TYPE_CHECKING:
     from warrener.targets.sandbox import Sandbox
-    from warrener_services.job_submission.job_files import JobFiles
+    from warrener_services.job_submission.job_storage import JobStorage
 
 T = TypeVar("T")
 _MAX_BATCH_S = 2.0
@@ -210,7 +210,7 @@ class _CopyMeter:
 class InputExaminer:
     """Examines the inputs of one worker's jobs. The methods raise `TaskFailedError` for any problem with them."""
 
-    def __init__(self, files: JobFiles) -> None:
+    def __init__(self, files: JobStorage) -> None:
         self._files = files
         self._copies = _CopyMeter(files.host)
 

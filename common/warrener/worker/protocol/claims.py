@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 import structlog
 
 from warrener.core.backoff import Backoff
 from warrener.core.ids import AttemptRef, get_run_shard
-from warrener.messages.dispatches import ClaimRejection, Dispatch, RunSite, SchedulerReplyToWorker
+from warrener.messages.dispatches import ClaimRejection, Dispatch, SchedulerReplyToWorker
 from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener.runtime.crash_points import crash_point
 from warrener.worker.instance_context import WorkerInstanceContext
-from warrener.worker.models import MAX_INITIAL_SEQUENCE
+from warrener.worker.models import MAX_INITIAL_SEQUENCE, GrantedClaim
 
 CLAIM_TIMEOUT_S = 10.0
 """How long to wait for a reply. The claim message expires after the same time, so that old claims do not pile up."""
@@ -23,20 +23,6 @@ _MAX_TRIES = 3
 _MAX_BATCH = 200
 
 log = structlog.get_logger("warrener.worker")
-
-
-@dataclass(frozen=True, slots=True)
-class GrantedClaim:
-    """A scheduler's permission to run an attempt.
-
-    The lease starts at `claimed_s`, which is when the worker sent the request, on the boot-time clock.
-    """
-
-    token: str
-    claimed_s: float
-    run_site: RunSite | None = None
-    pickle_key: str = ""
-    dispatched_at: datetime | None = None
 
 
 @dataclass(slots=True, eq=False)
