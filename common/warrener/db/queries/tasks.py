@@ -736,7 +736,7 @@ def _build_select_shown_top_level(dialect: str, *, has_limit: bool) -> tuple[Sel
 
 
 @lru_cache
-def _build_count_outside_maps(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_count_outside_maps(dialect: str) -> tuple[Select[str, int, int], SqlRowListParameter]:
     source, bound = join_tasks_outside_maps(dialect, IS_LISTED, IS_COUNTED)
     cached = func.count(case((IS_CACHE_HIT & tasks.c.parent.is_(None), 1)))
     return select(VISIBLE_STATE, func.count(tasks.c.n), cached).select_from(source).group_by(VISIBLE_STATE), bound
