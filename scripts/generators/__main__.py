@@ -18,9 +18,10 @@ GENERATORS = {
     "performance_chart": "the chart of the comparison with other orchestrators, from benchmarks/results",
     "permissions": "the role of each route and page, from the gateway's table",
     "settings": "the settings reference, from the settings classes",
+    "sqlite_schema": "the schema of a new SQLite database, from the migrations",
     "states": "the changes of task and run states, from the transition tables",
 }
-"""The modules of this package. Each has `FILE`, a path below docs/, and `render_page`, which returns its new text."""
+"""The modules of this package. Each has `FILE`, a path from docs/, and `render_page`, which returns its new text."""
 
 
 def main() -> int:

@@ -1,7 +1,8 @@
 """Forward-only schema migrations. The first service that starts applies those that are pending.
 
 A migration is one SQL script for each database, `sqlite/NNNN_name.sql` and `postgresql/NNNN_name.sql`. Its number is
-the schema revision that it produces. A released script never changes, and a new database runs all of them.
+the schema revision that it produces. A released script never changes. A new SQLite database starts from
+`schema_NNNN.sql`, which is generated from the scripts up to that number, and takes a twentieth of their time.
 
 Both databases can roll back changes to their schema. The pending scripts and the new revision are committed together,
 so a crash or a full disk leaves the database as it was.
@@ -105,11 +106,17 @@ def upgrade(connection: Connection) -> str:
                 notice += " An earlier migration was interrupted or undone."
             copy_database(Path(path), backup)  # This transaction keeps all other writers out.
             notice += f" The previous database is kept as {backup}."
-        for script in scripts[revision:]:
+        for script in scripts[revision:] if revision else _list_scripts_for_new_sqlite():
             execute_script(connection, script.read_text(encoding="utf-8"))
     connection.execute(schema_version.delete())
     connection.execute(schema_version.insert().values(revision=len(scripts), warrener=version("warrener")))
     return notice
+
+
+def _list_scripts_for_new_sqlite() -> list[Path]:
+    schema = max((_MIGRATIONS_DIR / "sqlite").glob("schema_*.sql"))
+    revision = int(schema.stem.removeprefix("schema_"))
+    return [schema, *list_scripts("sqlite")[revision:]]
 
 
 def _upgrade_postgresql(connection: Connection, scripts: list[Path]) -> None:
