@@ -34,15 +34,15 @@ _ROWS_READ = (
 )
 
 
-def measure_work(queries: Queries, connection: Connection) -> dict[object, int]:
+def measure_work(queries: Queries, connection: Connection, *, forces_indexes: bool = True) -> dict[object, int]:
     """Return the rows that each query reads on PostgreSQL, or a tenth of the instructions that it runs on SQLite."""
     steps: list[None] = []
     driver: Any = connection.connection.driver_connection
     if is_sqlite := connection.dialect.name == "sqlite":
         driver.set_progress_handler(lambda: steps.append(None), 10)
     else:  # PostgreSQL would otherwise prefer to read these small tables whole.
-        connection.exec_driver_sql("ANALYZE runs, tasks, run_annotations")
-        for method in ("seqscan", "hashjoin", "mergejoin", "bitmapscan"):
+        connection.exec_driver_sql("ANALYZE runs, tasks, maps, run_annotations")
+        for method in ("seqscan", "hashjoin", "mergejoin", "bitmapscan") if forces_indexes else ():
             connection.exec_driver_sql(f"SET LOCAL enable_{method} = off")
 
     def read_counter() -> int:
@@ -204,6 +204,8 @@ async def test_work_of_a_status_request_does_not_grow_with_the_items(store: Stor
         "some": lambda tx: build_run_detail(tx, run, 1),
     }
     assert not await find_growing(store, queries, lambda: add_items(960))
+    work = await store._run(partial(measure_work, queries, forces_indexes=False), "transact")
+    assert max(work.values()) < 1_000
     detail = await store.read(lambda tx: build_run_detail(tx, run, with_progress=True))
     assert detail.counts == {
         "deferred": 1,

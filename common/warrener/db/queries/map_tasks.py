@@ -11,11 +11,12 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from functools import cache
+from typing import Any
 
 from sqlalchemy import (
     ColumnElement,
     Executable,
-    FromClause,
+    Select,
     Text,
     and_,
     bindparam,
@@ -23,6 +24,7 @@ from sqlalchemy import (
     func,
     literal_column,
     select,
+    true,
     union_all,
 )
 
@@ -110,11 +112,11 @@ def _build_count_other_items() -> Executable:
     )
 
 
-def join_tasks_outside_maps(dialect: str, *conditions: ColumnElement[bool]) -> tuple[FromClause, SqlRowListParameter]:
-    """Return a join that has the matching tasks outside the current item lists, and its parameter for the run IDs.
+def limit_to_outside_maps(dialect: str, query: Select[*tuple[Any, ...]]) -> tuple[Executable, SqlRowListParameter]:
+    """Limit a query to the tasks of some runs outside their current item lists, and return the parameter for the runs.
 
-    It is an outer join from the gaps between the lists, because that makes the database search each gap instead of
-    reading the whole run. A gap without a matching task yields a row of NULLs.
+    The database searches each gap between the lists. It may apply the query's grouping, order and limit to each gap
+    separately, so the caller has to add up or sort the results.
     """
     bound = build_text_parameter(dialect)
     run = bound.table.c.text
@@ -127,7 +129,12 @@ def join_tasks_outside_maps(dialect: str, *conditions: ColumnElement[bool]) -> t
     stop = func.coalesce(next_first, literal_column(str(2**31 - 1))).label("stop")
     gaps = select(lists.c.run.label("gap_run"), start, stop).subquery()
     in_gap = and_(tasks.c.run == gaps.c.gap_run, tasks.c.n >= gaps.c.start, tasks.c.n < gaps.c.stop)
-    return gaps.outerjoin(tasks, and_(in_gap, *conditions)), bound
+    if dialect != "postgresql":
+        return query.select_from(gaps.join(tasks, in_gap)), bound
+    # For a plain join, PostgreSQL would read the whole table if a run has most of its rows. OFFSET keeps it from
+    # turning the subquery into one.
+    of_gap = query.where(in_gap).correlate(gaps).offset(literal_column("0")).lateral()
+    return select(of_gap).select_from(gaps.join(of_gap, true())), bound
 
 
 class MapTaskQueries(BaseQueries):

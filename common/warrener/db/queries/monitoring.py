@@ -21,6 +21,7 @@ from typing import Any
 from sqlalchemy import (
     BigInteger,
     ColumnElement,
+    Executable,
     Select,
     Text,
     TextClause,
@@ -55,7 +56,7 @@ from warrener.db.queries.map_tasks import (
     IS_REPLACED,
     VISIBLE_STATE,
     MapTaskQueries,
-    join_tasks_outside_maps,
+    limit_to_outside_maps,
 )
 from warrener.db.queries.tasks import HAS_FAILED
 from warrener.db.rows.monitoring import (
@@ -285,8 +286,10 @@ class MonitoringQueries(BaseQueries):
         if not ids:
             return {}
         query, bound = _build_select_progress(self._dialect)
-        rows = self._connection.execute(query, bound.bind_values(ids))
-        return {run: RunProgressCounts(*numbers) for run, *numbers in rows if run is not None}
+        counts = defaultdict[RunId, RunProgressCounts](RunProgressCounts)
+        for run, *numbers in self._connection.execute(query, bound.bind_values(ids)):
+            counts[run] += RunProgressCounts(*numbers)
+        return counts
 
     def _read_counters(self, ids: Collection[RunId]) -> dict[RunId, RunProgressCounts]:
         """Count the tasks of these runs, except for maps with items, without reading the ordinary ones."""
@@ -612,7 +615,7 @@ class MonitoringQueries(BaseQueries):
 
 
 @lru_cache
-def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParameter]:
+def _build_select_progress(dialect: str) -> tuple[Executable, SqlRowListParameter]:
     """Return a query for the ID of each of the bound runs, followed by the fields of `RunProgressCounts`."""
     has_succeeded = tasks.c.state == TaskState.SUCCEEDED
     has_items = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n, maps.c.size > 0).correlate(tasks)
@@ -621,9 +624,9 @@ def _build_select_progress(dialect: str) -> tuple[Select[Any], SqlRowListParamet
     succeeded, failed, running, handled = (
         func.count(case((condition, 1))) for condition in (has_succeeded, _HAS_FAILED_STATE, _IS_RUNNING, _IS_HANDLED)
     )
-    source, bound = join_tasks_outside_maps(dialect, tasks.c.parent.is_(None), ~has_items, ~is_empty, IS_COUNTED)
     query = select(tasks.c.run, succeeded, func.count(), failed - handled, running, handled)
-    return query.select_from(source).group_by(tasks.c.run), bound
+    query = query.where(tasks.c.parent.is_(None), ~has_items, ~is_empty, IS_COUNTED)
+    return limit_to_outside_maps(dialect, query.group_by(tasks.c.run))
 
 
 @lru_cache

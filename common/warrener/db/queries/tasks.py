@@ -67,7 +67,7 @@ from warrener.db.queries.map_tasks import (
     IS_REPLACED,
     VISIBLE_STATE,
     MapTaskQueries,
-    join_tasks_outside_maps,
+    limit_to_outside_maps,
 )
 from warrener.db.rows.runs import RunExclusionFilter, RunRow
 from warrener.db.rows.tasks import (
@@ -230,8 +230,7 @@ class TaskQueries(BaseQueries):
 
     def _list_shown_top_level(self, run: RunId, limit: int | None = None) -> Sequence[TaskRow]:
         query, bound = _build_select_shown_top_level(self._dialect, has_limit=limit is not None)
-        rows = self._connection.execute(query, {**bound.bind_values([run]), "limit": limit})
-        return _parse_rows(row for row in rows if row.n is not None)
+        return self._select(query, {**bound.bind_values([run]), "limit": limit})
 
     def list_outputs(self, run_ids: Collection[RunId]) -> Sequence[TaskOutputRow]:
         """Return the outputs of the succeeded tasks of these runs, except map items, sorted by task number."""
@@ -267,8 +266,12 @@ class TaskQueries(BaseQueries):
     def count_outside_maps(self, run: RunId) -> tuple[Counter[str], int]:
         """Return the number of a run's tasks other than map items in each state, and how many got a cached result."""
         query, bound = _build_count_outside_maps(self._dialect)
-        rows = self._connection.execute(query, bound.bind_values([run])).all()
-        return Counter({state: number for state, number, _ in rows if number}), sum(cached for *_, cached in rows)
+        counts = Counter[str]()
+        cached_count = 0
+        for state, number, cached in self._connection.execute(query, bound.bind_values([run])):
+            counts[state] += number
+            cached_count += cached
+        return counts, cached_count
 
     def list_page(self, run: RunId, criteria: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
         """Return a page of tasks without their specs and outputs, and the `after` value for the next page, if any."""
@@ -729,17 +732,18 @@ def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[
 
 
 @lru_cache
-def _build_select_shown_top_level(dialect: str, *, has_limit: bool) -> tuple[Select[Any], SqlRowListParameter]:
-    source, bound = join_tasks_outside_maps(dialect, tasks.c.parent.is_(None), ~_IS_SPENT)
-    query = select(*_COLUMNS).select_from(source)
-    return query.order_by(_DISPLAY_RANK, tasks.c.n).limit(LIMIT_PARAMETER) if has_limit else query, bound
+def _build_select_shown_top_level(dialect: str, *, has_limit: bool) -> tuple[Executable, SqlRowListParameter]:
+    query = select(*_COLUMNS).where(tasks.c.parent.is_(None), ~_IS_SPENT)
+    if has_limit:
+        query = query.order_by(_DISPLAY_RANK, tasks.c.n).limit(LIMIT_PARAMETER)
+    return limit_to_outside_maps(dialect, query)
 
 
 @lru_cache
-def _build_count_outside_maps(dialect: str) -> tuple[Select[str, int, int], SqlRowListParameter]:
-    source, bound = join_tasks_outside_maps(dialect, IS_LISTED, IS_COUNTED)
+def _build_count_outside_maps(dialect: str) -> tuple[Executable, SqlRowListParameter]:
     cached = func.count(case((IS_CACHE_HIT & tasks.c.parent.is_(None), 1)))
-    return select(VISIBLE_STATE, func.count(tasks.c.n), cached).select_from(source).group_by(VISIBLE_STATE), bound
+    query = select(VISIBLE_STATE.label("visible_state"), func.count(tasks.c.n), cached)
+    return limit_to_outside_maps(dialect, query.where(IS_LISTED, IS_COUNTED).group_by(VISIBLE_STATE))
 
 
 @lru_cache
