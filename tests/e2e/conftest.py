@@ -1,4 +1,4 @@
-"""A multi-process installation that is shared by the tests of one module."""
+"""Servers for the end-to-end tests that are not about the start or the death of a server."""
 
 from __future__ import annotations
 
@@ -10,6 +10,20 @@ from pathlib import Path
 import pytest
 
 from tests.chaos.kill_loop.installations import MultiProcessInstallation
+from tests.support.terminal import Terminal
+
+
+@pytest.fixture(scope="session")
+def shared_server() -> Iterator[Terminal]:
+    """Provide the terminal of one `warrener up` with four slots, for all tests.
+
+    A test must work in its own directory, and leave no job running. It needs a private server if it changes settings
+    or limits, lets a schedule fire, cleans up, or examines everything that the server has stored.
+    """
+    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
+        terminal = Terminal.create(Path(directory))
+        with terminal.run_up("--slots", "4"):
+            yield terminal
 
 
 @pytest.fixture(scope="module")

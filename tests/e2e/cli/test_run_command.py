@@ -82,14 +82,10 @@ def project(tmp_path: Path) -> Iterator[Project]:
 # ── the decisions, against one shared server ────────────────────────────────────────────────────────────────────
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[Path]:
-    """Run `warrener up`, and provide its state directory."""
-    with (
-        tempfile.TemporaryDirectory(prefix="warrener-") as directory,
-        Terminal.create(Path(directory)).run_up("--slots", "4"),
-    ):
-        yield Path(directory) / "state"
+@pytest.fixture
+def server(shared_server: Terminal) -> Path:
+    """Provide the state directory of the shared server."""
+    return shared_server.directory / "state"
 
 
 @pytest.fixture

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -59,14 +57,6 @@ IN_PROJECT = f"workdir: project, {MAKE}"
 SCRIPT = "import sys, greeting; print(greeting.TEXT, open(sys.argv[1]).read().strip())"
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[Terminal]:
-    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
-        terminal = Terminal.create(Path(directory))
-        with terminal.run_up("--slots", "4"):
-            yield terminal
-
-
 def count_copies(directory: Path) -> int:
     files = [path.lstat() for path in directory.rglob("*")]
     return len({stats.st_ino for stats in files if stats.st_size == SIZE_BYTES})
@@ -118,22 +108,22 @@ def test_each_file_is_kept_once_and_is_created_again_when_it_is_lost(tmp_path: P
     ids=["data", "output", "code", "own change", "awaited"],
 )
 def test_run_uses_one_version_of_each_source(  # noqa: PLR0917
-    server: Terminal, tmp_path: Path, change: str, workdir: str, wait: str, expected: str
+    shared_server: Terminal, tmp_path: Path, change: str, workdir: str, wait: str, expected: str
 ) -> None:
     workflow = VERSIONS.replace("CHANGE", change).replace("WORKDIR", workdir).replace("WAIT", wait)
     files = {"w.yaml": workflow, "data": "old", "show.py": SCRIPT, "greeting.py": "TEXT = 'hello'"}
     for name, text in files.items():
         (tmp_path / name).write_text(text.replace("$PROJECT", os.fspath(tmp_path)))
-    done = Terminal(tmp_path, server.environment).run("run", "w.yaml")
+    done = Terminal(tmp_path, shared_server.environment).run("run", "w.yaml")
     results = "".join(path.read_text() for path in tmp_path.glob("results/*"))
     assert expected in (results or done.stdout)
 
 
 def test_temporary_output_in_the_project_is_deleted_and_created_again_for_a_reader(
-    server: Terminal, tmp_path: Path
+    shared_server: Terminal, tmp_path: Path
 ) -> None:
     (tmp_path / "w.yaml").write_text(TEMPORARY)
-    terminal = Terminal(tmp_path, server.environment)
+    terminal = Terminal(tmp_path, shared_server.environment)
 
     def run() -> str:
         terminal.check_output("run", "w.yaml")
@@ -170,7 +160,7 @@ def test_next_run_takes_a_result_that_has_come_out_differently(tmp_path: Path) -
     ids=["deleted", "published", "edited by the job", "added"],
 )
 def test_change_in_the_project_fails_the_run_and_is_named(  # noqa: PLR0917
-    server: Terminal, tmp_path: Path, first: str, change: str, last: str, expected: str
+    shared_server: Terminal, tmp_path: Path, first: str, change: str, last: str, expected: str
 ) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "data/a").touch()
@@ -183,15 +173,17 @@ def test_change_in_the_project_fails_the_run_and_is_named(  # noqa: PLR0917
           last: {{needs: [between], {last}}}
           done: {{needs: [last], outputs: done, shell: touch done}}
     """)
-    done = Terminal(tmp_path, server.environment).run("run", "w.yaml")
+    done = Terminal(tmp_path, shared_server.environment).run("run", "w.yaml")
     assert (done.returncode, expected in done.stdout) == (1, True), done.stdout + done.stderr
 
 
-def test_job_in_the_project_names_stale_matches_and_saves_an_edited_result(server: Terminal, tmp_path: Path) -> None:
+def test_job_in_the_project_names_stale_matches_and_saves_an_edited_result(
+    shared_server: Terminal, tmp_path: Path
+) -> None:
     (tmp_path / "w.yaml").write_text(GATHER)
     (tmp_path / "parts").mkdir()
     (tmp_path / "parts/stale").write_text("stale\n")
-    terminal = Terminal(tmp_path, server.environment)
+    terminal = Terminal(tmp_path, shared_server.environment)
     assert "its inputs also match parts/stale" in terminal.check_output("run", "w.yaml")
     (tmp_path / "parts/stale").unlink()
     terminal.check_output("run", "w.yaml")

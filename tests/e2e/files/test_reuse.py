@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -18,14 +17,10 @@ from warrener.core.errors import ConflictError
 from warrener_services.cli.file_explanations import explain_file
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[Path]:
-    """Run `warrener up`, and provide its state directory."""
-    with (
-        tempfile.TemporaryDirectory(prefix="warrener-") as directory,
-        Terminal.create(Path(directory)).run_up("--slots", "4"),
-    ):
-        yield Path(directory) / "state"
+@pytest.fixture
+def server(shared_server: Terminal) -> Path:
+    """Provide the state directory of the shared server."""
+    return shared_server.directory / "state"
 
 
 @dataclass

@@ -7,7 +7,6 @@ import json
 import re
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from datetime import UTC, date, datetime
 from pathlib import Path
@@ -31,24 +30,16 @@ CHAIN = DOC_EXAMPLES[0]
 PRINTED = "[22, 11, 34, 17, 52, 26, 13, 40, 20, 10, 5, 16, 8, 4, 2, 1]\n"
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[Terminal]:
-    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
-        terminal = Terminal.create(Path(directory))
-        with terminal.run_up("--slots", "4"):
-            yield terminal
-
-
 @pytest.fixture
-def client(server: Terminal, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    monkeypatch.setenv("WARRENER_STATE", server.environment["WARRENER_STATE"])
+def client(shared_server: Terminal, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+    monkeypatch.setenv("WARRENER_STATE", shared_server.environment["WARRENER_STATE"])
     with Client() as opened:
         yield opened
 
 
 @pytest.fixture
-def project(server: Terminal, tmp_path: Path) -> Terminal:
-    return Terminal(tmp_path, server.environment)
+def project(shared_server: Terminal, tmp_path: Path) -> Terminal:
+    return Terminal(tmp_path, shared_server.environment)
 
 
 def run_script(terminal: Terminal, text: str) -> subprocess.CompletedProcess[str]:

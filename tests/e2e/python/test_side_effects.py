@@ -5,8 +5,6 @@ from __future__ import annotations
 import sqlite3
 import subprocess
 import sys
-import tempfile
-from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -65,14 +63,6 @@ def flow():
 """
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[Terminal]:
-    with tempfile.TemporaryDirectory(prefix="warrener-") as directory:
-        terminal = Terminal.create(Path(directory))
-        with terminal.run_up("--slots", "4"):
-            yield terminal
-
-
 @dataclass
 class Project:
     terminal: Terminal
@@ -100,9 +90,9 @@ class Project:
 
 
 @pytest.fixture
-def project(server: Terminal, tmp_path: Path) -> Project:
+def project(shared_server: Terminal, tmp_path: Path) -> Project:
     (tmp_path / "project/out").mkdir(parents=True)
-    return Project(Terminal(tmp_path / "project", server.environment), tmp_path / "project")
+    return Project(Terminal(tmp_path / "project", shared_server.environment), tmp_path / "project")
 
 
 def test_replay_of_harmless_code_gives_the_files_of_one_execution(project: Project) -> None:
