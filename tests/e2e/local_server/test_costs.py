@@ -1,4 +1,4 @@
-"""Tests for what one more job, call or cache hit costs a real server, in counts that do not depend on the machine's speed."""
+"""Tests for what a job, a call or a cache hit costs a real server, in counts that do not depend on its speed."""
 
 from __future__ import annotations
 
