@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import shutil
+import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -136,3 +140,27 @@ def test_call_in_a_chain_costs_a_job_and_a_turn(server: CountedServer, directory
     assert count_messages(counts) <= 14 * length + for_each_run
     assert count_rows(counts) <= 10 * length + for_each_run
     assert count_thread_calls(counts) <= 11 * length + for_each_run
+
+
+_FILE_CALLS = "trace=/^(exec|link|mkdir|rename|rmdir|symlink|unlink)"
+"""The system calls that start a program or change a directory. Most others depend on the C library, or on the time."""
+
+
+def count_file_calls(directory: Path, size: int) -> int:
+    """Return how many of the `_FILE_CALLS` a command, its server and its jobs make for a new map."""
+    directory.mkdir()
+    terminal = Terminal.create(directory)
+    summary = directory.with_suffix(".strace")
+    strace = [shutil.which("strace"), "-f", "--seccomp-bpf", "-c", "-U", "calls", "-e", _FILE_CALLS, "-o", summary]
+    command = [sys.executable, "-m", "warrener_services.cli", "run", write_map(directory, size)]
+    environment = terminal.environment | {"PATH": os.defpath, "WARRENER_IDLE_TIMEOUT": "0s", "WARRENER_SLOTS": "2"}
+    subprocess.run([*strace, *command], cwd=directory, env=environment, check=True, capture_output=True, timeout=120)
+    return int(summary.read_text().splitlines()[-1].split()[0])
+
+
+@pytest.mark.strace
+@pytest.mark.usefixtures("server")  # Its start has written the bytecode, which the first command would otherwise do.
+def test_job_of_a_map_makes_few_costly_system_calls(tmp_path: Path) -> None:
+    small = count_file_calls(tmp_path / "small", 4)
+    large = count_file_calls(tmp_path / "large", 44)
+    assert (large - small) / 40 <= 46
