@@ -50,12 +50,12 @@ def distort(value: Any, schema: dict[str, Any], definitions: dict[str, Any], rng
     if "enum" in schema:
         return rng.choice(schema["enum"])
     if "pattern" in schema or "format" in schema:
-        return value
+        return schema.get("default") if value is None else value
     match schema.get("type"):
         case "object" if schema.get("title") == "Labels":
             return {name: rng.choice(LABELS) for name in ("rack", "cpus", "software")}
         case "object":
-            fields = dict(value or {})
+            fields = dict(value or ({"n": 0} if "n" in schema.get("required", ()) else {}))
             for name, field in schema.get("properties", {}).items():
                 is_needed = isinstance(fields.get(name), list) or name in {*schema.get("required", ())} - {*fields}
                 if name not in IDENTIFIERS and (is_needed or rng.random() < (0.3 if value else 0.7)):

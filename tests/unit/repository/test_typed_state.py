@@ -15,7 +15,7 @@ ROLE_FROM_NAME = (
     r"|name (==|!=) PUBLISH_TASK_NAME"
     r"|name\.startswith\(GENERATED_TASK_PREFIX"
 )
-NAME_VALIDATORS = ["append.py", "task_parser.py"]
+NAME_VALIDATORS = ["python.py", "task_parser.py"]
 """The modules that reject reserved names."""
 
 
