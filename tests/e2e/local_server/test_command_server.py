@@ -182,3 +182,31 @@ def test_command_that_differs_from_the_server_gets_its_own_context(terminal: Ter
     (config := Path(terminal.directory, "warrener.toml")).write_text("target = 'ssh://host'")
     assert not run_listing_imports(terminal, "validate", "notes.yaml", umask=0o027)[1]
     config.unlink()
+
+
+PYTHON_FLOW = """\
+import sys
+import helper
+from warrener import task, workflow
+
+if "warrener_services.cli.__main__" in sys.modules:
+    log = open("import.log", "w")
+    log.write(helper.WORD)
+
+@task
+def say() -> str:
+    return helper.WORD
+
+@workflow
+def main() -> str:
+    return say()
+"""
+
+
+def test_child_imports_a_python_workflow_afresh_and_flushes_its_files(terminal: Terminal) -> None:
+    (terminal.directory / "flow.py").write_text(PYTHON_FLOW)
+    for word in ("first", "edited"):
+        (terminal.directory / "helper.py").write_text(f"WORD = {word!r}")
+        done, is_handed_over = run_listing_imports(terminal, "run", "flow.py")
+        assert (done.returncode, is_handed_over, word in done.stdout) == (0, True, True), done.stderr
+        assert (terminal.directory / "import.log").read_text() == word

@@ -17,11 +17,12 @@ from warrener_services.cli.launch.entry_point import can_hand_over
     [
         ("run flow.yaml -j 4 results/a.txt", True),
         ("validate flows/a.yml", True),
+        ("run flows/etl.py:daily", True),
         ("runs", True),
         ("runs --json", True),
         ("logs last plot", True),
         ("", False),
-        ("run flow.py --params values.yaml", False),
+        ("run flow.py --in-process", False),
         ("run - --params values.yaml", False),
         ("run flow.yaml --params /dev/fd/63", False),
         ("run flow.yaml --target=ssh://hpc", False),
@@ -31,7 +32,7 @@ from warrener_services.cli.launch.entry_point import can_hand_over
         ("debug last", False),
     ],
 )
-def test_only_commands_without_prompts_or_user_code_are_handed_over(line: str, expected: bool) -> None:
+def test_only_commands_without_prompts_are_handed_over(line: str, expected: bool) -> None:
     assert can_hand_over(line.split()) == expected
 
 

@@ -34,7 +34,13 @@ from warrener.config.target_address import LOCAL_TYPE
 from warrener.core import system
 from warrener.core.errors import WarrenerError
 from warrener.runtime.gc_tuning import end_service_imports
-from warrener_services.cli.launch.entry_point import NUMBER_BYTES, describe_process, find_workflow_directory
+from warrener.sdk.preload import finalize
+from warrener_services.cli.launch.entry_point import (
+    NUMBER_BYTES,
+    describe_process,
+    find_workflow_directory,
+    is_python_file,
+)
 
 if TYPE_CHECKING:
     from warrener_services.cli.launch.entry_point import Request
@@ -205,6 +211,9 @@ def _run_command(argv: list[str]) -> int:
             sys.stderr.write(f"{code}\n")
         threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001 - `multiprocessing` does the same
         atexit._run_exitfuncs()  # noqa: SLF001
+        if any(map(is_python_file, argv)):  # The user's modules may have left files open.
+            finalize()
+            system.flush_c_streams()
         sys.stdout.flush()
         sys.stderr.flush()
     return code if isinstance(code, int) else 1

@@ -65,12 +65,12 @@ def _run_here(args: list[str]) -> None:
 
 
 def can_hand_over(args: list[str]) -> bool:
-    """Return whether a command needs no controlling terminal, no further descriptor, and none of the user's modules."""
+    """Return whether a command needs neither a controlling terminal nor a further descriptor."""
     if any("/dev/" in arg or "/proc/" in arg for arg in args):  # A shell turns `<(command)` into `/dev/fd/63`.
         return False
     match args:
         case ["run" | "validate", *rest]:
-            is_special = any(arg.startswith(("--target", "--profile")) or ".py" in arg or arg == "-" for arg in rest)
+            is_special = any(arg.startswith(("--target", "--profile", "--in-process")) or arg == "-" for arg in rest)
             return not is_special and find_workflow_directory(rest) is not None
         case ["runs", subcommand, *_]:
             return subcommand == "list" or subcommand.startswith("-")
@@ -80,8 +80,14 @@ def can_hand_over(args: list[str]) -> bool:
 
 
 def find_workflow_directory(args: list[str]) -> str | None:
-    """Return the directory of the first YAML file among some arguments."""
-    return next((os.path.dirname(arg) or "." for arg in args if arg.endswith((".yaml", ".yml"))), None)
+    """Return the directory of the first YAML or Python file among some arguments."""
+    files = (arg for arg in args if arg.endswith((".yaml", ".yml")) or is_python_file(arg))
+    return next((os.path.dirname(file) or "." for file in files), None)
+
+
+def is_python_file(arg: str) -> bool:
+    """Return whether an argument has the form `FILE.py` or `FILE.py:NAME`."""
+    return arg.endswith(".py") or ".py:" in arg
 
 
 def describe_process() -> str:
