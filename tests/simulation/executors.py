@@ -161,6 +161,9 @@ class ExecutionLog:
         return process is None or (not process.frozen and self._loop.now_s - process.thawed_s > THAW_GRACE_S)
 
 
+SHORT_PROGRAM = "short"
+"""The program of jobs that usually succeed at once."""
+
 _OUTPUTS = NO_FILES._replace(outputs="a" * 64, output_digest="a")
 """What cached jobs write. The jobs that read it often find it missing."""
 
@@ -193,6 +196,8 @@ class TaskBehavior:
 
     @classmethod
     def draw(cls, rng: Random, dispatch: Dispatch) -> TaskBehavior:
+        if dispatch.body.get("argv") == [SHORT_PROGRAM] and rng.random() < 0.92:
+            return cls(0.002, "success", 0.0)
         seconds = rng.choice((0.0, 0.02, 0.3, 0.3, 1.5, 1.5, 5.0, 14.0, 40.0, 40.0)) * rng.uniform(0.5, 1.0)
         outcome = rng.choices(("success", "exit", "error", "hang", "wide"), (77, 10, 5, 5, 3))[0]
         if outcome == "wide" and dispatch.task_kind is TaskKind.JOB:

@@ -365,6 +365,10 @@ class Simulator:
             number += len(keys)
             background_job = self._submit_and_intervene(client, workflow, keys, rng.uniform(0, 40))
             self._background_tasks.append(asyncio.ensure_future(background_job))
+        if self.seed % 4 == 0:
+            workflow = workflows.generate_short_jobs(rng)
+            background_job = self._submit_and_intervene(client, workflow, [f"key-{number}"], rng.uniform(0, 40))
+            self._background_tasks.append(asyncio.ensure_future(background_job))
 
     async def _submit_and_intervene(
         self, client: SimClient, workflow: dict[str, Any], keys: list[str], after_s: float

@@ -6,7 +6,7 @@ from contextlib import suppress
 from random import Random
 from typing import Any
 
-from tests.simulation.executors import CONTINUE_EXIT
+from tests.simulation.executors import CONTINUE_EXIT, SHORT_PROGRAM
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
 
@@ -31,6 +31,23 @@ def generate_workflow(rng: Random, *, with_data: bool = False) -> dict[str, Any]
         with suppress(InvalidWorkflowError):  # For example, a join might always be skipped.
             WorkflowDefinition.parse(drawn)
             return drawn
+
+
+def generate_short_jobs(rng: Random) -> dict[str, Any]:
+    """Generate a map with enough short jobs that they share messages, and are released when one turns out long."""
+    task: dict[str, Any] = {
+        "argv": [SHORT_PROGRAM],
+        "expected_duration": "10ms",
+        "for_each": {
+            "over": [*range(60)],
+            "max_parallel": 60,
+            "tolerate": rng.choice((1, 9)),
+            "on_failure": rng.choice(("wait", "fail_fast")),
+        },
+        "retries": {"count": 1, "delay": "100ms"},
+    }
+    task |= rng.choice(({}, {}, {"timeout": "1s"}, {"lease": "9s"}))
+    return {"workflow": "short", "version": "1", "params": {"p": 0}, "tasks": {"t0": task}}
 
 
 def _add_data(rng: Random, task: dict[str, Any]) -> None:
