@@ -15,7 +15,7 @@ from warrener.messages.reports import AttemptClaim, ClaimBatch
 from warrener_services.scheduler.dispatch.placement_inputs import explain_worker_mismatch
 from warrener_services.scheduler.handlers.worker_authentication import is_task_of_pool
 from warrener_services.scheduler.handlers.worker_failures import record_silence
-from warrener_services.scheduler.lifecycle.attempts import expire_if_late
+from warrener_services.scheduler.lifecycle.attempts import expire_if_late, requeue
 from warrener_services.scheduler.lifecycle.reuse import is_still_miss, preload_entries, recall
 from warrener_services.scheduler.lifecycle.sites import (
     get_cross_site_origin,
@@ -84,7 +84,9 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
             _release(tick, message, claim)
             replies.refusals.append(_build_refusal(message, claim, "released"))
             continue
-        refusal = _check_claim(tick, worker, message, claim) or _check_cache_lease(tick, claim)
+        refusal = (
+            _check_claim(tick, worker, message, claim) or _check_pause(tick, claim) or _check_cache_lease(tick, claim)
+        )
         if refusal is not None:
             replies.refusals.append(_build_refusal(message, claim, refusal))
             continue
@@ -177,6 +179,16 @@ def _check_claim(tick: Tick, worker: WorkerRecord, message: ClaimBatch, claim: A
         qualifier = "another directory that is also called " if required.site == message.site else ""
         return f"{subject} is bound to {qualifier}site {required.site}"
     return None
+
+
+def _check_pause(tick: Tick, claim: AttemptClaim) -> str | None:
+    """Return why a valid claim must be refused after all, if its run was paused while the dispatch was in a queue."""
+    row = tick.state.attempts.in_flight[claim.task]
+    has_started = row.state is not TaskState.DISPATCHED or claim.token is not None
+    if has_started or row.run not in tick.state.runs.paused:
+        return None
+    requeue(tick, row, "its run was paused before it started", counts=False)
+    return "its run is paused"
 
 
 def _check_cache_lease(tick: Tick, claim: AttemptClaim) -> str | None:

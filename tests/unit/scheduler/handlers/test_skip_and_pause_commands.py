@@ -9,11 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, submit_run
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, submit_run
 from warrener.api.runs import SkipTaskRequest
 from warrener.core.errors import ConflictError, FailureCause
 from warrener.core.ids import RunId
 from warrener.core.run_states import RunState
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
@@ -128,6 +129,19 @@ def test_paused_run_starts_nothing_new_and_resumes_where_it_stopped(
     }
     assert send_command(harness, run, "resume") is None
     succeed(harness, call_worker, "b", "c", "d", "each[1]")
+    assert harness.get_run(run).state == RunState.SUCCEEDED
+    harness.check_invariants()
+
+
+def test_dispatched_job_does_not_start_while_its_run_is_paused(harness: SchedulerHarness) -> None:
+    worker = FakeWorker("job-a", TaskKind.JOB)
+    harness.add_workers(worker)
+    run = harness.submit({"a": job()})
+    assert send_command(harness, run, "pause") is None
+    harness.deliver(worker.claim(harness.last_dispatch()))
+    assert harness.get_states(run) == {"a": TaskState.WAITING}
+    assert send_command(harness, run, "resume") is None
+    harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch())))
     assert harness.get_run(run).state == RunState.SUCCEEDED
     harness.check_invariants()
 
