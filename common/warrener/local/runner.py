@@ -59,7 +59,11 @@ class FinishedRun:
         if state is None or not self.connection.is_embedded:
             return ""
         is_elsewhere = state.name == STATE_DIR_NAME and state != find_project_state()
-        change_directory = f"cd {shlex.quote(os.path.relpath(state.parent))} && " if is_elsewhere else ""
+        try:
+            project = os.path.relpath(state.parent)
+        except FileNotFoundError:  # The working directory was deleted.
+            project = str(state.parent)
+        change_directory = f"cd {shlex.quote(project)} && " if is_elsewhere else ""
         return f"To see it in a browser: {change_directory}warrener ui {self.id}"
 
 
