@@ -67,15 +67,21 @@ def find_module_file(name: str) -> Path | None:
     return Path(spec.origin) if spec and spec.origin and spec.origin.endswith(".py") else None
 
 
+def find_import_root(file: Path) -> Path:
+    """Return the directory that contains a file's outermost package, or else the file. `file` must be absolute."""
+    root = file.parent
+    while (root / "__init__.py").is_file() and root.name.isidentifier():
+        root = root.parent
+    return root
+
+
 def import_file(path: Path) -> ModuleType:
     """Import a file afresh, under the name that it has in its package, and make its neighbours importable."""
     read_source_file(path, str(path))
     file = path.absolute()
-    root = file.parent
-    parts = [] if file.stem == "__init__" else [file.stem.replace(".", "_")]
-    while (root / "__init__.py").is_file() and root.name.isidentifier():
-        parts = [root.name, *parts]
-        root = root.parent
+    root = find_import_root(file)
+    parts = [*file.parent.relative_to(root).parts]
+    parts += [] if file.stem == "__init__" else [file.stem.replace(".", "_")]
     name = ".".join(parts)
     if not is_user_file(str(file)) and str(root) in sys.path:  # It is installed.
         return importlib.import_module(name)

@@ -210,3 +210,28 @@ def test_child_imports_a_python_workflow_afresh_and_flushes_its_files(terminal: 
         done, is_handed_over = run_listing_imports(terminal, "run", "flow.py")
         assert (done.returncode, is_handed_over, word in done.stdout) == (0, True, True), done.stderr
         assert (terminal.directory / "import.log").read_text() == word
+
+
+def test_user_module_is_not_hidden_by_a_module_of_the_server(terminal: Terminal) -> None:
+    directory = terminal.directory / "lab"
+    directory.mkdir()
+    (directory / "helper.py").write_text("from uvicorn import WORD")
+    (directory / "uvicorn.py").write_text("WORD = 'mine'")
+    (directory / "flow.py").write_text(PYTHON_FLOW)
+    assert "is valid" in terminal.check_output("validate", "lab/flow.py")
+
+
+@pytest.mark.parametrize(("statement", "code"), [("os._exit(7)", 7), ("os.abort()", -signal.SIGABRT)])
+def test_command_ends_as_its_crashed_child_did(terminal: Terminal, statement: str, code: int) -> None:
+    (terminal.directory / "crash.py").write_text(f"import os; {statement}")
+    done, is_handed_over = run_listing_imports(terminal, "validate", "crash.py")
+    assert (done.returncode, is_handed_over) == (code, True)
+
+
+def test_run_from_a_deleted_directory_succeeds(terminal: Terminal) -> None:
+    script = 'mkdir gone; cd gone; rmdir ../gone; exec "$0" run "$PROJECT/notes.yaml"'
+    done = subprocess.run(
+        ["/bin/sh", "-c", script, WARRENER], cwd=terminal.directory, env=terminal.environment,
+        capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert (done.returncode, f"cd {terminal.directory} && " in done.stdout + done.stderr) == (0, True), done.stderr

@@ -33,6 +33,7 @@ from warrener.config.config_file import load_configuration
 from warrener.config.target_address import LOCAL_TYPE
 from warrener.core import system
 from warrener.core.errors import WarrenerError
+from warrener.packaging.python_files import find_import_root
 from warrener.runtime.gc_tuning import end_service_imports
 from warrener.sdk.preload import finalize
 from warrener_services.cli.launch.entry_point import (
@@ -91,20 +92,34 @@ def _serve(listener: socket.socket, installation: list[int]) -> NoReturn:
     system.set_process_title(b"warrener command server")
     _preload()
     end_service_imports()
-    signal.signal(signal.SIGCHLD, _reap_children)
+    connections: dict[int, socket.socket] = {}
+    signal.signal(signal.SIGCHLD, lambda *_: _reap_children(connections))
     while True:
-        with listener.accept()[0] as connection:
-            if system.get_peer_user(connection) == os.geteuid() and os.fork() == 0:
-                listener.close()
-                with suppress(ConnectionError, EOFError):  # The command has stopped waiting.
-                    _handle(connection, installation)
-                os._exit(0)
+        connection = listener.accept()[0]
+        if system.get_peer_user(connection) != os.geteuid():
+            connection.close()
+            continue
+        signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])  # The child may end before it is recorded.
+        child = os.fork()
+        if child == 0:
+            for inherited in (listener, *connections.values()):
+                inherited.close()
+            with suppress(ConnectionError, EOFError):  # The command has stopped waiting.
+                _handle(connection, installation)
+            os._exit(0)
+        connections[child] = connection
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
 
 
-def _reap_children(*_: object) -> None:
+def _reap_children(connections: dict[int, socket.socket]) -> None:
+    """Tell each command how its child has ended. Only the parent can learn that of a child that has crashed."""
     with suppress(ChildProcessError):
-        while os.waitpid(-1, os.WNOHANG)[0]:
-            pass
+        while True:
+            child, status = os.waitpid(-1, os.WNOHANG)
+            if child == 0:
+                return
+            with suppress(KeyError, OSError), connections.pop(child) as connection:
+                connection.sendall((-status).to_bytes(NUMBER_BYTES, signed=True))
 
 
 def _preload() -> None:
@@ -143,7 +158,7 @@ def _handle(connection: socket.socket, installation: list[int]) -> None:
         return
     os.environ.clear()
     os.environ.update(variables)
-    if list_installation_times() != installation or not _is_local(argv):
+    if list_installation_times() != installation or not _is_local(argv) or _hides_user_module(argv):
         return
     os.setsid()
     _reset_signals()
@@ -166,6 +181,17 @@ def _is_local(argv: list[str]) -> bool:
     except WarrenerError:
         return False
     return configuration.get("target") in ("", LOCAL_TYPE) and not is_gateway_configured(configuration)
+
+
+def _hides_user_module(argv: list[str]) -> bool:
+    """Return whether a Python workflow or a module beside it has the name of one that this process has imported."""
+    for arg in filter(is_python_file, argv):
+        root = find_import_root(Path(arg).absolute())
+        with suppress(OSError):  # The command reports a missing directory.
+            for name in {entry.removesuffix(".py") for entry in os.listdir(root)} & sys.modules.keys():  # noqa: PTH208
+                if (root / f"{name}.py").is_file() or (root / name / "__init__.py").is_file():
+                    return True
+    return False
 
 
 def _reset_signals() -> None:

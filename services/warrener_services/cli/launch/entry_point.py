@@ -7,7 +7,8 @@ forwards signals and waits. If there is no such server, or if it declines, the c
     command  4 bytes of length, and a `Request` in the format of `marshal`
     child    4 bytes with its process ID, if it accepts
     command  1 byte with the descriptors 0, 1 and 2; only now can the command have an effect
-    child    1 byte with the exit code, unless a signal has killed it
+    child    1 byte with the exit code, unless it has crashed or was killed
+    server   4 bytes with the child's negated wait status, which cannot be mistaken for a process ID
 
 This module avoids even `socket`, `signal`, `json` and `pathlib`, because they would double its time. For the same
 reason, it repeats a few file names of `warrener.client.state_directory`.
@@ -131,7 +132,7 @@ def _request_child(connection: _socket.socket) -> int:
         request: Request = (sys.argv, dict(os.environ), describe_process())
         data = marshal.dumps(request)
         connection.sendall(len(data).to_bytes(NUMBER_BYTES) + data)
-        return int.from_bytes(connection.recv(NUMBER_BYTES))
+        return max(0, int.from_bytes(connection.recv(NUMBER_BYTES), signed=True))
     except (OSError, ValueError):
         return 0
 
@@ -169,13 +170,18 @@ def _wait_for_child(connection: _socket.socket, child: int) -> int:
     reply = b""
     try:
         connection.sendmsg([b"\0"], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, descriptors)])
-        while data := connection.recv(1):  # The connection closes when the child has released its locks and files.
-            reply = data
+        # The child has released its locks and files only when its wait status arrives, or the connection closes.
+        while len(reply) < NUMBER_BYTES and (data := connection.recv(1 + NUMBER_BYTES)):
+            reply += data
     except ConnectionError:
         pass
-    if not reply:
-        _raise_unhandled(fatal_signal)
-    return reply[0] if reply else 1
+    if len(reply) == NUMBER_BYTES:
+        code = os.waitstatus_to_exitcode(-int.from_bytes(reply, signed=True))
+    else:
+        code = reply[0] if reply else -fatal_signal
+    if code < 0:
+        _raise_unhandled(-code)
+    return code if code >= 0 else 1
 
 
 def _raise_unhandled(number: int) -> None:
