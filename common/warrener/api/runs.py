@@ -22,7 +22,7 @@ from warrener.core.durations import format_elapsed
 from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, get_shown_run_state
+from warrener.core.run_states import FINAL_RUN_STATES, get_display_run_state
 from warrener.messages.base import MAX_PARALLEL, MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 from warrener.scheduling.alerts import summarize_params
 
@@ -361,7 +361,7 @@ class RunView(ResponseModel):
         return {
             "Run": self.id,
             "Workflow": self.workflow,
-            "State": get_shown_run_state(self.state, is_paused=self.paused_at is not None),
+            "State": get_display_run_state(self.state, is_paused=self.paused_at is not None),
             "Owner": self.owner,
             "Logical time": self.logical_time,
             "Submitted": self.accepted_at,

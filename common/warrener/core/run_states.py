@@ -118,6 +118,6 @@ def compute_interim_result(*, failed: int, cancelled: int, outcome: str | None) 
     return RunResultBeforeFinally(state.value, failed, cancelled)
 
 
-def get_shown_run_state(state: str, *, is_paused: bool) -> str:
+def get_display_run_state(state: str, *, is_paused: bool) -> str:
     """Return a run's state as users see it, which is `paused` while a pause holds the run up."""
     return "paused" if is_paused and state in (RunState.ACCEPTED, RunState.RUNNING) else state

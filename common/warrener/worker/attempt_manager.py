@@ -184,17 +184,17 @@ class AttemptManager:
             if is_direct(item):
                 self._spawn_tracked(self._run_direct(self._register_direct(item)))
             else:
-                claim = item.batch.early_claims.pop(item.ref, None) or self._claim_with_batch(item)
+                claim = item.batch.prefetched_claims.pop(item.ref, None) or self._claim_with_batch(item)
                 item.batch.running += 1
                 self._spawn_tracked(self._run_claimed(item, claim))
 
     async def requeue(self, batches: Sequence[DispatchDelivery]) -> None:
         """Return messages to their queue. One whose waiting dispatches were claimed first waits for their release."""
         for batch in batches:
-            if batch.early_claims and not batch.is_withdrawn:
+            if batch.prefetched_claims and not batch.is_withdrawn:
                 batch.is_withdrawn = True
                 self._spawn_claiming(self._release_and_requeue(batch))
-        await requeue_deliveries(batch for batch in batches if not batch.early_claims)
+        await requeue_deliveries(batch for batch in batches if not batch.prefetched_claims)
 
     async def recover(self) -> bool:
         """Resume the attempts that an earlier worker process left running or unreported; return whether that worked."""
@@ -221,7 +221,7 @@ class AttemptManager:
         A dispatch is blocked while the thread of a stopped attempt of the same task is still running.
         """
         ref = item.ref
-        if ref in item.batch.early_claims:
+        if ref in item.batch.prefetched_claims:
             return False
         attempt = self._active.get(ref)
         if attempt is not None and attempt.batches and not attempt.claimed:
@@ -266,7 +266,7 @@ class AttemptManager:
                 await ack_finished_deliveries([batch])
                 crash_point("worker.dispatch-acknowledged")
                 await self._execute(attempt)
-                self._finish_claimed(attempt, expects_more=batch.running > 1 or bool(batch.early_claims))
+                self._finish_claimed(attempt, expects_more=batch.running > 1 or bool(batch.prefetched_claims))
         finally:
             batch.running -= 1
             self._release_slots(item.dispatch, attempt)
@@ -311,7 +311,7 @@ class AttemptManager:
         if self._identity.kind is TaskKind.JOB and batch.remaining > 1 and not batch.delivery.redelivered:
             for other in self._slots.list_waiting():
                 if other.batch is batch and not self._is_known(other.ref):
-                    batch.early_claims[other.ref] = self._start_claim(other)
+                    batch.prefetched_claims[other.ref] = self._start_claim(other)
         return claim
 
     def _start_claim(self, item: PendingDispatch) -> ClaimTask:
@@ -328,11 +328,11 @@ class AttemptManager:
 
     async def _release_and_requeue(self, batch: DispatchDelivery) -> None:
         try:
-            await asyncio.gather(*(self._release(ref, claim) for ref, claim in batch.early_claims.items()))
+            await asyncio.gather(*(self._release(ref, claim) for ref, claim in batch.prefetched_claims.items()))
         finally:
-            for ref in batch.early_claims:
+            for ref in batch.prefetched_claims:
                 del self._pending_claims[ref]
-            batch.early_claims.clear()
+            batch.prefetched_claims.clear()
         await requeue_deliveries([batch])
 
     async def _release(self, ref: AttemptRef, claim: ClaimTask) -> None:

@@ -58,7 +58,9 @@ class DispatchDelivery:
     """Whether no more of its dispatches start here, because it has been requeued or is about to be."""
     running: int = 0
     """The number of its claimed attempts that have a slot."""
-    early_claims: dict[AttemptRef, asyncio.Future[GrantedClaim | ClaimRejection | None]] = field(default_factory=dict)
+    prefetched_claims: dict[AttemptRef, asyncio.Future[GrantedClaim | ClaimRejection | None]] = field(
+        default_factory=dict
+    )
     """The claims of its dispatches that are still waiting for a slot."""
 
 

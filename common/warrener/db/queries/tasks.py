@@ -225,11 +225,11 @@ class TaskQueries(BaseQueries):
         """Return a run's tasks, sorted by number. With `collapse_maps`, map items are included only if they failed."""
         if not collapse_maps:
             return self._select(_SELECT_BY_RUN, {"run": run})
-        rows = [*self._list_shown_top_level(run), *self._select(_SELECT_FAILED_CHILDREN, {"run": run})]
+        rows = [*self._list_visible_top_level(run), *self._select(_SELECT_FAILED_CHILDREN, {"run": run})]
         return sorted(rows, key=lambda row: row.n)
 
-    def _list_shown_top_level(self, run: RunId, limit: int | None = None) -> Sequence[TaskRow]:
-        query, bound = _build_select_shown_top_level(self._dialect, has_limit=limit is not None)
+    def _list_visible_top_level(self, run: RunId, limit: int | None = None) -> Sequence[TaskRow]:
+        query, bound = _build_select_visible_top_level(self._dialect, has_limit=limit is not None)
         return self._select(query, {**bound.bind_values([run]), "limit": limit})
 
     def list_outputs(self, run_ids: Collection[RunId]) -> Sequence[TaskOutputRow]:
@@ -252,7 +252,7 @@ class TaskQueries(BaseQueries):
         Map items are included only if they failed.
         """
         failed_children = self._select(_SELECT_FIRST_FAILED_CHILDREN, {"run": run, "limit": limit})
-        rows = [*self._list_shown_top_level(run, limit), *failed_children]
+        rows = [*self._list_visible_top_level(run, limit), *failed_children]
         return sorted(rows, key=lambda row: (_DISPLAY_ORDER.index(row.state), row.n))[:limit]
 
     def count_by_state(self, run: RunId) -> dict[str, int]:
@@ -732,7 +732,7 @@ def _build_select_by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[
 
 
 @lru_cache
-def _build_select_shown_top_level(dialect: str, *, has_limit: bool) -> tuple[Executable, SqlRowListParameter]:
+def _build_select_visible_top_level(dialect: str, *, has_limit: bool) -> tuple[Executable, SqlRowListParameter]:
     query = select(*_COLUMNS).where(tasks.c.parent.is_(None), ~_IS_SPENT)
     if has_limit:
         query = query.order_by(_DISPLAY_RANK, tasks.c.n).limit(LIMIT_PARAMETER)

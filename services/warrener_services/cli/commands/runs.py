@@ -11,7 +11,7 @@ import typer
 
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
-from warrener.core.run_states import RunState, get_shown_run_state
+from warrener.core.run_states import RunState, get_display_run_state
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
@@ -166,7 +166,7 @@ def _print_runs(runs: Sequence[RunView]) -> None:
     columns: dict[str, list[str | Text]] = {
         "RUN": [run.id for run in runs],
         "WORKFLOW": [run.workflow for run in runs],
-        "STATE": [render_state(get_shown_run_state(run.state, is_paused=run.paused_at is not None)) for run in runs],
+        "STATE": [render_state(get_display_run_state(run.state, is_paused=run.paused_at is not None)) for run in runs],
         "TASKS": [_format_task_counts(run) for run in runs],
         "OWNER": [run.owner for run in runs],
         "ACCEPTED": [format_age(run.accepted_at) for run in runs],

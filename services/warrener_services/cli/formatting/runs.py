@@ -17,7 +17,7 @@ from warrener.core.control_characters import shorten_reason, strip_control_chara
 from warrener.core.durations import format_duration, format_elapsed
 from warrener.core.errors import FailureCause
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, RunState, get_shown_run_state
+from warrener.core.run_states import FINAL_RUN_STATES, RunState, get_display_run_state
 from warrener.core.sizes import format_binary_size, format_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
@@ -218,7 +218,7 @@ def print_headline(run: RunDetailView, display_names: Mapping[str, str]) -> None
     counts = run.progress
     done = f"  {counts.succeeded + counts.handled}/{counts.total} tasks done" if counts and counts.total else ""
     done += f", {counts.handled} failure{'s' * (counts.handled > 1)} handled" if counts and counts.handled else ""
-    state = get_shown_run_state(run.state, is_paused=run.paused_at is not None)
+    state = get_display_run_state(run.state, is_paused=run.paused_at is not None)
     line = Text.assemble((run.id, "bold"), f"  {run.workflow}  ", render_state(state), done)
     create_console().print(line)
     ended = f", took {format_elapsed(run.accepted_at, run.finished_at)}" if run.finished_at else ""

@@ -198,10 +198,10 @@ class ControlServer:
             if slots := self._count_needed_slots():
                 return slots
             has_readers = bool(self._clients.keys() - self._stop_requests.keys())
-            is_asked_to_stop = any(when != "unused" or not has_readers for when in self._stop_requests.values())
+            has_stop_request = any(when != "unused" or not has_readers for when in self._stop_requests.values())
             is_expired = time.monotonic() >= self._last_used_s + idle_timeout_s
             is_unwanted = not self._clients and (is_expired or self._claim.is_wanted_elsewhere(self._state))
-            if self._is_outdated or is_asked_to_stop or is_unwanted:
+            if self._is_outdated or has_stop_request or is_unwanted:
                 self.stop()
             else:
                 await self._reply_and_wait(greeting, _IDLE_POLL_S)

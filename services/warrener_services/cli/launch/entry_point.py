@@ -52,8 +52,8 @@ def _run_here(args: list[str]) -> None:
 
     with ExitStack() as early_start:
         is_plain_run = len(args) > 1 and args[0] == "run" and not any(arg.startswith("-") for arg in args)
-        starts_early = is_plain_run and os.path.isfile(args[1])
-        if starts_early:
+        starts_server_first = is_plain_run and os.path.isfile(args[1])
+        if starts_server_first:
             from pathlib import Path
 
             from warrener.local.embedded import start_early
@@ -62,7 +62,7 @@ def _run_here(args: list[str]) -> None:
                 early_start.enter_context(start_early(Path(args[1]).absolute().parent))
         from warrener_services.cli.__main__ import main as run_command
 
-        run_command(early_start if starts_early else None)
+        run_command(early_start if starts_server_first else None)
 
 
 def can_hand_over(args: list[str]) -> bool:

@@ -61,9 +61,9 @@ class RunExplanationContext:
 
     def format_states(self, rows: Sequence[TaskRow], total: int = 0) -> str:
         """List tasks with their states. As in `warrener status`, a map has the state of its active items."""
-        return format_list([f"{row.name} ({self._get_shown_state(row)})" for row in rows], total)
+        return format_list([f"{row.name} ({self._get_display_state(row)})" for row in rows], total)
 
-    def _get_shown_state(self, task: TaskRow) -> TaskState:
+    def _get_display_state(self, task: TaskRow) -> TaskState:
         items = self.upstream_items.get(task.ref)
         return task.state if items is None else get_active_state(items.counts) or TaskState.WAITING
 

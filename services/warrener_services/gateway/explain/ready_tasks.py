@@ -271,7 +271,7 @@ def _describe_busy_slots(explainer: WaitExplainer, task: TaskRow, wait: QueueWai
     notes = f" ({_describe_workers(restricted)})" if restricted else ""
     return Explanation(
         f"{taken.capitalize()} of {task.task_queue} {verb} busy",
-        f"{taken} for {_describe_queue(task)} {verb} in use{notes}; {_describe_outlook(explainer, task)}",
+        f"{taken} for {_describe_queue(task)} {verb} in use{notes}; {_describe_expected_start(explainer, task)}",
     )
 
 
@@ -286,7 +286,7 @@ def _describe_reserved_slots(explainer: WaitExplainer, task: TaskRow, _: QueueWa
     return Explanation(
         "The free slots are reserved",
         f"the free slots for {_describe_queue(task)} are reserved for other tasks{details}; "
-        f"{_describe_outlook(explainer, task)}",
+        f"{_describe_expected_start(explainer, task)}",
     )
 
 
@@ -297,7 +297,7 @@ def _describe_busy_workers(explainer: WaitExplainer, task: TaskRow, wait: QueueW
         lack = f"have no capacity for {wait.resource}" if wait.resource else "are full"
         state = f"{wait.worker_count:,} workers match and {lack}"
     others = f" (the others: {wait.mismatches})" if wait.mismatches else ""
-    return Explanation("All matching workers are busy", f"{state}{others}; {_describe_outlook(explainer, task)}")
+    return Explanation("All matching workers are busy", f"{state}{others}; {_describe_expected_start(explainer, task)}")
 
 
 def _describe_reserved_worker(explainer: WaitExplainer, _: TaskRow, wait: QueueWait) -> Explanation:
@@ -315,11 +315,11 @@ def _describe_reserved_worker(explainer: WaitExplainer, _: TaskRow, wait: QueueW
 def _describe_turn(explainer: WaitExplainer, task: TaskRow, _: QueueWait) -> Explanation:
     return Explanation(
         "Waiting for its turn",
-        f"it has not been given a slot for {_describe_queue(task)} yet; {_describe_outlook(explainer, task)}",
+        f"it has not been given a slot for {_describe_queue(task)} yet; {_describe_expected_start(explainer, task)}",
     )
 
 
-def _describe_outlook(explainer: WaitExplainer, task: TaskRow) -> str:
+def _describe_expected_start(explainer: WaitExplainer, task: TaskRow) -> str:
     """Say when a task will start: by the time of its reservation, or else in the order of its queue."""
     for demand, at in explainer.demands:
         for worker, reservation in demand.reserved.items():
@@ -382,7 +382,7 @@ def _describe_isolation(explainer: WaitExplainer, task: TaskRow, _: QueueWait) -
     return Explanation(
         "Isolated after it crashed workers",
         "workers crashed repeatedly while running it, and each host runs only one such task at a time; "
-        f"{_describe_outlook(explainer, task)}",
+        f"{_describe_expected_start(explainer, task)}",
     )
 
 

@@ -36,8 +36,8 @@ def build_driver_affinity(tick: Tick, key: SchedulingKey, workers: Sequence[Work
 
 def count_driver_memory_mib(tick: Tick, worker: WorkerRecord) -> int:
     """Return the memory that this scheduler's workflow functions count for on a worker, including those that start."""
-    kept_mib = tick.state.driver_processes.get_used_mib(worker.name, worker.instance_id)
-    return kept_mib + tick.state.attempts.new_drivers_mib.get(worker.name, 0)
+    active_mib = tick.state.driver_processes.get_used_mib(worker.name, worker.instance_id)
+    return active_mib + tick.state.attempts.new_drivers_mib.get(worker.name, 0)
 
 
 def _has_room(tick: Tick, worker: WorkerRecord) -> bool:

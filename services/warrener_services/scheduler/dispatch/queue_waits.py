@@ -230,8 +230,10 @@ def _describe_no_match(candidates: dict[_QueueWorkers, PlacementCandidate]) -> Q
         wait = QueueWait(reason=WaitReason.TOO_FEW_SLOTS, slots=largest.capacity.slots)
         return _name_workers(wait, [largest.worker])
     unmet = (rule.text for rule in candidate.requires if not any(rule.matches(node.attributes) for node in nodes))
-    most = ResourceVector(*map(max, zip(*(node.capacity for node in nodes), strict=True)))
-    lacking = ["a GPU"] if candidate.need.gpus and not most.gpus else candidate.need.describe_excess(most)
+    max_capacity = ResourceVector(*map(max, zip(*(node.capacity for node in nodes), strict=True)))
+    lacking = (
+        ["a GPU"] if candidate.need.gpus and not max_capacity.gpus else candidate.need.describe_excess(max_capacity)
+    )
     return QueueWait(
         reason=WaitReason.NO_MATCH,
         mismatches=explain_no_match(candidate, nodes) or "",
