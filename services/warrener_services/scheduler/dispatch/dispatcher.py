@@ -207,8 +207,7 @@ class _QueueDispatcher:
         owed = (
             [entry for entry in heads if budget.get_reserved_free(entry[1].key.task_class)] if budget.reserves else ()
         )
-        has_credit = budget.dispatched < budget.credit.total
-        if not owed and not (heads and has_credit):
+        if not owed and not any(budget.has_credit(entry.key.priority) for _, entry in heads):
             return False
         ready_queue = min(owed or heads, key=itemgetter(0))[1]
         leading = ready_queue.key.tier
@@ -253,7 +252,7 @@ class _QueueDispatcher:
 
     def _can_continue(self, ready_queue: ReadyQueue) -> bool:
         """Return whether no task was passed over so far, slots remain, and the ready queue has another task."""
-        return not self._steps and self._budget.dispatched < self._budget.credit.total and len(ready_queue.window) > 0
+        return not self._steps and self._budget.has_credit(ready_queue.key.priority) and len(ready_queue.window) > 0
 
     def _try_dispatch(  # noqa: PLR0911 - one for each check
         self,
@@ -403,7 +402,8 @@ class _QueueDispatcher:
         credit = self._budget.credit
         if row.due_at is not None and row.policy.start_timeout_s is not None:
             return credit.free
-        return credit.long if seconds is not None and seconds >= _LONG_S else credit.total
+        is_long = seconds is not None and seconds >= _LONG_S
+        return max(credit.long if is_long else credit.total, self._budget.get_overtaking_credit(row.priority))
 
     def _leaves_reserves_free(
         self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None, *, is_boosted: bool

@@ -65,6 +65,24 @@ class DispatchBudget:
             refills_in_bulk=get_queue_app(queue.task_queue) is None,
         )
         self.dispatched = 0
+        self._slots = slots
+        has_backlog = self._in_flight > 2 * slots and not self.reserves
+        self._prefetched_priorities = dict(load.priorities) if has_backlog else None
+
+    def get_overtaking_credit(self, priority: int) -> int:
+        """Return how many slots' worth of tasks of this priority may go ahead of prefetched tasks in the broker queue.
+
+        Prefetched tasks may turn out to be slow. If more of them wait than there are slots, a more urgent task does not
+        wait for them.
+        """
+        if self._prefetched_priorities is None:
+            return 0
+        ahead = sum(slots for other, slots in self._prefetched_priorities.items() if other >= priority)
+        return max(0, self._slots - ahead)
+
+    def has_credit(self, priority: int) -> bool:
+        """Return whether this pass may dispatch another task of this priority."""
+        return self.dispatched < max(self.credit.total, self.get_overtaking_credit(priority))
 
     def _compute_share(self, slots: int) -> int:
         ready, weight = compute_queue_demand(self._tick.state, self._queue)

@@ -58,6 +58,8 @@ class TaskQueueLoad:
     """Only that of the pool `default` is used, because a task has no pool when it becomes ready."""
     classes: Counter[str] = field(default_factory=Counter)
     """The number of in-flight slots of each task class."""
+    priorities: Counter[int] = field(default_factory=Counter)
+    """The number of in-flight slots of each priority."""
     reservations: dict[tuple[int, Hashable], WorkerReservation] = field(default_factory=dict)
     """The worker reservations, by priority and requirement class."""
     is_cut_short: bool = False
@@ -218,6 +220,7 @@ class InFlightAttempts:
         load = self.queue_loads[row.pool_queue]
         slots = sign * row.slots
         load.in_flight += slots
+        load.priorities[key.priority] += slots
         if key.task_class:
             load.classes[key.task_class] += slots
         if worker is not None:

@@ -10,6 +10,7 @@ from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, 
 from warrener.core.ids import TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
+from warrener.core.task_queues import get_job_queue
 from warrener.core.task_states import TaskState
 from warrener.messages.submissions import RunSubmission
 
@@ -153,3 +154,18 @@ def test_tasks_held_for_dead_worker_do_not_use_capacity_of_other_workers(harness
     harness.deliver(live_worker.heartbeat())
     run = harness.submit({"c": job(), "d": job()})
     assert set(harness.get_states(run).values()) == {TaskState.DISPATCHED}
+
+
+def test_urgent_job_overtakes_prefetched_jobs_that_turn_out_to_be_slow(harness: SchedulerHarness) -> None:
+    worker = make_job_worker("job-a", slots=2)
+    harness.add_workers(worker)
+    harness.engine.state.attempts.queue_loads[get_job_queue(None)].per_second = 50
+    harness.submit({f"bulk{n}": job(expected_duration="10ms") for n in range(30)})
+    prefetched = [name for _, names, _ in harness.routes for name in names]
+    harness.advance(seconds=5)
+
+    harness.submit({f"urgent{n}": job(priority=9, expected_duration="1h") for n in range(3)})
+
+    dispatched = [name for _, names, _ in harness.routes for name in names]
+    assert len(prefetched) == 12
+    assert dispatched == [*prefetched, "urgent0", "urgent1"]
