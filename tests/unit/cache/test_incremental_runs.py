@@ -20,6 +20,7 @@ from tests.support.run_files import read_directory
 from tests.support.sampling import case_count
 from tests.support.scheduler_harness import call
 from warrener.core.errors import InvalidWorkflowError
+from warrener.messages.files import FILES_FIELD
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener_plugins.provenance.collector import RECORD_LIMITS
 
@@ -291,6 +292,14 @@ def test_helpers_are_invisible(harness: CacheHarness) -> None:
     for max_tasks in (0, 100):
         counts = harness.transact(lambda tx, limit=max_tasks: tx.monitoring.count_progress([row], limit))[run]
         assert (counts.succeeded, counts.total) == (7, 7)
+
+
+def test_cached_results_are_confirmed_before_the_other_jobs_of_their_run_start(harness: CacheHarness) -> None:
+    harness.run(ONE_JOB)
+    slow = {"argv": ["work"], "for_each": [*range(harness.job_worker.slots + 10)], "expected_duration": "1h"}
+    run = harness.start({"slow": slow, **ONE_JOB})
+    harness.execute([attempt for attempt in harness.list_in_flight() if FILES_FIELD in attempt.body])
+    assert harness.list_views(run)["a"].state == "succeeded"
 
 
 @pytest.mark.slow

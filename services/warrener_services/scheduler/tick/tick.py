@@ -20,6 +20,7 @@ from warrener.core.ids import RunId, WorkerName, get_run_shard
 from warrener.core.pools import DEFAULT_POOL, get_pool_queue
 from warrener.core.task_states import (
     BUILD_ROLES,
+    FILE_REQUEST_ROLES,
     FINAL_TASK_STATES,
     IN_FLIGHT_STATES,
     TaskFlag,
@@ -39,7 +40,7 @@ from warrener.events.topics import format_task_key
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.alerts import Alert
 from warrener.scheduling.fleet.quarantine import HostQuarantine
-from warrener.scheduling.ordering import get_aged_level, get_initial_level
+from warrener.scheduling.ordering import ARRIVAL_WINDOW, get_aged_level, get_initial_level
 from warrener.workflows.planning.task_results import load_task_results
 from warrener.workflows.planning.unresolved_spec import TaskResults
 from warrener_services.scheduler.config import SchedulerConfig
@@ -217,6 +218,9 @@ class Tick:
     def _assign_queue_time(self, row: TaskRow) -> datetime:
         if row.policy.is_driver and row.queued_at is not None:  # A turn must not wait behind the driver's own calls.
             return row.queued_at
+        if row.role in FILE_REQUEST_ROLES:
+            # A request is short and may finish many tasks, so it precedes every queue time that its run's jobs can get.
+            return self.runs.read(row.run).accepted_at - ARRIVAL_WINDOW
         arrivals = self.state.attempts.queue_loads[get_pool_queue(DEFAULT_POOL, row.task_queue)].arrivals
         if row.policy.queue_order == "lifo":
             return arrivals.assign_lifo(self.now, self.state.scheduling.policy.starvation_timeout)
