@@ -21,7 +21,10 @@ from warrener.core import system
 
 _IGNORED_VARIABLES = re.compile(
     r"_|PWD|OLDPWD|SHLVL|COLUMNS|LINES|WINDOWID|TERM(_\w+)?|TMUX_PANE|\w+_TTY|SSH_CLIENT|SSH_CONNECTION|XDG_SESSION_ID"
-    r"|ATUIN_\w+|WARRENER_PROFILE"
+    r"|ATUIN_\w+|STARSHIP_\w+|WARRENER_PROFILE"
+    # Terminal emulators and multiplexers give each tab or pane an ID of its own.
+    r"|(ALACRITTY|GNOME_TERMINAL|ITERM|KITTY|KONSOLE|TERMINATOR|TILIX|WEZTERM|ZELLIJ)_\w+"
+    r"|SHELL_SESSION_ID|STY|TERMCAP|TMUX|VSCODE_IPC_HOOK_CLI|WINDOW|WT_SESSION"
 )
 _FILE_VARIABLES = ("WARRENER_", "AWS_", "SSL_CERT_FILE")
 """The prefixes of the variables that may name a file which the gateway reads only once."""

@@ -172,6 +172,13 @@ def test_killing_the_command_ends_its_child_and_its_job(terminal: Terminal) -> N
     terminal.check_output("run", "blocking.yaml")
 
 
+def test_another_terminal_tab_uses_the_same_server_with_its_own_variables(terminal: Terminal) -> None:
+    (terminal.directory / "tab.yaml").write_text("{workflow: tab, tasks: {show: {shell: echo tab $KITTY_WINDOW_ID}}}")
+    server = get_server(terminal)
+    done, is_handed_over = run_listing_imports(terminal, "run", "tab.yaml", KITTY_WINDOW_ID="17")
+    assert (is_handed_over, "tab 17" in done.stdout, has_ended(server)) == (True, True, False)
+
+
 def test_command_that_differs_from_the_server_gets_its_own_context(terminal: Terminal) -> None:
     assert not run_listing_imports(terminal, "runs", SEED="other")[1]
     done, is_handed_over = run_listing_imports(terminal, "run", "notes.yaml", "--force", umask=0o027)
