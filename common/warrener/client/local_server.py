@@ -69,6 +69,10 @@ class ServerStartError(WarrenerError):
     """The embedded server could not be started, or keeps crashing."""
 
 
+class StateDirectoryLostError(WarrenerError):
+    """The state directory was deleted or moved while a command was using its embedded server."""
+
+
 def is_gateway_configured(configuration: Configuration) -> bool:
     """Return whether the settings name a gateway or a fleet. No local server is then used."""
     broker = configuration.get("broker")
@@ -249,11 +253,17 @@ class LocalServerSession:
 
         Raises:
             InvalidSettingsError: If the state directory cannot be used.
+            StateDirectoryLostError: If starting the server again would recreate a deleted or moved state directory.
         """
         with self._lock:
             if self._connection is not None and (self._read_only or self._has_scheduler):
                 return True
             if self.state_dir is not None:  # Only the same state has the runs that the client knows.
+                if self._creates_state and self.is_embedded and not (self.state_dir / states.SERVER_LOCK).exists():
+                    raise StateDirectoryLostError(
+                        f"{self.state_dir} was deleted or moved, so the server has stopped, and its jobs with it. "
+                        "If you have moved the project, repeat the command there"
+                    )
                 return self._connect_to(self.state_dir, may_start=self._may_restart(self.state_dir))
             state, may_start = self._choose_state()
             if state is not None and self._connect_to(state, may_start=False, may_replace=may_start):

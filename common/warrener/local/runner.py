@@ -16,6 +16,7 @@ from typing import Any, TextIO
 
 from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, is_short_job
 from warrener.api.runs import DryRunView
+from warrener.client.local_server import StateDirectoryLostError
 from warrener.client.overrides import add_overrides, warn_of_unused
 from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, find_project_state
 from warrener.client.sync_client import Client
@@ -120,6 +121,8 @@ def run_to_end(
                         break
                 download = partial(download_results, connection.client, workflow.directory, follower.notify)
                 summary = follower.retry(partial(summarize_run, connection.client, run.id, download))
+            except StateDirectoryLostError:
+                raise  # The run has stopped with its server, and taking its locks would recreate the directory.
             except BaseException as error:
                 if run is not None or isinstance(error, KeyboardInterrupt):
                     starter.stop(partial(_notify_if_possible, follower))

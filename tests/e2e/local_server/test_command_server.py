@@ -172,6 +172,17 @@ def test_killing_the_command_ends_its_child_and_its_job(terminal: Terminal) -> N
     terminal.check_output("run", "blocking.yaml")
 
 
+def test_run_whose_state_directory_is_moved_says_so_and_does_not_recreate_it(terminal: Terminal) -> None:
+    state = terminal.directory / ".warrener"
+    with start_blocking_run(terminal) as (command, _, job):
+        state.rename(terminal.directory / "moved")
+        output = command.communicate(timeout=90)[0]
+        wait_until_sync(lambda: has_ended(job))
+    assert (command.returncode, state.exists()) == (1, False)
+    assert ".warrener was deleted or moved" in output.splitlines()[-1]
+    assert "continues" not in output
+
+
 def test_another_terminal_tab_uses_the_same_server_with_its_own_variables(terminal: Terminal) -> None:
     (terminal.directory / "tab.yaml").write_text("{workflow: tab, tasks: {show: {shell: echo tab $KITTY_WINDOW_ID}}}")
     server = get_server(terminal)
