@@ -251,6 +251,8 @@ def format_task_note(task: TaskView) -> str:
     if task.progress is not None and task.state in LEASED_STATES:
         return format_attempt_progress(task.progress)
     note = task.message or ("" if task.state in IN_FLIGHT_STATES else task.cause) or ""
+    if task.items is not None and task.state == TaskState.CANCELLED:
+        note = f"{format_map_progress(task.items)}; {note or task.state}"
     is_plain = task.state == TaskState.SUCCEEDED and not (task.cache_hit or task.has_note)
     # In a first run, every task would report a miss, which looks like a problem and explains nothing.
     if task.cache_miss not in (None, NO_RESULT_REASON) and (is_plain or not note):

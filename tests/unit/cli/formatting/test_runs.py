@@ -117,6 +117,12 @@ def test_map_progress_counts_only_succeeded_items_as_done() -> None:
     assert format_map_progress(items) == "2/9 done, 1 failed, 1 upstream failed, 3 skipped"
 
 
+def test_cancelled_map_shows_how_far_it_got() -> None:
+    items = MapItemsView(size=60, counts={"succeeded": 43, "cancelled": 17})
+    task = TASK.model_copy(update={"state": TaskState.CANCELLED, "items": items, "message": "it is not needed"})
+    assert format_task_note(task) == "43/60 done, 17 cancelled; it is not needed"
+
+
 @pytest.mark.parametrize(("fields", "note"), [({}, ""), ({"cache_hit": True}, "text"), ({"has_note": True}, "text")])
 def test_message_of_succeeded_task_is_shown_only_for_cache_hit_or_note(fields: dict[str, bool], note: str) -> None:
     task = TASK.model_copy(update={"state": TaskState.SUCCEEDED, "message": "text", **fields})
