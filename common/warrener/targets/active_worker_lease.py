@@ -17,6 +17,7 @@ import errno
 import os
 import re
 import secrets
+import threading
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -50,6 +51,11 @@ class FailoverLeaseDirectory:
         """A dedicated thread. The shared ones may read large files for minutes, which must not delay heartbeats."""
         self._next_check: asyncio.Task[bool] | None = None
         self._check_lock = asyncio.Lock()
+        self._read_lock = threading.Lock()
+        self._started_reads = 0
+        self._finished_read = 0
+        """The number of the last read of the token that has succeeded. Its result is `_latest_token`."""
+        self._latest_token = 0
 
     async def read_active_record(self, host: str) -> FailoverHeartbeatRecord:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._read_active_record, host)
@@ -152,13 +158,22 @@ class FailoverLeaseDirectory:
         return sorted(name for name, at_s in standbys if now_s - at_s < _STANDBY_TTL_S)
 
     def _read_latest_token(self) -> int:
-        """Return the highest fencing token, or 0 if there is none."""
-        with contextlib.suppress(OSError):
-            self._probe_disk_time_s()
-        try:
-            return max(self._list_tokens(), default=0)
-        except FileNotFoundError:
-            return 0
+        """Return the highest fencing token, or 0 if there is none.
+
+        The read always starts after this call. Concurrent threads share one, because it modifies the directory.
+        """
+        earlier_reads = self._started_reads
+        with self._read_lock:
+            if self._finished_read <= earlier_reads:
+                self._started_reads += 1
+                with contextlib.suppress(OSError):
+                    self._probe_disk_time_s()
+                try:
+                    self._latest_token = max(self._list_tokens(), default=0)
+                except FileNotFoundError:
+                    self._latest_token = 0
+                self._finished_read = self._started_reads
+            return self._latest_token
 
     def _probe_disk_time_s(self) -> float:
         """Modify the directory so that NFS invalidates its cache, and return the file system's current time."""

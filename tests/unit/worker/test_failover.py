@@ -196,6 +196,36 @@ async def test_standby_host_list_is_bounded_and_skips_invalid_names(tmp_path: Pa
         assert all(host.startswith("host-") for host in hosts)
 
 
+async def test_concurrent_threads_share_read_of_token_but_not_earlier_one(tmp_path: Path) -> None:
+    reads = []
+    waiting = []
+    proceed = threading.Event()
+    proceed.set()
+
+    class Slow(FailoverLeaseDirectory):
+        def _list_tokens(self) -> list[int]:
+            reads.append(tokens := super()._list_tokens())
+            proceed.wait(30)
+            return tokens
+
+    class ObservedLock(threading.Semaphore):
+        def __enter__(self, *_: object) -> bool:  # type: ignore[override]
+            waiting.append(None)
+            return self.acquire()
+
+    first = Slow(tmp_path)
+    assert await first.acquire(1)
+    first._read_lock = ObservedLock()  # type: ignore[assignment]
+    proceed.clear()
+    earlier = asyncio.create_task(asyncio.to_thread(first.is_fenced))
+    await wait_until(lambda: len(reads) == 2)
+    assert await FailoverLeaseDirectory(tmp_path).acquire(2)
+    late = asyncio.gather(*(asyncio.to_thread(first.is_fenced) for _ in range(3)))
+    await wait_until(lambda: len(waiting) == 4)
+    proceed.set()
+    assert (await earlier, await late, reads) == (False, [True] * 3, [[1], [1], [2]])
+
+
 async def test_concurrent_callers_share_fencing_check_but_not_earlier_one(tmp_path: Path) -> None:
     polls, proceed = [], threading.Event()
 
