@@ -46,7 +46,6 @@ MAX_PATH_BYTES = 8192  # Longer than any valid path.
 LOG_OPEN_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
 WORKER_FD = 3  # The descriptor of a runner's socket.
 IDLE_TIMEOUT_S = 10.0
-MAX_REUSABLE_SPEC_BYTES = 256 * 1024  # The kernel includes the runner's peak memory in that of every later command.
 
 
 def receive(sock: socket.socket) -> tuple[bytes, int] | None:
@@ -119,9 +118,7 @@ def run_attempt(directory: bytes, secrets_fd: int, wakeup: int) -> str | None:
         os.dup2(os.open(directory + b"/runner.log", LOG_OPEN_FLAGS, 0o600), 2)
         sys.excepthook(*sys.exc_info())
         raise
-    spec_bytes = sum(len(value) for values in spec.values() for value in values)
-    has_grown = "container" in spec or spec_bytes > MAX_REUSABLE_SPEC_BYTES
-    return None if job.has_processes or secrets or has_grown else report
+    return report if runner.can_run_another(job, spec, secrets) else None
 
 
 def reap(*_: object) -> None:

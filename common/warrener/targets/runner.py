@@ -50,7 +50,7 @@ worker is still responsible for it (see `OrphanedJobDetector`).
 **Purges.** A job may wait in a queue for days, so it starts only if all the paths in its `input_list` still exist.
 
 **Batch systems.** On a compute node the runner takes the place of a batch script (see `JobRunner.run_as_batch_job`),
-or is forked by a pilot (see `JobRunner.run_in_pilot`).
+or runs attempts for a pilot (see `JobRunner.run_in_pilot`).
 
 The main loop is a single poll on the output pipes and the signal wakeup descriptor. Its timeout is capped, because poll
 does not count the time during which the machine is suspended, whereas the lease does.
@@ -81,6 +81,7 @@ IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ)
 HANDLED_SIGNALS = (signal.SIGTERM, signal.SIGCHLD, signal.SIGHUP, signal.SIGINT)
 RECEIVED_SIGNALS: set[int] = set()
 MIN_SYNCED_DURATION_S = 1.0
+MAX_REUSABLE_SPEC_BYTES = 256 * 1024  # The kernel includes the runner's peak memory in that of every later command.
 MAX_POLL_S = 5.0
 HEARTBEAT_INTERVAL_S = 60.0
 POLLS_PER_HEARTBEAT = 12  # A runner that polls the `stop` file writes a heartbeat once per this many polls.
@@ -577,8 +578,8 @@ class JobRunner:
         elif grace_s is not None:
             self._ignores_sigterm = self._checkpoint_signal != signal.SIGTERM
 
-    def run_in_pilot(self, preemption: StepPreemptionDetector) -> bool:
-        """Run the attempt in a batch job that other attempts share, and return whether that job is being preempted."""
+    def run_in_pilot(self, preemption: StepPreemptionDetector) -> None:
+        """Run the attempt in a batch job that other attempts share."""
         self._enter_batch_job()
         self._preemption = preemption
         self._pilot_usage = ResourceUsageMonitor({})
@@ -586,7 +587,6 @@ class JobRunner:
             self._pilot_usage.include_container()  # With cgroup v1, the job's cgroup does not count the kills in it.
         self._earlier_oom_kills = self._pilot_usage.count_oom_kills()
         self.run()
-        return preemption.was_preempted
 
     def _enter_batch_job(self) -> None:
         unset = self._env.pop(b"WARRENER_UNSET_ENV", b"").split()  # The server has them, but not the run's command.
@@ -1443,6 +1443,13 @@ def create_runner(spec: dict[str, list[bytes]], secrets: list[bytes], wakeup: in
     elif "sandbox" in spec:
         runner_class = __import__("sandbox_runner").SandboxJobRunner
     return runner_class(spec, secrets, wakeup)
+
+
+def can_run_another(job: JobRunner, spec: dict[str, list[bytes]], secrets: list[bytes]) -> bool:
+    """Return whether a finished job has left neither a process nor data in this one's memory. See `fork_server.py`."""
+    spec_bytes = sum(len(value) for values in spec.values() for value in values)
+    has_grown = "container" in spec or spec_bytes > MAX_REUSABLE_SPEC_BYTES
+    return not (job.has_processes or secrets or has_grown)
 
 
 def main(directory: str, *options: str) -> None:

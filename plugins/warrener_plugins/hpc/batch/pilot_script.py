@@ -1,4 +1,4 @@
-"""The command of a pilot: it takes attempts from a queue in the shared directory, and forks a runner for each.
+"""The command of a pilot: it takes attempts from a queue in the shared directory, and gives each to a runner.
 
     python -I -S pilot_script.py <the pilot's attempt directory> <queue> <attempts> <PilotSize as JSON> <idle seconds>
 
@@ -7,6 +7,9 @@ pilots read one queue, and claim an attempt as any batch job does. A pilot has t
 
     usage   the fields of `PilotUsage`; it is updated before the worker is told that an attempt has started or ended
     drain   the worker creates this to make the pilot exit as soon as it is idle
+
+A runner whose attempt has ended writes its PID to a pipe. If an attempt with the same share of the pilot is waiting,
+the runner gets that one, which saves a fork. Otherwise it exits, as it does for the reasons in `fork_server.py`.
 
 Like the runner, this script must not import warrener.
 """
@@ -25,7 +28,7 @@ import traceback
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, NoReturn
 
 if TYPE_CHECKING or __package__:
     from warrener.core import system
@@ -116,6 +119,11 @@ class _RunningJob(NamedTuple):
     gpus: Sequence[int]
     marker: int
 
+    @property
+    def share(self) -> object:
+        """What determines the cores and the variables of its runner."""
+        return self.cores, self.gpus, self.request.need.memory_bytes
+
 
 class Pilot:
     """Runs attempts until it has been idle for `idle_s`, or is terminated. Its working directory has its own files."""
@@ -127,12 +135,19 @@ class Pilot:
         # Slurm may grant more cores than were requested, or less time.
         time_s = min(size.time_s, float(os.environ.get("SLURM_JOB_END_TIME", "inf")) - time.time())
         self._size = size._replace(cpus=int(os.environ.get("SLURM_CPUS_ON_NODE", size.cpus)), time_s=time_s)
-        self._owner = f"{Path.cwd().name} {runner.read_text('owner').partition(' ')[2]}"
+        self._directory = Path.cwd()
+        self._owner = f"{self._directory.name} {runner.read_text('owner').partition(' ')[2]}"
         self._wakeup = runner.set_up_process()
         system.set_subreaper(enabled=False)
         self._preemption = runner.StepPreemptionDetector()
         self._requests: dict[str, PilotRequest | None] = {}
         self._running: dict[int, _RunningJob] = {}
+        self._idle: dict[int, _RunningJob] = {}
+        """The runners that are waiting for another attempt, with their last one."""
+        self._request_pipes: dict[int, int] = {}
+        """The descriptor through which each runner gets its further attempts."""
+        self._ends_read_fd, self._ends_write_fd = os.pipe()
+        os.set_blocking(self._ends_read_fd, False)
         self._started_s = self._changed_s = self._counted_s = self._paused_until_s = time.monotonic()
         self._job_count = 0
         self._busy_cpu_s = 0.0
@@ -144,6 +159,8 @@ class Pilot:
             is_stopping = self._is_stopping()
             if not is_stopping:
                 self._start_jobs()
+            for pid in list(self._idle):
+                self._dismiss(pid)
             quiet_s = time.monotonic() - self._changed_s
             # Whatever an idle pilot leaves in the queue needs more time than it has left, and so needs a new pilot.
             if not self._running and (
@@ -154,7 +171,8 @@ class Pilot:
                 self._write_usage()
                 self._wake_stopped_runners()
             # New jobs are most likely just after others have ended. At other times, the file server is spared.
-            if select.select([self._wakeup], [], [], min(max(_MIN_POLL_S, quiet_s / 10), _MAX_POLL_S))[0]:
+            pause_s = min(max(_MIN_POLL_S, quiet_s / 10), _MAX_POLL_S)
+            if self._wakeup in select.select([self._wakeup, self._ends_read_fd], [], [], pause_s)[0]:
                 os.read(self._wakeup, runner.CHUNK_BYTES)
         if self._requests and not (self._job_count or is_stopping):
             sys.exit(f"no waiting task fits the {self._size.cpus} cores and {self._size.time_s:.0f} s that it has got")
@@ -204,46 +222,94 @@ class Pilot:
         job = _RunningJob(request, directory, cores[: request.need.cpus], gpus[: request.need.gpus], marker)
         self._job_count += 1
         self._write_usage()
-        self._preemption.reset()
         try:
-            pid = os.fork()
+            pid = self._reuse_runner(job) or self._fork_runner(job)
         except OSError as error:
             self._finish(job, f"the pilot cannot start a process: {error}\n")
             self._paused_until_s = time.monotonic() + _PAUSE_S
             return
-        if pid == 0:
-            must_pause = False
-            try:
-                must_pause = self._become_runner(job)
-            except SystemExit as error:  # No worker has delivered the secrets.
-                must_pause = True
-                runner.write_atomically("runner.log", str(error))
-            except BaseException:  # noqa: BLE001 - the child must never return to the pilot's loop
-                runner.write_atomically("runner.log", traceback.format_exc())
-            finally:
-                os._exit(must_pause)
         self._running[pid] = job
         self._changed_s = time.monotonic()
 
-    def _become_runner(self, job: _RunningJob) -> bool:
-        """Run an attempt, and return whether the pilot is being preempted."""
+    def _reuse_runner(self, job: _RunningJob) -> int | None:
+        """Give an attempt to an idle runner that has its share, and return that runner's PID if there is one."""
+        for pid, last_job in self._idle.items():
+            if last_job.share == job.share:
+                message = json.dumps([job.request.entry, job.request.has_secrets, job.marker])
+                with suppress(BrokenPipeError):  # The runner has just been killed.
+                    runner.write_all(self._request_pipes[pid], message.encode() + b"\n")
+                    del self._idle[pid]
+                    return pid
+        return None
+
+    def _fork_runner(self, job: _RunningJob) -> int:
+        self._preemption.reset()
+        read_fd, write_fd = os.pipe()
+        with open(read_fd, "rb") as requests:  # noqa: PTH123 - it is a descriptor
+            try:
+                pid = os.fork()
+            except OSError:
+                os.close(write_fd)
+                raise
+            if pid == 0:
+                os.close(write_fd)
+                self._become_runner(job, requests)
+        self._request_pipes[pid] = write_fd
+        return pid
+
+    def _become_runner(self, job: _RunningJob, requests: Iterable[bytes]) -> NoReturn:
+        """Run attempts in a forked child. Its exit code tells whether the pilot must pause."""
+        must_pause = False
+        try:
+            for pipe in self._request_pipes.values():  # Otherwise no runner would see the end of its requests.
+                os.close(pipe)
+            self._run_attempts(job, iter(requests))
+            must_pause = self._preemption.was_preempted
+        except SystemExit as error:  # No worker has delivered the secrets.
+            must_pause = True
+            runner.write_atomically("runner.log", str(error))
+        except BaseException:  # noqa: BLE001 - the child must never return to the pilot's loop
+            runner.write_atomically("runner.log", traceback.format_exc())
+        finally:
+            os._exit(must_pause)
+
+    def _run_attempts(self, job: _RunningJob, requests: Iterator[bytes]) -> None:
+        wakeup = runner.set_up_process()
+        self._restrict_to_share(job)
+        settings = system.read_inherited_settings()
+        while self._run_attempt(job, wakeup) and not self._preemption.may_have_steps():
+            os.chdir(self._directory)
+            if system.read_inherited_settings() != settings or runner.RECEIVED_SIGNALS - {signal.SIGCHLD}:
+                return
+            os.write(self._ends_write_fd, b"%d\n" % os.getpid())
+            if not (message := next(requests, b"")):
+                return
+            entry, has_secrets, marker = json.loads(message)
+            request = job.request._replace(entry=entry, has_secrets=has_secrets)
+            job = job._replace(request=request, directory=self._attempts / request.attempt, marker=marker)
+
+    def _run_attempt(self, job: _RunningJob, wakeup: int) -> bool:
+        """Run an attempt, and return whether it has left this process fit for another."""
         os.chdir(job.directory)
         system.set_process_title(b"runner " + bytes(job.directory))
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        secrets = compute_node_script.announce_start(has_secrets=job.request.has_secrets)
-        wakeup = runner.set_up_process()
+        handler = signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        secrets = compute_node_script.announce_start(has_secrets=job.request.has_secrets).split(b"\0")[:-2]
+        signal.signal(signal.SIGTERM, handler)
         if signal.SIGTERM in runner.RECEIVED_SIGNALS or not runner.claim_attempt():
             return False
         spec = runner.read_spec() | {"process_marker": [b"%d" % job.marker]}
         del spec["end_event_file"]
         if job.request.need.memory_bytes:
             spec["max_memory_bytes"] = [b"%d" % job.request.need.memory_bytes]
-        self._restrict_to_share(job)
         with ExitStack() as stack:
             with suppress(KeyError, OSError):  # Scripts assume that no other job uses the one that the cluster sets.
-                os.environ["TMPDIR"] = own = tempfile.mkdtemp(dir=os.environ["TMPDIR"])
+                shared = os.environ["TMPDIR"]
+                os.environ["TMPDIR"] = own = tempfile.mkdtemp(dir=shared)
+                stack.callback(os.environ.update, TMPDIR=shared)
                 stack.callback(shutil.rmtree, own, ignore_errors=True)
-            return runner.create_runner(spec, secrets.split(b"\0")[:-2], wakeup).run_in_pilot(self._preemption)
+            job_runner = runner.create_runner(spec, secrets, wakeup)
+            job_runner.run_in_pilot(self._preemption)
+        return runner.can_run_another(job_runner, spec, secrets)
 
     def _restrict_to_share(self, job: _RunningJob) -> None:
         """Make this process look like a batch job that has only one attempt's resources."""
@@ -264,13 +330,30 @@ class Pilot:
         system.restrict_cpus(list(job.cores), self._size.cpus)
 
     def _reap(self) -> None:
-        while self._running and (child := os.waitpid(-1, os.WNOHANG))[0]:
-            pid, status = child
-            if os.WEXITSTATUS(status):
-                self._paused_until_s = time.monotonic() + _PAUSE_S
+        """Finish the attempts whose runners have reported their end, or have exited."""
+        reported = []
+        with suppress(BlockingIOError):
+            reported = [int(pid) for pid in os.read(self._ends_read_fd, runner.CHUNK_BYTES).split()]
+        self._idle = {pid: self._running[pid] for pid in reported if pid in self._running}
+        ended = set(self._idle)
+        with suppress(ChildProcessError):
+            while (child := os.waitpid(-1, os.WNOHANG))[0]:
+                pid, status = child
+                if os.WEXITSTATUS(status):
+                    self._paused_until_s = time.monotonic() + _PAUSE_S
+                if pid in self._running:
+                    self._dismiss(pid)
+                    ended.add(pid)
+        if ended:
             self._write_usage()
-            self._finish(self._running.pop(pid))
+            for pid in ended:
+                self._finish(self._running.pop(pid))
             self._changed_s = time.monotonic()
+
+    def _dismiss(self, pid: int) -> None:
+        """Give a runner no further attempts, which makes it exit."""
+        self._idle.pop(pid, None)
+        os.close(self._request_pipes.pop(pid))
 
     def _finish(self, job: _RunningJob, problem: str = "") -> None:
         """Tell the worker that an attempt has ended. If its runner has died, first kill what that has left behind."""
