@@ -107,6 +107,34 @@ async def test_jobs_start_by_priority_and_then_in_order(cluster: Cluster) -> Non
     assert (cluster.directory / "order").read_text() == "24031"
 
 
+async def test_waiting_jobs_share_a_runner_until_one_has_changed_it(cluster: Cluster) -> None:
+    cluster.restart(f"--export=ALL,TMPDIR={cluster.directory}", cpus=1)
+    await cluster.wait_for_status(await cluster.start(WAITS), "phase='running'")
+    show = 'echo $PPID $(nice) "${TMPDIR%/*}"'
+    jobs = [await cluster.start(script) for script in (show, f"{show}; renice -n 19 $PPID >&2", show)]
+    jobs += [await cluster.start(show, secrets={"KEY": "hidden"}), await cluster.start(show)]
+    (cluster.directory / "go").touch()
+    lines = [(await cluster.get_output(job)).split() for job in jobs]
+    runners, priorities, parents = zip(*lines, strict=True)
+    assert [runners.index(pid) for pid in runners] == [0, 0, 2, 2, 4]
+    assert len(set(priorities)) == 1
+    assert set(parents) == {str(cluster.directory)}
+
+
+async def test_ends_are_gathered_while_other_jobs_are_waiting(cluster: Cluster) -> None:
+    cluster.restart(cpus=1)
+    first = await cluster.start(WAITS)
+    await cluster.wait_for_status(first, "phase='running'")
+    jobs = [first, *[await cluster.start("true") for _ in range(3)]]
+    timeouts = FAST_TIMEOUTS._replace(batch_window_s=3600)
+    slow: Any = make_batch_target(cluster.directory / "site", cluster.slurm.env, timeouts, pilots=PilotConfig(1))
+    before = await slow.poll(jobs, 0)
+    (cluster.directory / "go").touch()
+    await cluster.finish(jobs[-1])
+    assert await slow.poll(jobs, 0) == before
+    await slow.close()
+
+
 async def test_no_gpu_is_used_twice_at_once(cluster: Cluster) -> None:
     cluster.restart(gpus=2)
     script = "set -e; set -- ${CUDA_VISIBLE_DEVICES//,/ }; mkdir x$$ $@; sleep 0.3; rmdir x$$ $@; echo $#"

@@ -10,6 +10,9 @@ pilot is gone. A pilot's directory is removed only after that pilot has ended, s
 
 Pilots take attempts without the worker's help, so they work through their queue while a laptop is asleep.
 
+While that queue is long, nothing gains from an early report, so the files are read only once in each `batch_window_s`.
+The attempts that have ended by then share their messages and commits, and so do those that replace them.
+
 Jobs inherit the variables with which their pilot was submitted. A queue is therefore named after its project and a
 digest of the worker's variables and settings. If these have changed after a restart, the old pilots only finish their
 own queue, and whatever they leave in it is lost, so that it is queued again.
@@ -139,6 +142,7 @@ class PilotTarget(BatchTarget):
         self._reported: Mapping[AttemptRef, JobStatus] = {}
         self._setup_lock = asyncio.Lock()
         self._read_lock = asyncio.Lock()
+        self._next_read_s = 0.0
         self._is_recovered = False
         self._recovery_lock = asyncio.Lock()
         self._changed_s = time.monotonic()
@@ -275,12 +279,18 @@ class PilotTarget(BatchTarget):
     async def _read_changes(self) -> None:
         """Update the attempts that have new events. The others are read at intervals, as events can be lost."""
         async with self._read_lock:
+            if time.monotonic() < self._next_read_s:
+                return
             changed = await asyncio.to_thread(self._events.poll)
             now_s = time.monotonic()
             await self._recover()
             due = [it for name, it in self._tracked.items() if name in changed or it.read_at_s <= now_s]
             await self._read(due)
             self._changed_s = now_s if changed else self._changed_s
+            # A job with secrets cannot start until its files are read.
+            backlog = sum(it.state is _QUEUED and not it.request.has_secrets for it in self._tracked.values())
+            if backlog > len(changed):
+                self._next_read_s = now_s + self._timeouts.batch_window_s
 
     async def _read(self, attempts: Sequence[_PilotAttempt], pilot_end: str = "") -> None:
         def read_all() -> None:
