@@ -114,9 +114,14 @@ async def _run_makespan(options: argparse.Namespace, directory: Path) -> None:
 
 async def _run_pilots(options: argparse.Namespace, directory: Path) -> None:
     """Count the Slurm jobs of runs with pilots, and compare 200 trivial tasks with and without them."""
+    from benchmarks.hyperqueue_comparison import compare_with_hyperqueue
     from benchmarks.pilots import measure_pilots
 
-    _print_metrics(options, await asyncio.to_thread(measure_pilots, directory, options.tasks or 200))
+    tasks = options.tasks or 200
+    if options.hyperqueue:
+        _print_metrics(options, await asyncio.to_thread(compare_with_hyperqueue, directory, tasks, options.hyperqueue))
+    else:
+        _print_metrics(options, await asyncio.to_thread(measure_pilots, directory, tasks))
 
 
 async def _run_cache(options: argparse.Namespace, directory: Path) -> None:
@@ -186,6 +191,11 @@ def _parse_options() -> argparse.Namespace:
     )  # fmt: skip
     parser.add_argument("--by", choices=("rest", "amqp"), default="rest", help="submit: the transport (default rest)")
     parser.add_argument("--ssh", action="store_true", help="site: reach Slurm through one SSH connection")
+    parser.add_argument(
+        "--hyperqueue", type=Path, metavar="DIR",
+        help="pilots: compare with HyperQueue instead, after `pip install --target DIR hyperqueue`; every user must be"
+        " able to read DIR",
+    )  # fmt: skip
     parser.add_argument("--clients", type=int, default=64, help="submit: concurrent clients (default 64)")
     parser.add_argument(
         "--plain",
