@@ -57,3 +57,15 @@ def test_run_starts_its_server_before_importing_typer_and_removes_it_if_the_file
     done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout) == (2, "False\n")
     assert not (tmp_path / ".warrener").exists()
+
+
+def test_ctrl_c_while_the_modules_load_prints_no_traceback(tmp_path: Path) -> None:
+    script = (
+        "import signal, sys; from warrener_services.cli.launch.entry_point import main\n"
+        "signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+        "sys.addaudithook(lambda event, args: args[:1] == ('typer',) and signal.raise_signal(signal.SIGINT))\n"
+        "main()"
+    )
+    command = [sys.executable, "-c", script, "--help"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (130, "")

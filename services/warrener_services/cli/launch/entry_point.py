@@ -42,7 +42,10 @@ def main() -> None:
         if child := _request_child(connection):
             os._exit(_wait_for_child(connection, child))
         connection.close()
-    _run_here(sys.argv[1:])
+    try:
+        _run_here(sys.argv[1:])
+    except KeyboardInterrupt:  # Typer does the same, but only once it has been imported.
+        sys.exit(130)
 
 
 def _run_here(args: list[str]) -> None:
