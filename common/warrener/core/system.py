@@ -816,7 +816,7 @@ def get_peer_user(connection: socket.SocketType) -> int:
         group = ctypes.c_uint32()
         _check_result(_LIBC.getpeereid(connection.fileno(), ctypes.byref(user), ctypes.byref(group)))
         return user.value
-    from _socket import SO_PEERCRED, SOL_SOCKET
+    from socket import SO_PEERCRED, SOL_SOCKET
 
     return int.from_bytes(connection.getsockopt(SOL_SOCKET, SO_PEERCRED, 12)[4:8], sys.byteorder)
 

@@ -9,14 +9,12 @@ command would have started itself. `entry_point` is the other end, and describes
 
 from __future__ import annotations
 
-import atexit
 import io
 import marshal
 import os
 import signal
 import socket
 import sys
-import threading
 import time
 import traceback
 from collections.abc import Mapping
@@ -35,7 +33,6 @@ from warrener.core import system
 from warrener.core.errors import WarrenerError
 from warrener.packaging.python_files import find_import_root
 from warrener.runtime.gc_tuning import end_service_imports
-from warrener.sdk.preload import finalize
 from warrener_services.cli.launch.entry_point import (
     NUMBER_BYTES,
     describe_process,
@@ -70,6 +67,10 @@ def start_command_server(claim: ServerClaim, installation: list[int]) -> int:
     Args:
         claim: The embedded server's claim.
         installation: The result of `list_installation_times` when this process started.
+
+    Raises:
+        SystemExit: In each child that has run a command. The callers must let it pass, so that the interpreter ends
+            as usual: it waits for threads, calls exit handlers and flushes open files.
     """
     parent = os.getpid()
     with socket.socket(socket.AF_UNIX) as listener:
@@ -84,8 +85,7 @@ def start_command_server(claim: ServerClaim, installation: list[int]) -> int:
                 _serve(listener, installation)
         except Exception:  # noqa: BLE001 - commands then run in their own processes
             traceback.print_exc()
-        finally:
-            os._exit(1)
+        os._exit(1)
 
 
 def _serve(listener: socket.socket, installation: list[int]) -> NoReturn:
@@ -166,7 +166,11 @@ def _handle(connection: socket.socket, installation: list[int]) -> None:
     descriptors = socket.recv_fds(connection, 1, len(_STREAMS))[1]
     if len(descriptors) == len(_STREAMS):
         _replace_streams(descriptors)
-        connection.sendall(bytes([_run_command(argv) % 256]))
+        code = _run_command(argv)
+        with suppress(OSError):
+            connection.sendall(bytes([code % 256]))
+        connection.detach()  # It must stay open until the interpreter has flushed all files.
+        sys.exit(code)
 
 
 def _select_startup_variables(variables: Mapping[str, str]) -> list[tuple[str, str]]:
@@ -232,14 +236,8 @@ def _run_command(argv: list[str]) -> int:
         code = 128 + signal.SIGINT
     except BaseException:  # noqa: BLE001 - as the interpreter would
         code = traceback.format_exc().rstrip()
-    with suppress(OSError, KeyboardInterrupt):
-        if not isinstance(code, int):
-            sys.stderr.write(f"{code}\n")
-        threading._shutdown()  # type: ignore[attr-defined]  # noqa: SLF001 - `multiprocessing` does the same
-        atexit._run_exitfuncs()  # noqa: SLF001
-        if any(map(is_python_file, argv)):  # The user's modules may have left files open.
-            finalize()
-            system.flush_c_streams()
-        sys.stdout.flush()
-        sys.stderr.flush()
-    return code if isinstance(code, int) else 1
+    if isinstance(code, int):
+        return code
+    with suppress(OSError):
+        sys.stderr.write(f"{code}\n")
+    return 1

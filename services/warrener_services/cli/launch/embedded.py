@@ -13,14 +13,13 @@ import sys
 import traceback
 from importlib import import_module
 from pathlib import Path
-from typing import NoReturn
 
 from warrener.client.state_directory import ServerClaim, read_record
 from warrener.runtime.gc_tuning import begin_service_imports
 from warrener_services.cli.launch.control import ControlServer
 
 
-def main(state: str, project: str, lock_fd: str, listener_fd: str) -> NoReturn:
+def main(state: str, project: str, lock_fd: str, listener_fd: str) -> None:
     """Run the services until the server is no longer needed."""
     begin_service_imports()
     for descriptor in (lock_fd, listener_fd):
@@ -30,19 +29,23 @@ def main(state: str, project: str, lock_fd: str, listener_fd: str) -> NoReturn:
         sys.exit(f"{state} was removed while the server was starting")
     claim = ServerClaim(int(lock_fd), socket.socket(fileno=int(listener_fd)), record)
     control = ControlServer(claim, Path(state))
+    server_pid = os.getpid()
     exit_code = 1
     try:
         from warrener_services.cli.launch.up import run_embedded
 
         import_module("warrener_services.gateway.__main__")
         exit_code = run_embedded(claim, control, Path(state), Path(project))
-    except BaseException as error:  # noqa: BLE001 - the clients must learn of every failure
+    except BaseException as error:  # The clients must learn of every failure.
+        if os.getpid() != server_pid:  # A child of the command server is exiting.
+            raise
         control.announce_failure(error)
         traceback.print_exc()
     finally:
-        claim.release()
-        # A client is waiting, so skip the interpreter's slow finalization. Exiting closes the clients' connections.
-        os._exit(exit_code)
+        if os.getpid() == server_pid:
+            claim.release()
+            # A client is waiting, so skip the interpreter's slow finalization. Exiting closes the clients' connections.
+            os._exit(exit_code)
 
 
 if __name__ == "__main__":

@@ -7,19 +7,19 @@ forwards signals and waits. If there is no such server, or if it declines, the c
     command  4 bytes of length, and a `Request` in the format of `marshal`
     child    4 bytes with its process ID, if it accepts
     command  1 byte with the descriptors 0, 1 and 2; only now can the command have an effect
-    child    1 byte with the exit code, unless it has crashed or was killed
+    child    1 byte with the exit code, in case the server has ended
     server   4 bytes with the child's negated wait status, which cannot be mistaken for a process ID
 
-This module avoids even `socket`, `signal`, `json` and `pathlib`, because they would double its time. For the same
-reason, it repeats a few file names of `warrener.client.state_directory`.
+This module avoids even `json` and `pathlib`, because they would add much to its time. For the same reason, it
+repeats a few file names of `warrener.client.state_directory`.
 """
 
 from __future__ import annotations
 
-import _signal  # type: ignore[import-not-found]
-import _socket
 import marshal
 import os
+import signal
+import socket
 import sys
 
 # ruff: noqa: PTH100, PTH113, PTH118, PTH120, PTH123
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
 NUMBER_BYTES = 4
 _ACCEPT_TIMEOUT_S = 5.0
 _MAX_RECORD_BYTES = 4096
-_FORWARDED_SIGNALS = (_signal.SIGINT, _signal.SIGTERM, _signal.SIGHUP, _signal.SIGQUIT, _signal.SIGWINCH)
+_FORWARDED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT, signal.SIGWINCH)
 
 
 def main() -> None:
     """Run a command, in a child of the command server if possible."""
     if can_hand_over(sys.argv[1:]) and None not in (sys.stdin, sys.stdout, sys.stderr):
-        connection = _socket.socket(_socket.AF_UNIX)
+        connection = socket.socket(socket.AF_UNIX)
         if child := _request_child(connection):
             os._exit(_wait_for_child(connection, child))
         connection.close()
@@ -121,7 +121,7 @@ def _read_socket_dir(state: str) -> str:
     return os.fsdecode(record.partition(b'"socket_dir": "')[2].partition(b'"')[0])
 
 
-def _request_child(connection: _socket.socket) -> int:
+def _request_child(connection: socket.socket) -> int:
     """Return the ID of a process that is ready to run this command, or 0."""
     try:
         if not (directory := _find_socket_dir()):
@@ -140,11 +140,11 @@ def _request_child(connection: _socket.socket) -> int:
         return 0
 
 
-def _wait_for_child(connection: _socket.socket, child: int) -> int:
+def _wait_for_child(connection: socket.socket, child: int) -> int:
     """Start the command in the child, forward signals to it, and return its exit code or die of its signal."""
     from warrener.core import system
 
-    fatal_signal = _signal.SIGKILL
+    fatal_signal: int = signal.SIGKILL
 
     def send_signal(number: int) -> None:
         try:  # noqa: SIM105 - see the module's docstring
@@ -154,32 +154,31 @@ def _wait_for_child(connection: _socket.socket, child: int) -> int:
 
     def forward(number: int, _: object) -> None:
         nonlocal fatal_signal
-        if number != _signal.SIGWINCH:
+        if number != signal.SIGWINCH:
             fatal_signal = number
         send_signal(number)
 
     def suspend(number: int, _: object) -> None:
-        send_signal(_signal.SIGSTOP)  # The kernel discards SIGTSTP for a process group without a terminal.
+        send_signal(signal.SIGSTOP)  # The kernel discards SIGTSTP for a process group without a terminal.
         _raise_unhandled(number)
-        _signal.signal(number, suspend)
-        send_signal(_signal.SIGCONT)
+        signal.signal(number, suspend)
+        send_signal(signal.SIGCONT)
 
     system.set_kill_pipe_owner(system.open_kill_pipe(), child)
-    for number, handler in (dict.fromkeys(_FORWARDED_SIGNALS, forward) | {_signal.SIGTSTP: suspend}).items():
-        if _signal.getsignal(number) != _signal.SIG_IGN:  # `nohup` ignores SIGHUP, for example.
-            _signal.signal(number, handler)
-    descriptors = b"".join(number.to_bytes(NUMBER_BYTES, sys.byteorder) for number in range(3))
+    for number, handler in (dict.fromkeys(_FORWARDED_SIGNALS, forward) | {signal.SIGTSTP: suspend}).items():
+        if signal.getsignal(number) != signal.SIG_IGN:  # `nohup` ignores SIGHUP, for example.
+            signal.signal(number, handler)
     connection.settimeout(None)
     reply = b""
     try:
-        connection.sendmsg([b"\0"], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, descriptors)])
+        socket.send_fds(connection, [b"\0"], range(3))
         # The child has released its locks and files only when its wait status arrives, or the connection closes.
         while len(reply) < NUMBER_BYTES and (data := connection.recv(1 + NUMBER_BYTES)):
             reply += data
     except ConnectionError:
         pass
-    if len(reply) == NUMBER_BYTES:
-        code = os.waitstatus_to_exitcode(-int.from_bytes(reply, signed=True))
+    if len(reply) >= NUMBER_BYTES:
+        code = os.waitstatus_to_exitcode(-int.from_bytes(reply[-NUMBER_BYTES:], signed=True))
     else:
         code = reply[0] if reply else -fatal_signal
     if code < 0:
@@ -188,6 +187,6 @@ def _wait_for_child(connection: _socket.socket, child: int) -> int:
 
 
 def _raise_unhandled(number: int) -> None:
-    if number != _signal.SIGKILL:
-        _signal.signal(number, _signal.SIG_DFL)
+    if number != signal.SIGKILL:
+        signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
