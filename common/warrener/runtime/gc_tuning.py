@@ -10,6 +10,7 @@ GC_THRESHOLDS = (10_000, 20, 20)
 
 By default, Python collects after every 700 new objects, which takes a tenth of the CPU time at startup and in a worker.
 """
+_has_user_modules = False
 
 
 def set_gc_thresholds() -> None:
@@ -18,11 +19,20 @@ def set_gc_thresholds() -> None:
 
 
 def skip_collection_at_exit() -> None:
-    """Leave it to the operating system to free the modules at exit. Python would spend a tenth of a command's time.
+    """Leave it to the operating system to free the modules at exit. Python would spend a tenth of a command's time."""
+    atexit.register(_freeze)
 
-    Do not call this in a process that imports a user's module, whose open files may rely on that collection.
-    """
-    atexit.register(gc.freeze)
+
+def begin_user_imports() -> None:
+    """Make sure that all objects from now on are collected at exit, which flushes the files that are still open."""
+    global _has_user_modules  # noqa: PLW0603 - it describes the process
+    _has_user_modules = True
+    atexit.register(gc.enable)
+
+
+def _freeze() -> None:
+    if not _has_user_modules:
+        gc.freeze()
 
 
 def begin_service_imports() -> None:
@@ -33,7 +43,7 @@ def begin_service_imports() -> None:
 def end_service_imports() -> None:
     """Collect garbage again after `begin_service_imports`, without ever examining the objects of the modules."""
     if not gc.isenabled():
-        gc.freeze()
+        _freeze()
         gc.enable()
 
 

@@ -230,6 +230,16 @@ def test_child_imports_a_python_workflow_afresh_and_flushes_its_files(terminal: 
         assert (terminal.directory / "import.log").read_text() == word
 
 
+@pytest.mark.parametrize(("variables", "expected"), [({}, True), ({"SEED": "other"}, False)])
+def test_validation_ends_like_an_interpreter(terminal: Terminal, variables: dict[str, str], expected: bool) -> None:
+    (terminal.directory / "helper.py").write_text("WORD = 'imported'")
+    ending = "import atexit; atexit.register(lambda: log.write(' and exited'))"
+    (terminal.directory / "flow.py").write_text(PYTHON_FLOW + ending)
+    done, is_handed_over = run_listing_imports(terminal, "validate", "flow.py", **variables)
+    assert (done.returncode, is_handed_over) == (0, expected)
+    assert (terminal.directory / "import.log").read_text() == "imported and exited"
+
+
 def test_user_module_is_not_hidden_by_a_module_of_the_server(terminal: Terminal) -> None:
     directory = terminal.directory / "lab"
     directory.mkdir()

@@ -132,13 +132,12 @@ def run(
         starting = ctx.obj or start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run)
         ctx.with_resource(starting)
     with pause_collection():
-        from warrener.client.requests import build_run_request, is_python_workflow
+        from warrener.client.requests import build_run_request
         from warrener_services.cli.input_parsing import parse_datetime, read_workflow
 
         import_module("warrener.local.runner")
 
-    if not is_python_workflow(file):
-        skip_collection_at_exit()
+    skip_collection_at_exit()
     if dry_run and detach:
         raise InvalidRequestError("--dry-run and --detach cannot be combined")
     options: dict[str, Any] = {
