@@ -11,7 +11,10 @@ The public exceptions, such as `InvalidWorkflowError`, are exported too. Each na
 
 from __future__ import annotations
 
+import os
 import sys
+
+# ruff: noqa: PTH100, PTH113, PTH118, PTH120
 
 if sys.platform == "win32":
     raise ImportError(
@@ -119,9 +122,38 @@ _EXPORT_MODULES = {
     ),
 }  # fmt: skip
 
+_STANDARD_MODULES = """
+    array ast asyncio base64 binascii bisect bz2 calendar collections colorsys concurrent contextlib contextvars copy
+    copyreg csv ctypes dataclasses datetime decimal difflib dis email enum fcntl fnmatch fractions functools getpass
+    gettext glob graphlib hashlib heapq hmac html http importlib inspect ipaddress json keyword linecache locale logging
+    lzma math mimetypes mmap multiprocessing numbers opcode operator pathlib pickle platform queue quopri random re
+    reprlib resource secrets select selectors shlex shutil signal socket sqlite3 ssl string struct subprocess sysconfig
+    tempfile termios textwrap threading token tokenize traceback types typing unicodedata urllib uuid warnings weakref
+    zipfile zlib zoneinfo
+"""
+"""The modules that Warrener and its libraries import in a user's program, apart from those that no file can hide."""
+
+
+def describe_hidden_module(directory: str) -> str:
+    """Return an error message if a directory of `sys.path` would hide a standard module that Warrener needs.
+
+    A process has only one module of each name. This function imports nothing, because any import may be affected.
+    """
+    directory = os.path.abspath(directory)
+    if directory == os.path.dirname(os.__file__):
+        return ""
+    for name in _STANDARD_MODULES.split():
+        for file in (os.path.join(directory, f"{name}.py"), os.path.join(directory, name, "__init__.py")):
+            if os.path.isfile(file):
+                return f"{file} hides Python's own module `{name}`, which Warrener needs; give it another name"
+    return ""
+
 
 def __getattr__(name: str) -> Any:
     if name in _EXPORT_MODULES:
+        is_first_use = _EXPORT_MODULES[name] not in sys.modules
+        if is_first_use and (problem := describe_hidden_module(sys.path[0])):
+            raise ImportError(problem)
         from importlib import import_module
 
         return getattr(import_module(_EXPORT_MODULES[name]), name)

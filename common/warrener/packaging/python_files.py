@@ -10,10 +10,12 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any
 
+from warrener import describe_hidden_module
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import suggest_name
 from warrener.packaging.function_packages import find_project_root
 from warrener.packaging.user_code import convert_user_error, is_user_file
+from warrener.runtime.gc_tuning import begin_user_imports
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.workflows.loader import read_source_file
 
@@ -78,6 +80,7 @@ def find_import_root(file: Path) -> Path:
 def import_file(path: Path) -> ModuleType:
     """Import a file afresh, under the name that it has in its package, and make its neighbours importable."""
     read_source_file(path, str(path))
+    begin_user_imports()
     file = path.absolute()
     root = find_import_root(file)
     parts = [*file.parent.relative_to(root).parts]
@@ -88,6 +91,8 @@ def import_file(path: Path) -> ModuleType:
     loaded = sys.modules.get(parts[0])
     if parts[0] in ("warrener", "__main__") or (loaded and not is_user_file(getattr(loaded, "__file__", "<frozen >"))):
         raise InvalidWorkflowError([f"{path}: Python already has a module named {parts[0]}; rename the file"])
+    if problem := describe_hidden_module(str(root)):
+        raise InvalidWorkflowError([problem])
     sys.path[:] = [str(root), *(entry for entry in sys.path if entry != str(root))]
     importlib.invalidate_caches()
     spec = importlib.util.spec_from_file_location(name, file, loader=_UncachedLoader(name, str(file)))

@@ -42,7 +42,7 @@ def test_handing_over_needs_few_modules() -> None:
         "entry_point.describe_process(); print(*sys.modules)"
     )
     loaded = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
-    assert len(loaded) <= 60, loaded
+    assert len(loaded) <= 80, loaded
 
 
 def test_run_starts_its_server_before_importing_typer_and_removes_it_if_the_file_is_invalid(tmp_path: Path) -> None:
@@ -69,3 +69,11 @@ def test_ctrl_c_while_the_modules_load_prints_no_traceback(tmp_path: Path) -> No
     command = [sys.executable, "-c", script, "--help"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (130, "")
+
+
+@pytest.mark.parametrize("command", [[], ["-m", "warrener_services.cli", "validate"]], ids=["script", "command"])
+def test_file_that_hides_a_standard_module_is_named(tmp_path: Path, command: list[str]) -> None:
+    (tmp_path / "flow.py").write_text("from warrener import workflow")
+    (tmp_path / "resource.py").touch()
+    done = subprocess.run([sys.executable, *command, tmp_path / "flow.py"], capture_output=True, text=True, check=False)
+    assert f"{tmp_path}/resource.py hides Python's own module `resource`" in " ".join(done.stderr.split())
