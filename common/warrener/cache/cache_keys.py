@@ -197,6 +197,15 @@ def compute_work_key(
     return WorkKey(digest, task_id, parts, needs_input_digests(unresolved_spec, body), has_inputs)
 
 
+def may_have_trace(unresolved_spec: Mapping[str, Any]) -> bool:
+    """Return whether a cached task is a job that a worker can examine by a trace, on a host known without rendering."""
+    template = unresolved_spec["template"]
+    is_command = unresolved_spec["kind"] == TaskKind.JOB and "function" not in template
+    has_fixed_gpus = not isinstance((template.get("resources") or {}).get("gpus"), str)
+    has_automatic_key = unresolved_spec["data"]["cache"]["key"] == "auto"
+    return is_command and has_fixed_gpus and has_automatic_key and template.get("workdir") != "project"
+
+
 def compute_trace_id(
     unresolved_spec: Mapping[str, Any],
     results: TaskResults,

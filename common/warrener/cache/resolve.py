@@ -129,6 +129,11 @@ def build_work(key: WorkKey, scope: PickleScope, cache: Mapping[str, Json], *, i
     return Work(key, scope, ttl, is_forced)
 
 
+def get_traced_key(result: ResultCacheEntryRow) -> WorkKey:
+    """Return the work key of a job that has the trace ID of a result. It lacks the parts."""
+    return WorkKey(result.work_key, result.task_id, {}, reads_files=True, has_inputs=True)
+
+
 def to_lease_key(key: str) -> str:
     """Return the key of the lease for a result, or for all results of some work."""
     return f"{key}+"

@@ -86,6 +86,11 @@ class TaskFiles(NamedTuple):
         return project_outputs == self.left if self.left else project_outputs in (None, self.output_digest)
 
     @property
+    def expected(self) -> TaskFiles:
+        """The part of this that `InputQuery.expected` needs."""
+        return TaskFiles(input_digest=self.input_digest, output_digest=self.output_digest, left=self.left)
+
+    @property
     def found_paths(self) -> list[str]:
         """The lines of `found`."""
         return self.found.split("\n") if self.found else []

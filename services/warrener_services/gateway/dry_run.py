@@ -4,6 +4,7 @@ The tasks are visited in dependency order, on the assumption that each one that 
 templates, layers and keys come from the functions that real runs use, and `resolve` decides what is reused. A cached
 task provides its output and its manifest to the tasks after it. A task that would run provides neither, so whatever
 uses them *depends on* it. The lookups of tasks that do not depend on each other are done together.
+As in a real run, a job whose last result has a trace that still holds is not rendered.
 """
 
 from __future__ import annotations
@@ -27,7 +28,9 @@ from warrener.cache.cache_keys import (
     PickleScope,
     WorkKey,
     compute_task_id,
+    compute_trace_id,
     compute_work_key,
+    may_have_trace,
     needs_input_digests,
     render_cached_spec,
 )
@@ -36,8 +39,10 @@ from warrener.cache.resolve import (
     Execute,
     Follow,
     Reuse,
+    Work,
     build_work,
     explain_miss,
+    get_traced_key,
     list_entry_keys,
     resolve,
 )
@@ -53,7 +58,17 @@ from warrener.db.base import Transaction
 from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.files.manifest import matches_glob
-from warrener.messages.files import MAX_COPIED_BYTES, MAX_LAYERS, InputDigests, InputQuery, Layer, parse_task_files
+from warrener.messages.files import (
+    MAX_COPIED_BYTES,
+    MAX_LAYERS,
+    MAX_QUERIES,
+    InputDigests,
+    InputQuery,
+    Layer,
+    TaskFiles,
+    hash_layers,
+    parse_task_files,
+)
 from warrener.scheduling.joins import (
     ON_EACH,
     DependencyVerdict,
@@ -89,6 +104,7 @@ from warrener.workflows.planning.unresolved_spec import (
     build_item_spec,
     evaluate_switch,
     evaluate_when,
+    may_read_tasks,
     render_spec,
 )
 from warrener.workflows.sources import may_create_any_file
@@ -138,6 +154,16 @@ class _Prediction:
     layer: Layer | None = None
     missing: Sequence[str] = ()
     producers: Sequence[_Prediction] = ()
+
+
+class _Startable(NamedTuple):
+    """A task, or the item at a position, whose conditions are met. `_get_results` explains the last two fields."""
+
+    name: str
+    position: int | None
+    spec: Mapping[str, Any]
+    results: TaskResults
+    pending: Mapping[str, _Prediction]
 
 
 class _Lookup(NamedTuple):
@@ -427,7 +453,7 @@ class _RunPredictor:
         if (blocked := self._join(task, name)) is not None:
             return _TaskOutcome([self._add(blocked)])
         if "for_each" not in spec:
-            return _TaskOutcome([await self._predict_one(task, name, spec)])
+            return _TaskOutcome(await self._predict_batch(task, [await self._check_start(task, name, spec)]))
         results, pending = self._get_results(spec)
         try:
             with CpuTimeLimit(self._gateway.cpu_clock):
@@ -438,10 +464,12 @@ class _RunPredictor:
         except (TaskFailedError, TemplateError) as error:
             return _TaskOutcome([self._add(_predict_failure(name, error))])
         outcome = self._outcomes[task.n] = _TaskOutcome([], found)
-        for index, item in enumerate(found):
-            outcome.predictions.append(
-                await self._predict_one(task, f"{name}[{item.key}]", build_item_spec(spec, item), index)
-            )
+        for start in range(0, len(found), MAX_QUERIES):
+            checked = [
+                await self._check_start(task, f"{name}[{item.key}]", build_item_spec(spec, item), index)
+                for index, item in enumerate(found[start : start + MAX_QUERIES], start)
+            ]
+            outcome.predictions += await self._predict_batch(task, checked)
         return outcome
 
     def _join(self, task: TaskPlan, name: str) -> _Prediction | None:
@@ -586,12 +614,24 @@ class _RunPredictor:
             entries += page.items
         return listing.join_pages(entries)
 
-    async def _predict_one(
+    async def _predict_batch(self, task: TaskPlan, checked: Sequence[_Startable | _Prediction]) -> list[_Prediction]:
+        """Predict a task that is not a map, or some items of a map, given the results of `_check_start`."""
+        hits = await self._reuse_traced(task, [one for one in checked if isinstance(one, _Startable)])
+        predictions = []
+        for one in checked:
+            if isinstance(one, _Prediction):
+                predictions.append(self._add(one))
+            elif one.position in hits:
+                predictions.append(self._add(hits[one.position]))
+            else:
+                predictions.append(await self._predict_rendered(task, one))
+        return predictions
+
+    async def _check_start(
         self, task: TaskPlan, name: str, spec: Mapping[str, Any], index: int | None = None
-    ) -> _Prediction:
-        """Predict a task that is not a map, or the item with the given index."""
-        if not (index or 0) % _ITEMS_PER_TURN:
-            await asyncio.sleep(0)  # A large map must not keep the gateway from serving other requests.
+    ) -> _Startable | _Prediction:
+        """Return the prediction for a task, or the item with the given index, unless it would start for certain."""
+        await _yield_turn(index)
         needed = self._list_needed(task, index)
         edges = [(item, link.get_condition(is_first=not n)) for link, items in needed for n, item in enumerate(items)]
         results, pending = self._get_results(spec, {link.task: of[0] for link, of in needed if link.is_followed and of})
@@ -599,11 +639,89 @@ class _RunPredictor:
             with CpuTimeLimit(self._gateway.cpu_clock):
                 found = _check_edges(name, JoinMode.ALL_SUCCEEDED, edges) or self._gather(task, name, spec)
                 if isinstance(found, _Prediction):
-                    return self._add(found)
-                spec = found
-                blocked = _check_when(name, spec, results, pending)
-                if blocked:
-                    return self._add(blocked)
+                    return found
+                return _check_when(name, found, results, pending) or _Startable(name, index, found, results, pending)
+        except (TaskFailedError, InvalidWorkflowError, TemplateError) as error:
+            return _predict_failure(name, error)
+
+    async def _reuse_traced(self, task: TaskPlan, items: Sequence[_Startable]) -> dict[int | None, _Prediction]:
+        """Return a prediction for each of some jobs that reuses a result whose trace holds, by its index."""
+        if not items or not self._may_use_traces(items[0].spec):
+            return {}
+        reads_tasks = may_read_tasks(task.spec)
+        trace_ids = [self._compute_trace_id(task, item, reads_tasks=reads_tasks) for item in items]
+        read = self._gateway.read
+        results = await read(lambda tx: tx.events.get_traced_results([*filter(None, trace_ids)]))
+        traced = {n: results[trace_id] for n, trace_id in enumerate(trace_ids) if trace_id in results}
+        if not traced:
+            return {}
+        self._near = await read(lambda tx: _load_holder(tx, traced[min(traced)])) or self._near
+        files = {n: parse_task_files(result.files) for n, result in traced.items()}
+        queries = [
+            InputQuery(n=n, trace=result.trace or "", expected=files[n].expected) for n, result in traced.items()
+        ]
+        try:
+            answers = await self._files.query_inputs(queries, task.scheduling_key.task_queue, self._near)
+        except NoWorkerError:
+            return {}
+        hits = {}
+        for answer in (answer for answer in answers if answer.digest):
+            item = items[answer.n]
+            result = traced[answer.n]
+            work = self._build_work(get_traced_key(result), item.spec, [result])
+            if isinstance(resolve(work, answer.to_examined(), [result], self._gateway.clock.now()), Reuse):
+                hits[item.position] = hit = _predict_hit(item.name, result)
+                hit.layer = self._build_layer(files[answer.n])
+        return hits
+
+    def _may_use_traces(self, spec: Mapping[str, Any]) -> bool:
+        """Return whether a task or its items need not be rendered if they are hits."""
+        data = spec.get("data", {})
+        if "cache" not in data or "awaits" in data or "run_status" in spec or self._run.force or "is_forced" in spec:
+            return False
+        may_be_recreated = spec["template"].get("temporary")  # Then it matters which files it reads and writes.
+        return may_have_trace(spec) and not may_be_recreated
+
+    def _compute_trace_id(self, task: TaskPlan, item: _Startable, *, reads_tasks: bool) -> str:
+        """Return the trace ID that the scheduler would compute for a job, or nothing if a task must run before it."""
+        layers = self._list_layers(task, item.position, None)
+        after = self._list_after(task, item.spec, item.position)
+        is_waiting = item.pending or any(one.entry is None for one in chain.from_iterable(after.values()))
+        if is_waiting or isinstance(layers, _Prediction):
+            return ""
+        results = {
+            name: result
+            for name, result in item.results.items()
+            if reads_tasks or name in after or name in item.spec["task_numbers"]  # See `MapItemTemplate.may_read`.
+        }
+        return compute_trace_id(item.spec, results, self._run, _list_tickets(after), hash_layers(layers))
+
+    def _list_after(self, task: TaskPlan, spec: Mapping[str, Any], index: int | None) -> dict[str, list[_Prediction]]:
+        """Return the predictions for the tasks in `cache.after`, or for those of their items that count."""
+        names = spec["data"]["cache"].get("after", ())
+        followed = {link.task for link, _ in self._list_needed(task, index) if link.is_followed} if names else ()
+        return {
+            need: [
+                item
+                for item in self._list_upstream(task, need, index if need in followed else None)
+                if item.state is not TaskState.SKIPPED
+            ]
+            for need in names
+        }
+
+    def _build_layer(self, files: TaskFiles) -> Layer | None:
+        return Layer(next(self._layer_numbers), files.outputs) if files.outputs else None
+
+    def _build_work(self, key: WorkKey, spec: Mapping[str, Any], entries: Sequence[ResultCacheEntryRow]) -> Work:
+        pool = next((entry.pool for entry in entries if entry.pool), "")  # That of a run is not known before it starts.
+        return build_work(key, PickleScope(self._run.owner or "", pool), spec["data"]["cache"], is_forced=False)
+
+    async def _predict_rendered(self, task: TaskPlan, startable: _Startable) -> _Prediction:
+        """Predict a task or an item from its rendered spec."""
+        name, index, spec, results, pending = startable
+        await _yield_turn(index)
+        try:
+            with CpuTimeLimit(self._gateway.cpu_clock):
                 if task.kind is TaskKind.SWITCH:
                     return _predict_switch(name, spec, results, pending)
                 body = _render(task, spec, results, pending)
@@ -639,15 +757,7 @@ class _RunPredictor:
             own = _Prediction(name, "run", NO_RESULT_REASON)
             first = self._computed.setdefault(task_id, own)  # A map may have two equal items.
             return own if first is own else _predict_dependent(name, first)
-        followed = {link.task for link, _ in self._list_needed(task, index) if link.is_followed}
-        after = {
-            need: [
-                item
-                for item in self._list_upstream(task, need, index if need in followed else None)
-                if item.state is not TaskState.SKIPPED
-            ]
-            for need in cache.get("after", ())
-        }
+        after = self._list_after(task, spec, index)
         blockers = [item for items in after.values() for item in items if item.entry is None]
         found: list[Layer] | _Prediction = body if isinstance(body, _Prediction) else []
         if not isinstance(body, _Prediction) and needs_input_digests(spec, body):
@@ -667,9 +777,8 @@ class _RunPredictor:
                 return _Prediction(name, "run", NO_RESULT_REASON)
             return _predict_dependent(name, blocker)
         assert not isinstance(body, _Prediction)
-        tickets = {need: [item.entry.ticket for item in items if item.entry] for need, items in after.items()}
         own = _Prediction(name, "unknown")
-        self._lookups.append(_Lookup(own, task, spec, body, results, tickets, found))
+        self._lookups.append(_Lookup(own, task, spec, body, results, _list_tickets(after), found))
         return own
 
     async def _look_up(self, lookups: Sequence[_Lookup], queue: str) -> None:
@@ -716,8 +825,7 @@ class _RunPredictor:
                 own.state = found.state
                 own.output = found.output
                 own.entry = found.entry
-                if own.entry is not None and (manifest := parse_task_files(own.entry.files).outputs):
-                    own.layer = Layer(next(self._layer_numbers), manifest)
+                own.layer = own.entry and self._build_layer(parse_task_files(own.entry.files))
 
         for start in range(0, len(lookups), _MAX_LOOKUPS_PER_READ):
             await read(partial(predict, start))
@@ -775,18 +883,29 @@ class _RunPredictor:
         inputs: ExaminedInputs,
     ) -> _Prediction:
         name = lookup.prediction.name
-        pool = next((entry.pool for entry in entries if entry.pool), "")  # That of a run is not known before it starts.
-        work = build_work(key, PickleScope(self._run.owner or "", pool), lookup.spec["data"]["cache"], is_forced=False)
-        match resolve(work, inputs, entries, self._gateway.clock.now()):
+        match resolve(self._build_work(key, lookup.spec, entries), inputs, entries, self._gateway.clock.now()):
             case Reuse(result):
-                reason = f"computed by {result.run}/{result.task}"
-                return _Prediction(name, "cached", reason, output=result.output, entry=result)
+                return _predict_hit(name, result)
             case Follow(lease):
                 return _Prediction(name, "unknown", f"{lease.run}/{lease.task} is computing the same result")
             case Execute(reason) if reason:
                 return _Prediction(name, "run", reason)
             case _:
                 return _Prediction(name, "run", explain_miss(key, inputs, tx.events.get_latest_result(key.task_id)))
+
+
+async def _yield_turn(index: int | None) -> None:
+    """Keep a large map from stopping the gateway's other requests."""
+    if not (index or 0) % _ITEMS_PER_TURN:
+        await asyncio.sleep(0)
+
+
+def _list_tickets(after: Mapping[str, Sequence[_Prediction]]) -> dict[str, list[str]]:
+    return {need: [item.entry.ticket for item in items if item.entry] for need, items in after.items()}
+
+
+def _predict_hit(name: str, result: ResultCacheEntryRow) -> _Prediction:
+    return _Prediction(name, "cached", f"computed by {result.run}/{result.task}", output=result.output, entry=result)
 
 
 def _load_holder(tx: Transaction, entry: ResultCacheEntryRow | None) -> RunRow | None:

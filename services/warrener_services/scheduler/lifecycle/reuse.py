@@ -33,6 +33,7 @@ from warrener.cache.cache_keys import (
     compute_work_key,
     join_key,
     list_file_parts,
+    may_have_trace,
     render_cached_spec,
 )
 from warrener.cache.resolve import (
@@ -45,6 +46,7 @@ from warrener.cache.resolve import (
     Work,
     build_work,
     explain_miss,
+    get_traced_key,
     list_entry_keys,
     resolve,
     select_result_key,
@@ -118,14 +120,6 @@ class CachedTask(NamedTuple):
         """Its `cache` fields."""
         options: Mapping[str, Json] = self.spec["data"]["cache"]
         return options
-
-    @property
-    def may_have_trace(self) -> bool:
-        """Whether it is a job that a worker can examine by a trace, on a host that is known without rendering it."""
-        template = self.spec["template"]
-        is_command = self.row.kind == TaskKind.JOB and "function" not in template
-        has_fixed_gpus = not isinstance(_get_gpus(template), str)
-        return is_command and has_fixed_gpus and self.options["key"] == "auto" and template.get("workdir") != "project"
 
 
 def _load_cached_task(
@@ -277,7 +271,7 @@ def _check_without_rendering(tick: Tick, task: CachedTask) -> bool:
     row = task.row
     forecast = tick.state.runs.forecasts.get(row.run, {}).pop(row.n, None)
     is_promising = row.ref not in tick.results.likely_misses and not _is_forced(tick, row, task.spec)
-    if row.wait_state.inputs is not None or not (forecast or (is_promising and task.may_have_trace)):
+    if row.wait_state.inputs is not None or not (forecast or (is_promising and may_have_trace(task.spec))):
         return True
     if (layers := provide_layers(tick, row)) is None:
         return False
@@ -308,8 +302,7 @@ def _reuse_traced(tick: Tick, task: CachedTask, forecast: Forecast) -> bool:
 
 
 def _build_traced_work(tick: Tick, task: CachedTask, result: ResultCacheEntryRow) -> Work:
-    """Return the work of a job that has the trace ID of a result, and therefore its work key."""
-    return _build_work(tick, task, WorkKey(result.work_key, result.task_id, {}, reads_files=True, has_inputs=True))
+    return _build_work(tick, task, get_traced_key(result))
 
 
 def _check_rendered(tick: Tick, task: CachedTask) -> bool:
@@ -352,7 +345,7 @@ def _add_trace(
     tick: Tick, task: CachedTask, result: ResultCacheEntryRow, inputs: ExaminedInputs | None
 ) -> ResultCacheEntryRow:
     """Return a result with the trace of the job that has just computed or used it."""
-    if inputs is None or not inputs.trace or not task.may_have_trace:
+    if inputs is None or not inputs.trace or not may_have_trace(task.spec):
         return result._replace(trace_id=None, trace=None)
     return result._replace(trace_id=_compute_trace_id(tick, task, inputs.layers_digest), trace=inputs.trace)
 
@@ -604,7 +597,7 @@ def _build_query(
 ) -> PendingQuery:
     fields["n"] = row.n
     if expected is not None:
-        fields["expected"] = parse_task_files(expected.files)._replace(outputs="", inputs="", written="", found="")
+        fields["expected"] = parse_task_files(expected.files).expected
     # The first task that uses files decides the run's site, so the helper must go where the jobs can.
     placement = (row.run, row.task_queue, row.site, row.priority, build_file_helper_policy(row.policy))
     return PendingQuery(row, fields, expected, placement, job.get("code"), _get_gpus(job))
@@ -756,7 +749,7 @@ def _forecast_successor(tick: Tick, row: TaskRow, assumed: Mapping[int, ResultCa
 def _forecast(tick: Tick, task: CachedTask, layers: Sequence[Layer]) -> PendingQuery:
     row = task.row
     trace_id = _compute_trace_id(tick, task, hash_layers(layers))
-    if task.may_have_trace and (queries := _list_trace_queries(tick, [(task, trace_id)])):
+    if may_have_trace(task.spec) and (queries := _list_trace_queries(tick, [(task, trace_id)])):
         return queries[0]
     body, work = _render(tick, task)
     result = _find_likely_result(tick, work, resolve(work, None, tick.results.list_by_work(work.key.digest), tick.now))
@@ -777,7 +770,7 @@ def forecast_items(tick: Tick, active_map: ActiveMap, items: Iterable[tuple[Task
     for row, spec in items:
         with suppress(TaskFailedError):  # The item reports the error when it starts.
             task = _load_cached_task(tick, row, spec)
-            if not task.may_have_trace or _is_forced(tick, row, spec) or "awaits" in spec["data"]:
+            if not may_have_trace(task.spec) or _is_forced(tick, row, spec) or "awaits" in spec["data"]:
                 return  # All items of a map are alike in this.
             layers, merges = list_layers(tick, row)
             if not merges and "gather" not in spec and evaluate_when(spec, task.results):
