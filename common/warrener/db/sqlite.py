@@ -106,6 +106,8 @@ def execute_script(connection: Connection, script: str) -> None:
     connection.exec_driver_sql(statement)
 
 
+_PAGE_CACHE_KIB = 8 * 1024
+"""The default of 2 MiB cannot hold the indexes of a few thousand cached results, which are used in random order."""
 _WAL_TIMEOUT_S = 10.0
 
 
@@ -241,6 +243,7 @@ def configure_connections(engine: Engine) -> None:
             _make_private(connection)
             connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
         _enable_wal(connection)
+        connection.execute(f"PRAGMA cache_size = -{_PAGE_CACHE_KIB}")
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute("PRAGMA fullfsync = ON")  # On macOS, a plain sync leaves data in the drive's cache.
 

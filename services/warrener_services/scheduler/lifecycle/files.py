@@ -108,7 +108,7 @@ def list_layers(
     if task.policy.is_call or task.policy.is_driver:  # A driver selects the files of its calls itself.
         call = task.wait_state.call
         return [Layer(NO_TASK, call.manifest, is_direct=True)] if call and call.manifest else [], []
-    if not tick.runs.read_many({row.run})[row.run].has_files and not assumed:
+    if not tick.runs.read(row.run).has_files and not assumed:
         return [], []
     if task.parent is None:
         ancestors = _list_ancestors(tick, task.ref, assumed)

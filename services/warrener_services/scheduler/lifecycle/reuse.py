@@ -297,7 +297,7 @@ def _reuse_traced(tick: Tick, task: CachedTask, forecast: Forecast) -> bool:
         return False
     if not isinstance(resolve(_build_traced_work(tick, task, result), forecast.inputs, [result], tick.now), Reuse):
         return False
-    _reuse(tick, task.row, result)
+    _reuse(tick, task, result)
     return True
 
 
@@ -317,7 +317,7 @@ def _check_rendered(tick: Tick, task: CachedTask) -> bool:
         resolution = Execute()
     match resolution:
         case Reuse(result):
-            _reuse(tick, row, _add_trace(tick, task, result._replace(task_id=work.key.task_id), inputs))
+            _reuse(tick, task, _add_trace(tick, task, result._replace(task_id=work.key.task_id), inputs))
         case Follow(lease):
             _follow(tick, row, lease)
         case Examine():
@@ -350,10 +350,12 @@ def _add_trace(
     return result._replace(trace_id=_compute_trace_id(tick, task, inputs.layers_digest), trace=inputs.trace)
 
 
-def _reuse(tick: Tick, row: TaskRow, result: ResultCacheEntryRow) -> None:
+def _reuse(tick: Tick, task: CachedTask, result: ResultCacheEntryRow) -> None:
+    row = task.row
     producer = {"run": result.run, "n": result.n, "attempt": result.attempt}
     message = f"cache hit, computed by {result.run}/{result.task}"
-    succeed_from_cache(tick, row, CacheHit(result.output or "null", producer, result.ticket, message, result.files))
+    hit = CacheHit(result.output or "null", producer, result.ticket, message, result.files)
+    succeed_from_cache(tick, row, hit, is_announced="produces" not in task.spec["data"])  # This saves parsing its spec.
     tick.update_wait_state(row, cache_key=result.key)
     use = ResultUse(result.key, result.ticket, result.task_id, tick.now, row.run, result.trace_id, result.trace)
     tick.results.record_use(use)
@@ -585,7 +587,9 @@ def _list_trace_queries(tick: Tick, tasks: Sequence[tuple[CachedTask, str]]) -> 
     queries = []
     for task, trace_id in tasks:
         result = results.get(trace_id)
-        if result is not None and not _build_traced_work(tick, task, result).has_expired(result, tick.now):
+        if result is None:
+            continue
+        if "ttl" not in task.options or not _build_traced_work(tick, task, result).has_expired(result, tick.now):
             forecasts = tick.state.runs.forecasts.setdefault(task.row.run, {})
             forecasts[task.row.n] = Forecast(trace_id, result.key, is_traced=True)
             queries.append(_build_query(task.row, task.spec["template"], result, {"trace": result.trace}))

@@ -105,13 +105,16 @@ class TickRuns:
 
     def read(self, run: RunId) -> RunRow:
         """Return a run that is known to exist. The caller must not change it."""
-        return self.read_many({run})[run]
+        return self._find_in_memory(run) or self._tx.runs.load({run})[run]
+
+    def _find_in_memory(self, run: RunId) -> RunRow | None:
+        return self.changed.get(run) or self.new.get(run) or self._state.runs.cached.get(run)
 
     def read_many(self, runs: AbstractSet[RunId]) -> dict[RunId, RunRow]:
         """Return those of the runs that exist, for reading only. Most are served from memory."""
         found: dict[RunId, RunRow] = {}
         for run_id in runs:
-            run = self.changed.get(run_id) or self.new.get(run_id) or self._state.runs.cached.get(run_id)
+            run = self._find_in_memory(run_id)
             if run is not None:
                 found[run_id] = run
         unknown = runs - found.keys()
