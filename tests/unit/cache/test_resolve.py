@@ -88,6 +88,7 @@ def test_unchanged_items_are_not_rendered_and_are_written_once(harness: CacheHar
         patch.object(change_writer, "_iter_nonempty_edits", count_writes),
         patch("warrener.cache.cache_keys.resolve_spec_once", wraps=unresolved_spec.resolve_spec_once) as render,
     ):
+        assert [task.action for task in harness.dry_run(build_maps(size)).values()] == ["cached"] * 2 * size
         assert count_dispatches(harness, build_maps(size)) == (0, 2)
     assert render.call_count == 0
     assert [*item_writes.values()] == [1] * 2 * size
@@ -354,5 +355,8 @@ def test_run_with_traces_reuses_what_a_dry_run_without_them_predicts(setup: list
         for changes in [[("write", "f0", "1"), *setup], *rounds]:
             for change in changes:
                 apply_change(harness, *change)
-            predicted = {name for name, task in harness.dry_run(tasks).items() if task.action != "cached"}
+            with patch("warrener_services.gateway.dry_run.may_have_trace", return_value=False):
+                untraced = harness.dry_run(tasks)
+            assert harness.dry_run(tasks) == untraced
+            predicted = {name for name, task in untraced.items() if task.action != "cached"}
             assert harness.run(tasks).keys() == predicted
