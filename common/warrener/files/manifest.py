@@ -35,6 +35,8 @@ CONFLICT = "conflict"
 
 _MAX_MERGED_ENTRIES = 100
 _MAX_NAMED_CHANGES = 3
+_NO_PATHS = frozenset[str]()
+"""Shared by most manifests. An empty set of its own would be a fifth of the memory of one with a single file."""
 _MAX_MODE = 0o777
 _MAX_PATH_LENGTH = 4_096
 _MAX_LINK_DEPTH = 8
@@ -121,12 +123,13 @@ class Manifest:
 
     def __init__(self, entries: Iterable[Entry] = ()) -> None:
         self.entries: dict[str, Entry] = {}
-        self.removed: set[str] = set()
+        removed = []
         for entry in entries:
             if entry.kind == "removed":
-                self.removed.add(entry.path)
+                removed.append(entry.path)
             else:
                 self.entries[entry.path] = entry
+        self.removed = frozenset(removed) if removed else _NO_PATHS
         self._paths = sorted(self.entries)
 
     def __len__(self) -> int:

@@ -236,6 +236,11 @@ class RunFiles:
             self._site.manifests[self._project, digest] = manifest
             self._site.cached_entries += len(manifest) + _MANIFEST_WEIGHT
 
+    def _forget(self, digest: str) -> None:
+        manifest = self._site.manifests.pop((self._project, digest), None)
+        if manifest is not None:
+            self._site.cached_entries -= len(manifest) + _MANIFEST_WEIGHT
+
     async def load_upload(self, digest: str | None) -> UploadedFiles | None:
         """Return the source files of a workflow's upload, if there are any. Only the small ones are downloaded."""
         if digest is None:
@@ -295,9 +300,12 @@ class RunFiles:
         if request.merge is None:
             return None
         try:
-            return await self.save(await run_in_thread((await self.load(request.merge.layers)).combine))
+            view = await self.load(request.merge.layers)
         except MissingContentError as error:
             return error.tasks
+        for layer in request.merge.layers[:1]:  # This is the merge of the earlier pages, which the result replaces.
+            self._forget(layer.manifest)
+        return await self.save(await run_in_thread(view.combine))
 
     async def share(self, entries: Sequence[Entry], store: ContentStore | None = None) -> list[Entry]:
         """Make new outputs available to the run's other workers, and return the entries for their manifest.
