@@ -30,6 +30,11 @@ def begin_user_imports() -> None:
     atexit.register(gc.enable)
 
 
+def has_user_modules() -> bool:
+    """Return whether `begin_user_imports` was called."""
+    return _has_user_modules
+
+
 def _freeze() -> None:
     if not _has_user_modules:
         gc.freeze()
