@@ -156,6 +156,11 @@ class EventsHarness(SchedulesHarness):
             }.values()
         ]
 
+    def start_attempts(self) -> None:
+        """Claim the in-flight attempts."""
+        for attempt in self.list_in_flight():
+            self.grant(next(worker for worker in self.workers.values() if worker.kind == attempt.task_kind), attempt)
+
     def finish_attempts(self, run: str | None = None, **report: Any) -> None:
         """Report the in-flight attempts as succeeded, or as failed if `report` includes a `cause`."""
         outcome = AttemptOutcome.FAILED if "cause" in report else AttemptOutcome.SUCCEEDED

@@ -600,6 +600,9 @@ def _apply_recreation(tick: Tick, helper: TaskRow) -> None:
         return
     if TaskFlag.CACHE_HIT in producer.flags:  # Its job has run after all, which is what users want to know.
         producer.cache_miss = helper.cache_miss
+        if producer.parent is not None and (items := tick.maps.get_row(TaskRef(producer.run, producer.parent))):
+            items.cached -= 1
+            tick.maps.save(items)
     tick.tasks.set_flag(producer, TaskFlag.TEMPORARY_DELETED | TaskFlag.CACHE_HIT, value=False)
     producer.message = f"it ran again as {helper.name}, because {helper.cache_miss}"
     if _get_output_digest(helper) == _get_output_digest(producer):

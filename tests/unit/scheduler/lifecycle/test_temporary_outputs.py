@@ -528,6 +528,7 @@ def test_commands_and_faults_at_any_moment_leave_no_task_waiting_for_a_helper(in
         run = harness.last_run
         match rng.choice(["cancel", "halt", "pause", "rerun", "lose"]):
             case "pause":
+                harness.start_attempts()  # A paused run gets no grants.
                 harness.send_command(run, "pause")
                 harness.finish_attempts(cause="lost")
                 harness.send_command(run, "resume")
