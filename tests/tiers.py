@@ -33,6 +33,8 @@ MAX_FLAKY_TESTS = 5
 _TESTS = Path(__file__).parent
 _SAMTOOLS_READS = Path("/usr/share/doc/samtools/examples/ex1.sam.gz")
 
+PIXI = Path(__file__).parents[1] / ".warrener/pixi/bin/pixi"
+
 
 class Tier(IntEnum):
     """A set of tests. Each tier includes the lower ones."""
@@ -86,6 +88,10 @@ def _unless_snakemake() -> str:
 
 def _unless_root() -> str:
     return "" if os.geteuid() == 0 else "These tests need root. Run them with sudo."
+
+
+def _unless_pixi() -> str:
+    return "" if PIXI.exists() else "pixi is not installed. Install micromamba, and run `scripts/setup pixi`."
 
 
 def _unless_s3_servers() -> str:
@@ -200,6 +206,7 @@ REQUIREMENTS = {
         _unless_installed("OpenSSH's server", "sshd", "cluster"),
         setup=("cluster",),
     ),
+    "pixi": Requirement("needs pixi", Tier.ALL, (), (), _unless_pixi, setup=("pixi",)),
     "s3": Requirement(
         "needs MinIO or SeaweedFS", Tier.ALL, ("minio",), ("minio", "weed"), _unless_s3_servers, setup=("s3",)
     ),

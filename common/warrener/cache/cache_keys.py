@@ -13,6 +13,7 @@ from functools import lru_cache
 from importlib.metadata import version
 from typing import Any, NamedTuple
 
+from warrener.cache.package_changes import PACKAGES_PART
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import TaskKind
@@ -21,7 +22,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT
 from warrener.workflows.planning.job_templates import describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
-from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
+from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS, is_project_environment
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateOutputBudget, to_text
 
@@ -65,6 +66,7 @@ _PART_BY_FIELD = {
 }
 """The part that each field of a spec belongs to. All other fields belong to the command."""
 _FILE_PREFIX = "file:"
+_PACKAGES_PREFIX = _FILE_PREFIX + PACKAGES_PART
 _UPSTREAM_PREFIX = "needs:"
 _MAX_KEY_LENGTH = 2_000
 _MAX_NAMED_CHANGES = 3
@@ -254,6 +256,8 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
         if not arguments:  # A rendered spec has no such field if there are not even hidden arguments.
             del body[field]
     for name, value in body.items():
+        if name == "environment" and is_project_environment(value):
+            continue  # Its packages count among the inputs of those jobs that use them.
         if name not in _IGNORED_FIELDS:
             part = parts.setdefault(_PART_BY_FIELD.get(name, "command"), {})
             part[name] = _get_relevant_value(name, value)
@@ -307,15 +311,22 @@ def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> 
         (name for name in before.keys() | after.keys() if before.get(name) != after.get(name)),
         key=lambda name: (not name.startswith(_FILE_PREFIX), name),
     )
+    software = (f"{_FILE_PREFIX}the program ", _PACKAGES_PREFIX)
     if "command" in changed:  # That explains why it names other programs.
         common = before.keys() & after.keys()
-        changed = [name for name in changed if name in common or not name.startswith(f"{_FILE_PREFIX}the program ")]
+        changed = [name for name in changed if name in common or not name.startswith(software)]
+    if packages := [name for name in changed if name.startswith(_PACKAGES_PREFIX)]:
+        # The name of the new part describes the change, which also explains why the programs differ.
+        current = [name for name in packages if name in after] or [_PACKAGES_PREFIX]
+        changed = [*current, *(name for name in changed if not name.startswith(software))]
     named = [_describe_part(name, before, after) for name in changed[:_MAX_NAMED_CHANGES]]
     more = len(changed) - len(named)
     return ", ".join(named) + (f", and {more:,} more" if more else "")
 
 
 def _describe_part(name: str, before: Mapping[str, str], after: Mapping[str, str]) -> str:
+    if name.startswith(_PACKAGES_PREFIX):
+        return name.removeprefix(_PACKAGES_PREFIX) or "its environment changed"
     if name.startswith(_FILE_PREFIX):
         change = "was added" if name not in before else "changed" if name in after else "was removed"
         return f"{name.removeprefix(_FILE_PREFIX)} {change}"

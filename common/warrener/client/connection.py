@@ -59,6 +59,12 @@ class GatewayConnection(ABC):
         """The session with that server, if `is_local`."""
         return self._session if self.is_local else None
 
+    def find_local_session(self) -> LocalServerSession | None:
+        """Like `local_session`, but connect first, and return None if a fleet answers on this host. This blocks."""
+        if self._session is None or self._has_fleet_gateway or not self._session.get_gateway():
+            return None
+        return self._session
+
     @property
     def token(self) -> str:
         """The token that the user has configured, if any."""

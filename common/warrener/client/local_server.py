@@ -51,6 +51,7 @@ from warrener.config.config_file import Configuration, ConfiguredValue, get_user
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
 if TYPE_CHECKING:
+    from warrener.config.target_address import TargetAddress
     from warrener.runtime.command_context import CommandContext
 
 _SERVER_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.embedded")
@@ -132,6 +133,7 @@ class LocalServerSession:
         """Whether the current connection has asked for the scheduler."""
         self._detached_runs: set[tuple[str, ...]] = set()
         self._envs: dict[str, CommandContext] = {}
+        self._target_addresses = {"local": "local"}
         """The versions of this process's environment that the server has received, by their IDs."""
         self._start_times_s: list[float] = []
         self._lock = threading.RLock()
@@ -246,7 +248,16 @@ class LocalServerSession:
             raise GatewayUnavailableError(f"the server on {self.state_dir} has stopped responding; repeat the command")
         if "error" in reply:
             raise InvalidSettingsError(reply["error"])
+        self._target_addresses[reply["target"]] = values["target"]
         return str(reply["target"])
+
+    def get_target_address(self, name: str | None) -> TargetAddress:
+        """Return the address of one of the server's targets, or with None, of its default one."""
+        from warrener.config.target_address import parse_target_address, read_target_address
+
+        self.get_gateway()
+        stored = name and self.state_dir and read_target_address(self.state_dir, name)
+        return parse_target_address(self._target_addresses.get(name or "") or stored or self.settings["target"])
 
     def connect(self) -> bool:
         """Connect to a server, which is started if necessary but may not be ready yet. Return whether there is one.

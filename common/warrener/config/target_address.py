@@ -47,6 +47,11 @@ class TargetAddress(NamedTuple):
         return self.type == LOCAL_TYPE
 
     @property
+    def has_own_files(self) -> bool:
+        """Whether jobs run on a host that cannot see the files of the worker's host."""
+        return self.type not in (LOCAL_TYPE, "slurm")
+
+    @property
     def is_slurm(self) -> bool:
         """Whether jobs go to Slurm, on this host or over SSH."""
         return self.type in ("slurm", "slurm+ssh")
@@ -87,6 +92,13 @@ def list_registered_targets(state: Path) -> list[TargetAddress]:
         with suppress(OSError, ValueError, KeyError):
             found.append(parse_target_address(json.loads(path.read_bytes())["target"]))
     return found
+
+
+def read_target_address(state: Path, name: str) -> str:
+    """Return the address of a target of a state directory, or an empty string if none has this name."""
+    with suppress(OSError, ValueError, KeyError):
+        return str(json.loads((state / TARGETS_DIR / f"{name}.json").read_bytes())["target"])
+    return ""
 
 
 def describe_target(target: str, batch_options: str, pilots: str) -> str:

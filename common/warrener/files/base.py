@@ -22,6 +22,7 @@ MAX_SCRIPT_BYTES = 1024 * 1024
 if TYPE_CHECKING:
     from warrener.core.doctor_findings import DoctorFinding
     from warrener.messages.dispatches import RunSite
+    from warrener.targets.programs import Program
 
 WaitReporter = Callable[[str], None]
 """Receives a message for users about what an attempt is waiting for."""
@@ -168,8 +169,14 @@ class JobHost(Protocol):
         """Return the files at absolute paths. Raise `TaskFailedError` if a declared one is missing or not allowed."""
         ...
 
-    async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
-        """Return the digests of the programs that a job would find; see `warrener.targets.programs`."""
+    async def hash_programs(
+        self, names: Sequence[str], path: str, setup: Sequence[str], first_dir: str = ""
+    ) -> dict[str, Program]:
+        """Return the programs that a job would find; see `warrener.targets.programs`."""
+        ...
+
+    async def list_packages(self, prefix: str, *, with_sources: bool) -> dict[str, str]:
+        """Return the packages of an environment; see `warrener.targets.packages`."""
         ...
 
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:

@@ -13,6 +13,7 @@
 <root>/work/<run>-<n>-<attempt>/      the private working directory of a job that declares its files
 <root>/failed/<run>/<n>/              the files that a task's last attempt wrote, if it failed
 <root>/digests/<inode>-<size>         the remembered digest of a large file
+<root>/packages/<digest>.json         the packages that an environment has had, for cache keys
 <root>/sources/<run>                  the versions of the source files that a run uses
 <root>/logs/<run>-<n>-<attempt>       the full text of a long log, kept for a limited time
 <root>/inputs/<sha256>.<project>      a symlink to a stored download; workers advertise these digests
@@ -95,6 +96,10 @@ class SiteLayout:
         return self.root / "digests"
 
     @property
+    def packages_dir(self) -> Path:
+        return self.root / "packages"
+
+    @property
     def sources_dir(self) -> Path:
         return self.root / "sources"
 
@@ -132,7 +137,7 @@ class SiteLayout:
             *(self.stores_dir, self.code_dir, self.environments_dir, self.env_links_dir, self.input_cache_dir),
             *(self.attempts_dir, self.work_dir, self.failed_dir, self.logs_dir, self.journals_dir),
             *(self.digests_dir, self.sources_dir, self.owners_dir, self.failover_dir, self.remote_dir),
-            *(self.root / name for name in ("pilots", "batches", "spool")),
+            *(self.root / name for name in ("pilots", "batches", "spool", "packages")),
         ]
 
     def get_spool_dir(self, worker: WorkerName) -> Path:

@@ -411,7 +411,9 @@ class RunStarter:
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
         workflow = self._workflow
         project = options.get("project")
-        definition = self._client.upload_workflow(workflow, project=project, on_progress=self._follower.notify)
+        definition = self._client.upload_workflow(
+            workflow, project=project, target=options.get("target"), on_progress=self._follower.notify
+        )
         if self._follower.is_observed and workflow.function is None:
             self._announce_copies(definition, force=force)
         run = self._run = self._client.submit(definition, workflow.params, **options)

@@ -164,7 +164,9 @@ def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:
     workflow, connect_options = _prepare(workflow, options)
     with connect(workflow.project or workflow.directory, **connect_options, read_only=True) as connection:
         _reject_other_targets(workflow, connection)
-        definition = connection.client.upload_workflow(workflow, project=options.get("project"))
+        definition = connection.client.upload_workflow(
+            workflow, project=options.get("project"), target=connection.target
+        )
         options.setdefault("check_inputs", connection.check_inputs)
         predict = partial(connection.client.dry_run, definition, workflow.params, target=connection.target, **options)
         if workflow.function is None:

@@ -24,7 +24,17 @@ from warrener.scheduling.drivers import ReplayReason
 
 MAX_TURN_BYTES = 700 * 1024
 """The maximum size of a `TurnReport` as JSON."""
-SHARED_FIELDS = ("workflow", "code", "directory", "directory_inode", "max_parallel", "task_class", "site", "defaults")
+SHARED_FIELDS = (
+    "workflow",
+    "code",
+    "directory",
+    "directory_inode",
+    "max_parallel",
+    "task_class",
+    "site",
+    "defaults",
+    "project_environment",
+)
 """The top-level fields of a run's definition that apply to the tasks of its driver."""
 _CallName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9._/*\[\]-]{0,200}$")]
 _Text = Annotated[str, Field(max_length=8_000), SanitizeForStorage]

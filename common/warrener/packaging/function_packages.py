@@ -156,8 +156,17 @@ class FunctionPackage:
                     found.append({node.arg: ast.literal_eval(node.value)})
         return found
 
-    def build(self, constants: ConstantStore | None = None, software: Mapping[str, Json] | None = None) -> Upload:
-        """Return the package, with some large constants and with the contents of some requirements files."""
+    def build(
+        self,
+        constants: ConstantStore | None = None,
+        software: Mapping[str, Json] | None = None,
+        *,
+        python: str = sys.executable,
+    ) -> Upload:
+        """Return the package, with some large constants and with the contents of some requirements files.
+
+        `python` is the interpreter of its jobs on this host.
+        """
         decorated = (
             f"{name}:{node.name}"
             for name, tree in self._fingerprints.trees.items()
@@ -178,7 +187,7 @@ class FunctionPackage:
             | {CATALOG_FILE: json.dumps(catalog, sort_keys=True).encode()}
             | (constants.files if constants else {})
         )
-        return Upload.from_contents(files, python=f"{system.get_host_name()}:{sys.executable}")
+        return Upload.from_contents(files, python=f"{system.get_host_name()}:{python}")
 
 
 def _get_import_name(function: Function) -> str | None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import json
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -20,6 +21,7 @@ from warrener.core.json_utils import Json
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.validation_messages import JsonPath, ValidationProblem, format_path, format_problems, suggest_name
 from warrener.fs.confined_reader import ConfinedFileReader
+from warrener.fs.project_environment import find_project_python
 from warrener.packaging.function_packages import FunctionPackage, find_project_root
 from warrener.packaging.python_parameters import WorkflowParameter, list_computed_defaults, list_parameters
 from warrener.packaging.run_state import RunState, capture_run_state
@@ -169,7 +171,7 @@ class DefinitionBuilder:
         }
         for name in computed:
             kwargs[name]["is_computed"] = True
-        upload = package.build(constants, software)
+        upload = package.build(constants, software, python=sys.executable if caller else find_project_python(directory))
         driver = {**fields, **_DRIVER_FIELDS, "function": package.name, "kwargs": kwargs | fixed}
         definition = {**header, **drop_empty({"params": declarations}), **triggers, "code": upload.code}
         work = [definition, driver, state.identity] if caller is not None else None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
+import site
 import sys
 from importlib.machinery import PathFinder, SourceFileLoader
 from pathlib import Path
@@ -13,6 +14,7 @@ from typing import Any
 from warrener import describe_hidden_module
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import suggest_name
+from warrener.fs.project_environment import UV_LOCK, find_environment_root, find_local_environment, find_project_python
 from warrener.packaging.function_packages import find_project_root
 from warrener.packaging.user_code import convert_user_error, is_user_file
 from warrener.runtime.gc_tuning import begin_user_imports
@@ -94,6 +96,7 @@ def import_file(path: Path) -> ModuleType:
     if problem := describe_hidden_module(str(root)):
         raise InvalidWorkflowError([problem])
     sys.path[:] = [str(root), *(entry for entry in sys.path if entry != str(root))]
+    python = _add_project_packages(file.parent)
     importlib.invalidate_caches()
     spec = importlib.util.spec_from_file_location(name, file, loader=_UncachedLoader(name, str(file)))
     assert spec is not None
@@ -105,9 +108,43 @@ def import_file(path: Path) -> ModuleType:
             importlib.import_module(package)
         module = sys.modules[name] = importlib.util.module_from_spec(spec)
         spec.loader.exec_module(module)
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - the user's code can raise anything
+    except (Exception, SystemExit) as error:
         sys.modules.pop(name, None)
-        raise (error if isinstance(error, InvalidWorkflowError) else convert_user_error(error, str(file))) from None
+        if isinstance(error, InvalidWorkflowError):
+            raise
+        (problem,) = convert_user_error(error, str(file)).problems
+        advice = _explain_import_error(python, file.parent) if isinstance(error, ImportError) else ""
+        raise InvalidWorkflowError([problem + advice]) from None
     finally:
         sys.argv = command_line
     return module
+
+
+def _add_project_packages(directory: Path) -> str:
+    """Let this process import the packages of a project's environment, and return the interpreter of its tasks.
+
+    They come last, so that Warrener keeps its own libraries. This process only reads the workflow's definition.
+    """
+    python = find_project_python(directory)
+    if python != sys.executable:
+        for packages in Path(python).parents[1].glob("lib/python3*/site-packages"):
+            site.addsitedir(str(packages))
+    return python
+
+
+def _explain_import_error(python: str, directory: Path) -> str:
+    if python == sys.executable:
+        root = find_environment_root(directory)
+        if root is None or find_local_environment(directory):
+            return f"\nThe file was imported with {python}. Install the package there, or activate another environment."
+        command = "run `uv sync`" if (root / UV_LOCK).is_file() else "use `pixi run warrener`"
+        return f"\nThe environment of {root} is not available to import the file; {command}."
+    prefix = Path(python).parents[1]
+    own = f"{sys.version_info.major}.{sys.version_info.minor}"
+    versions = [path.name.removeprefix("python") for path in prefix.glob("lib/python3.*")]
+    if own in versions or not versions:
+        return f"\nThe file was imported with the packages of {prefix}. Install the package there."
+    return (
+        f"\nWarrener runs on Python {own}, and cannot load the compiled packages of {prefix}. Install Warrener into "
+        f"that environment, or for its Python, as with `uv tool install --python {versions[0]}`."
+    )

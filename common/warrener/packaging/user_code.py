@@ -36,7 +36,7 @@ _RANDOM_SOURCES = (
 @cache
 def is_user_file(filename: str) -> bool:
     """Return whether a source file belongs neither to Warrener, nor to Python, nor to an installed package."""
-    return not filename.startswith(_INTERNAL_PREFIXES + _LIBRARY_PREFIXES)
+    return not (filename.startswith(_INTERNAL_PREFIXES + _LIBRARY_PREFIXES) or "/site-packages/" in filename)
 
 
 def format_line(filename: str, line: int | None) -> str:

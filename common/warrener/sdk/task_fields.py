@@ -217,6 +217,7 @@ class FieldBuilder:
             **files,
             **{name: software.get(get_software_key(name, value), to_json(value))
                for name in SOFTWARE_OPTIONS if (value := get(name))},
+            **{name: False for name in ENVIRONMENT_OPTIONS if get(name) is False},
             "env": map_leaves(env, escape) | secrets,
             "resources": to_json({name: get(name) for name in ("cpus", "memory", "gpus", "disk")}),
             **{name: to_json(get(name)) for name in ("target", "target_options", "workdir", "input_mode")},

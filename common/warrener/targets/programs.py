@@ -11,38 +11,64 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
+from typing import NamedTuple
 
 from warrener.files.digests import DigestCache, get_signature, is_settled
 from warrener.fs.safe_io import open_regular_fd
 from warrener.targets.host_checks import get_base_env
 
+VENV_CONFIG = "pyvenv.cfg"
+CONDA_RECORDS = "conda-meta"
 _SETUP_TIMEOUT_S = 60.0
 
 
-def hash_programs(names: Sequence[str], path: str, setup: Sequence[str], digests: DigestCache) -> dict[str, str]:
-    """Return the digest of each of the named programs that this host has. This blocks.
+class Program(NamedTuple):
+    """The digest of a program's file, and the environment in whose `bin` directory it was found, if any."""
+
+    digest: str
+    environment: str
+
+
+def hash_programs(
+    names: Sequence[str], path: str, setup: Sequence[str], digests: DigestCache, first_dir: str = ""
+) -> dict[str, Program]:
+    """Return each of the named programs that this host has. This blocks.
 
     Args:
         names: Words without a slash.
         path: The search path with which the job starts. If it is empty, that of this process applies.
         setup: The command prefix that runs the target's `init` lines and loads its modules, if it has any.
         digests: The worker's remembered digests.
+        first_dir: A directory that the job puts at the front of its search path after the setup.
     """
     path = path or get_base_env(inherit_all=False)["PATH"]
     found = {}
     if setup:
         path = _get_path_probe(tuple(setup), path).read()
+    if first_dir:
+        path = f"{first_dir}:{path}"
     for name in names:
         with suppress(OSError, ValueError):
             program = find_program(name, path)
             if program.startswith("/"):
-                program = os.path.realpath(program) if os.path.islink(program) else program
-                # Opening a file makes an NFS client ask the server for its current status.
-                with open_regular_fd(program) as file:
-                    stats = os.fstat(file)
-                hash_file = _hash_file if is_settled(stats) else _hash_file.__wrapped__
-                found[name] = hash_file(program, get_signature(stats), digests)
+                file = os.path.realpath(program) if os.path.islink(program) else program
+                prefix = os.path.dirname(os.path.dirname(program))
+                found[name] = Program(hash_file(file, digests), prefix if is_environment(prefix) else "")
     return found
+
+
+def is_environment(prefix: str) -> bool:
+    """Return whether a directory is a virtual environment or a conda environment. This blocks."""
+    return any(os.path.lexists(f"{prefix}/{name}") for name in (VENV_CONFIG, CONDA_RECORDS))
+
+
+def hash_file(path: str, digests: DigestCache) -> str:
+    """Return the digest of a file that many jobs use, or raise `OSError`. This blocks."""
+    # Opening a file makes an NFS client ask the server for its current status.
+    with open_regular_fd(path) as file:
+        stats = os.fstat(file)
+    compute = _hash_file if is_settled(stats) else _hash_file.__wrapped__
+    return compute(path, get_signature(stats), digests)
 
 
 def find_program(name: str, path: str) -> str:
@@ -54,7 +80,7 @@ def find_program(name: str, path: str) -> str:
     return ""
 
 
-@lru_cache(maxsize=256)
+@lru_cache(maxsize=4096)
 def _hash_file(path: str, _signature: str, digests: DigestCache) -> str:
     with open_regular_fd(path) as file:
         return digests.get_digest(file)

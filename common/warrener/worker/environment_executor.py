@@ -16,7 +16,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.scheduling.placement.resources import get_cache_keys
 from warrener.targets.environments.agent import EnvironmentAgent, SandboxedEnvironmentAgent
-from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder
+from warrener.targets.environments.base import ENVIRONMENT_BUILDERS, EnvironmentBuilder, EnvironmentRequest
 from warrener.targets.environments.host import AgentCall, EnvironmentHost, build_failure
 from warrener.targets.environments.lifecycle import EnvironmentIntegrityChecker
 from warrener.targets.environments.store import BuiltEnvironment, get_or_build
@@ -51,13 +51,15 @@ class EnvironmentTaskExecutor:
             if not built.reused:
                 assignment.log("stdout", f"built in {time.monotonic() - started_s:.1f} s: {built.path}\n")
         output = {
-            "manager": spec.to_request().manager,
+            "manager": "container" if self._provider.default_image else spec.to_request().manager,
             "path": str(built.path),
             "python": built.python and str(built.python),
             "digest": built.digest,
             "details": dict(built.details),
             "reused": built.reused,
         } | ({"modules": [*built.modules]} if built.modules else {})
+        if spec.locked_versions is not None and not self._provider.default_image:
+            output["is_project"] = True
         listed = output | {"packages": [*built.packages]}
         return listed if len(dump_json(listed)) <= MAX_OUTPUT_BYTES else output
 
@@ -111,6 +113,8 @@ class EnvironmentTaskExecutor:
         from warrener.targets.environments.image_references import ImageReference
 
         request = spec.to_request()
+        if spec.locked_versions is not None:  # The image takes the place of the project's environment.
+            request = EnvironmentRequest("container", (self._provider.default_image,))
         target = self._provider.settings.target_address.type
         if request.manager != "container":
             raise TaskFailedError(

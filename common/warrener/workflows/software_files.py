@@ -10,18 +10,17 @@ from dataclasses import dataclass
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.fs.confined_reader import ConfinedFileReader, MissingFileError, UnreadableFileError
+from warrener.fs.project_environment import PIXI_LOCK, UV_LOCK
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 _INCLUDE_PATTERN = re.compile(r"\s*(?:-(?P<short>[rc])|--(?P<long>requirement|constraint))[ =]*(?:file:)?(?P<name>\S+)")
 _COMMENT_PATTERN = re.compile(r"(?:^|\s)#.*")
 _MAX_INCLUDE_DEPTH = 10
 _EXPORT_COMMANDS = {
-    "uv.lock": "uv export --no-emit-project -o requirements.txt",
     "pyproject.toml": "uv pip compile pyproject.toml -o requirements.txt",
     "poetry.lock": "poetry export -o requirements.txt",
     "Pipfile.lock": "pipenv requirements --hash",
     "conda-lock.yml": "conda-lock render --kind explicit",
-    "pixi.lock": "pixi workspace export conda-explicit-spec .",
 }
 """The files that only their own tools can install, each with the command that converts it."""
 
@@ -75,10 +74,19 @@ class SoftwareFileInliner:
             raise UnreadableFileError(f"{name} cannot be installed directly; convert it with `{command}`")
         return self.directory.read(name)
 
+    def _read_lock(self, name: str, field: str) -> dict[str, Json]:
+        from warrener.workflows.lock_files import read_lock_file
+
+        if not (path := self.directory.path / name).is_file():
+            raise MissingFileError(f"{name} does not exist")
+        return dict(read_lock_file(path, builds_local=True).fields[field])
+
     def _read_pip(self, value: Json) -> Json:
         fields = {"file": value} if isinstance(value, str) else value
         if not isinstance(fields, dict) or not isinstance(name := fields.get("file"), str):
             return value
+        if posixpath.basename(name) == UV_LOCK:
+            return self._read_lock(name, "pip") | {field: value for field, value in fields.items() if field != "file"}
         text = self._read(name)
         if name.endswith((".yml", ".yaml")) or "@EXPLICIT" in text:
             raise UnreadableFileError(f"this file lists conda packages; write conda: {name}")
@@ -102,6 +110,8 @@ class SoftwareFileInliner:
     def _read_conda(self, value: Json) -> Json:
         if not isinstance(value, str):
             return self._extract_pip_section(value, "") if isinstance(value, dict) else value
+        if posixpath.basename(value) == PIXI_LOCK:
+            return self._read_lock(value, "conda")
         lines = [line.strip() for line in self._read(value).splitlines() if not line.startswith("#")]
         if "@EXPLICIT" in lines:
             return {"lock": "\n".join(lines)}

@@ -34,6 +34,7 @@ from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.targets.base import Job
+from warrener.targets.programs import Program
 from warrener_plugins.kubernetes.config import KubernetesConfig
 from warrener_plugins.kubernetes.pod_files import PodFilesReport, StagingConfig, select_smallest
 from warrener_plugins.s3.client import S3Error
@@ -94,8 +95,14 @@ class PodHost:
             )
         return []
 
-    async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
-        del names, path, setup  # The image stands for its programs.
+    async def hash_programs(
+        self, names: Sequence[str], path: str, setup: Sequence[str], first_dir: str = ""
+    ) -> dict[str, Program]:
+        del names, path, setup, first_dir  # The image stands for its programs.
+        return {}
+
+    async def list_packages(self, prefix: str, *, with_sources: bool) -> dict[str, str]:
+        del prefix, with_sources
         return {}
 
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:

@@ -34,6 +34,7 @@ from warrener.cache.cache_keys import (
     needs_input_digests,
     render_cached_spec,
 )
+from warrener.cache.package_changes import describe_package_change
 from warrener.cache.resolve import (
     FORCED_REASON,
     Execute,
@@ -49,7 +50,7 @@ from warrener.cache.resolve import (
 from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
-from warrener.core.json_utils import Json
+from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import NO_RESULT_REASON, TaskRole, TaskState
@@ -431,7 +432,20 @@ class _RunPredictor:
                     return row.output
                 if _TARGET_DIGEST.sub("", row.task_queue) == _TARGET_DIGEST.sub("", queue):
                     on_same_host = on_same_host or row.output
-        return on_same_host
+        return on_same_host or self._find_earlier_project_environment(task, tx)
+
+    def _find_earlier_project_environment(self, task: TaskPlan, tx: Transaction) -> str | None:
+        """Return the output of the last build of the project's lock file on a host, with what has changed since."""
+        if (versions := task.spec.get("locked_versions")) is None:
+            return None
+        host = _TARGET_DIGEST.sub("", task.scheduling_key.task_queue)
+        for run in tx.runs.search(RunFilter(workflow=self._plan.name, with_continued=True))[0]:
+            for row in tx.tasks.list_builders(run.id) if run.project == self._run.project else ():
+                before = row.spec.fields.get("locked_versions")
+                is_built = row.state is TaskState.SUCCEEDED and _TARGET_DIGEST.sub("", row.task_queue) == host
+                if is_built and before is not None and row.spec.fields.get("modules") == task.spec.get("modules"):
+                    return dump_json(parse_output(row.output) | {"change": describe_package_change(before, versions)})
+        return None
 
     def _list_producers(self, task: TaskPlan, index: int | None) -> list[_Prediction]:
         """Return the predictions for the tasks and items whose deleted temporary outputs a task or item may read."""

@@ -250,6 +250,7 @@ class JobExecutor:
         await self._adapt_dispatch(assignment)
         attempt = self._choose(assignment, self._get_spec(assignment))
         inherited = await self._inherited_env.get(assignment.dispatch, assignment.report_wait)
+        inherited = self._files.activate_project(inherited, attempt.spec.directory)
         if isinstance(self._target, EnvironmentProvidingTarget):
             inherited = self._inherited_env.select_overrides(inherited)
         job = await self._build(attempt, self._get_spec(assignment), attempt.isolation.select_env(inherited))

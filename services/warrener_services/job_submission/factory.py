@@ -73,7 +73,13 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             site=site,
             worker=provider.worker,
             files=JobFiles(
-                host, stores, access, url_inputs, default_image=provider.default_image, sandbox=provider.sandbox
+                host,
+                stores,
+                access,
+                url_inputs,
+                default_image=provider.default_image,
+                sandbox=provider.sandbox,
+                is_personal=settings.has_memory_broker,
             ),
             get_log_retention=lambda: get_effective_settings(settings).log_retention,
             environments=environments,

@@ -5,7 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager
+from pathlib import Path
 
+from warrener.fs.project_environment import activate, find_inactive_venv
 from warrener.messages.dispatches import Dispatch
 from warrener.runtime.command_context import COMMAND_LOOKUP, CommandContext, use_command_permissions
 from warrener.targets.host_checks import get_base_env
@@ -66,3 +68,13 @@ class InheritedEnv:
         if variables and (unset := changed - variables.keys()):
             overrides["WARRENER_UNSET_ENV"] = " ".join(sorted(unset))
         return overrides
+
+
+def activate_project(inherited: Mapping[str, str], directory: str | None) -> Mapping[str, str]:
+    """Return a job's variables with its project's `.venv`, unless another environment is activated.
+
+    Only a personal server does this, and only for jobs on its own host. The others inherit nothing.
+    """
+    if directory is None or not inherited:
+        return inherited
+    return activate(inherited, find_inactive_venv(Path(directory), inherited))

@@ -16,9 +16,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pydantic import ValidationError
 
+from warrener.cache.package_changes import PACKAGES_PART
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url
+from warrener.core.system import get_host_name
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
 from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
@@ -52,6 +54,7 @@ from warrener.messages.files import (
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.sdk.journal import Writes
 from warrener.targets.host_checks import INHERITED_ENV_VARS
+from warrener.targets.programs import Program
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import KnownInputsError
@@ -74,6 +77,7 @@ from warrener_services.job_submission.input_traces import (
     hash_source_answers,
     repeat_trace,
 )
+from warrener_services.job_submission.package_history import PackageHistory
 
 if TYPE_CHECKING:
     from warrener.targets.sandbox import Sandbox
@@ -87,6 +91,7 @@ _MAX_SELECTION_S = 0.05
 _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
 _IMAGE_PART = "the target's image"
+_INTERPRETERS = ("Rscript", "python3")
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 
 
@@ -148,7 +153,15 @@ class _Batch:
         """The possible programs of the jobs that have been selected. The host is asked about them together."""
         self.expected: set[int] = set()
         """The queries whose answers have turned out as they expected."""
-        self._programs: dict[tuple[str, ...], dict[str, str]] = {}
+        self.package_parts: dict[tuple[str, bool], dict[str, str]] = {}
+        """The part of a key for each environment, for commands and for functions."""
+        self._programs: dict[tuple[str, ...], dict[str, Program | None]] = {}
+        self.activated: dict[str | None, Mapping[str, str]] = {}
+        """The variables that jobs inherit, by the directory of their workflow."""
+
+    @property
+    def is_dry_run(self) -> bool:
+        return "run" not in self.dispatch.model_fields_set
 
     async def load(self, layers: Iterable[Layer], uploads: Iterable[object]) -> None:
         """Get what `InputExaminer._select` needs from the stores. A failed upload affects only the jobs that use it."""
@@ -160,19 +173,19 @@ class _Batch:
             except (OSError, TaskFailedError) as error:
                 self.uploads[digest] = error
 
-    async def hash_programs(
-        self, host: JobHost, software: Software, setup: Sequence[str], sandbox: Sandbox | None
-    ) -> dict[str, str]:
-        """Return the digests of the programs that a job's commands name, and that its host has."""
-        path = software.path or self.env.get("PATH", "")
-        names = {*software.programs}
-        known = self._programs.setdefault((path, *setup), {})
+    async def find_programs(
+        self, host: JobHost, software: Software, path: str, setup: Sequence[str], sandbox: Sandbox | None
+    ) -> dict[str, Program]:
+        """Return those of a job's programs and interpreters that its host has."""
+        names = {*software.programs, *software.interpreters}
+        first_dir = software.built and f"{software.built}/bin"
+        known = self._programs.setdefault((first_dir, path, *setup), {})
         if not known.keys() >= names:
-            new = sorted(self.program_names.difference(known))
+            new = sorted(names.union(self.program_names).difference(known))
             if setup and sandbox is not None:  # The job's PATH decides which programs the setup runs.
                 setup = await run_in_thread(sandbox.wrap, setup, PATH=path)
-            known |= dict.fromkeys(new, "") | await host.hash_programs(new, path, setup)
-        return {f"the program {name}": known[name] for name in names if known[name]}
+            known |= dict.fromkeys(new) | await host.hash_programs(new, path, setup, first_dir)
+        return {name: program for name in names if (program := known[name])}
 
 
 class _CopyMeter:
@@ -213,6 +226,8 @@ class InputExaminer:
     def __init__(self, files: JobStorage) -> None:
         self._files = files
         self._copies = _CopyMeter(files.host)
+        self._history = PackageHistory(files.stores.site)
+        self._project_root = str(files.stores.site.root.absolute()).rpartition("/.warrener/")[0]
 
     async def resolve(
         self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter
@@ -292,7 +307,7 @@ class InputExaminer:
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
         files = self._files.open(dispatch, report_wait)
         batch = _Batch(dispatch, files, SourceReader(self._files.access, files.local.digests), env)
-        batch.versions = self._files.open_versions(dispatch) if "run" in dispatch.model_fields_set else None
+        batch.versions = None if batch.is_dry_run else self._files.open_versions(dispatch)
         return batch
 
     def _prepare_some(self, batch: _Batch, queries: Sequence[InputQuery]) -> deque[_Prepared]:
@@ -335,7 +350,7 @@ class InputExaminer:
                 absolute = await self._files.host.inspect(batch.dispatch.project, trace.absolute)
             except TaskFailedError:
                 return False
-        software = await self._list_software(batch, trace.software, ())
+        software = await self._list_software(batch, trace.software, trace.directory, ())
         software[_IMAGE_PART] = self._files.default_image
         if hash_host_answers(software, absolute) != trace.host_digest:
             return False
@@ -488,10 +503,31 @@ class InputExaminer:
         text = " ".join([word for command in (spec, spec.before, spec.after) if command for word in command.argv])
         variables = {*_VARIABLE_PATTERN.findall(text)}
         variables.difference_update(spec.env, spec.secrets, INHERITED_ENV_VARS, [TRACEPARENT_VARIABLE])
-        programs = set[str]()
-        if not (self._uses_default_image(spec) or spec.is_in_container or spec.function):
-            programs = {word.text for word in inputs.words if not word.is_fragment and "/" not in word.text}
-        return Software(sorted(variables), sorted(programs), spec.env.get("PATH", ""))
+        software = Software(sorted(variables), [], spec.env.get("PATH", ""), is_function=spec.function is not None)
+        if self._uses_default_image(spec) or spec.is_in_container:
+            return software
+        environment = spec.environment
+        built = environment.path if environment is not None and environment.is_project else ""
+        has_own = environment is not None and not built and environment.manager != "modules"
+        if spec.function is not None:
+            prefix = built or ("" if has_own else self._find_python_prefix(spec))
+            return software._replace(prefixes=[prefix] if prefix else [], built=built)
+        words = {word.text for word in inputs.words if not word.is_fragment}
+        software = software._replace(programs=sorted(word for word in words if "/" not in word), built=built)
+        if has_own:
+            return software._replace(has_own_environment=True)
+        roots = {word.rpartition("/bin/")[0] for word in words}.difference(["", "/usr"])
+        directory = spec.directory if self._files.host.is_local else None
+        prefixes = {os.path.join(directory or "", root) for root in roots if directory or root.startswith("/")}  # noqa: PTH118
+        # The words of a shell script are among the job's words.
+        has_script = any(not name.endswith(".sh") for name in inputs.code)
+        return software._replace(interpreters=_INTERPRETERS if has_script else (), prefixes=sorted(prefixes))
+
+    def _find_python_prefix(self, spec: JobSpec) -> str:
+        """Return the directory above that of the interpreter which the client has chosen, if a function uses it."""
+        host, _, python = spec.python.partition(":")
+        is_used = self._files.host.is_local and self._files.sandbox is None and host == get_host_name()
+        return python.rpartition("/bin/")[0] if is_used else ""
 
     def _uses_default_image(self, spec: JobSpec) -> bool:
         return spec.environment is None and bool(self._files.default_image)
@@ -501,7 +537,10 @@ class InputExaminer:
         spec = selected.spec
         inputs = selected.inputs
         setup = wrap_with_setup((), spec.setup.init, spec.setup.modules) if spec.setup else ()
-        software = await self._list_software(batch, selected.software, setup)
+        software = await self._list_software(batch, selected.software, spec.directory, setup)
+        if spec.environment and spec.environment.change and any(name.startswith(PACKAGES_PART) for name in software):
+            software = {name: value for name, value in software.items() if not name.startswith(PACKAGES_PART)}
+            software[PACKAGES_PART + spec.environment.change] = "not built yet"
         found: Sequence[Entry] = []
         if not self._files.host.is_local and (
             local := [entry.path for entry in inputs.entries if entry.path[0] == "/"]
@@ -563,10 +602,48 @@ class InputExaminer:
                     )
         return ""
 
-    async def _list_software(self, batch: _Batch, software: Software, setup: Sequence[str]) -> dict[str, str]:
-        """Return the values of a job's variables, and the digests of its programs after the command `setup`."""
-        parts = {f"${name}": batch.env[name] for name in software.variables if name in batch.env}
-        return parts | await batch.hash_programs(self._files.host, software, setup, self._files.sandbox)
+    async def _list_software(
+        self, batch: _Batch, software: Software, directory: str | None, setup: Sequence[str]
+    ) -> dict[str, str]:
+        """Return the values of a job's variables, and its programs and their packages after the command `setup`."""
+        if directory not in batch.activated:
+            batch.activated[directory] = self._files.activate_project(batch.env, directory)
+        env = batch.activated[directory]
+        parts = {f"${name}": env[name] for name in software.variables if name in env}
+        path = software.path or env.get("PATH", "")
+        programs = await batch.find_programs(self._files.host, software, path, setup, self._files.sandbox)
+        for name in programs.keys() & software.programs:
+            # The scripts of a built environment contain its path, which changes with the lock file.
+            if not software.built or programs[name].environment != software.built:
+                parts[f"the program {name}"] = programs[name].digest
+        if software.has_own_environment:
+            return parts
+        prefixes = {*software.prefixes, *(program.environment for program in programs.values())} - {""}
+        for prefix in sorted(prefixes):
+            key = (prefix, software.is_function)
+            if key not in batch.package_parts:
+                batch.package_parts[key] = await self._identify_packages(batch, prefix, software, directory)
+            for name, generation in batch.package_parts[key].items():
+                parts[name] = parts.get(name, "") + generation
+        return parts
+
+    async def _identify_packages(
+        self, batch: _Batch, prefix: str, software: Software, directory: str | None
+    ) -> dict[str, str]:
+        """Return the part of a key that stands for the packages of an environment, if a directory is one."""
+        host = self._files.host
+        packages = await host.list_packages(prefix, with_sources=not software.is_function)
+        if not packages:
+            return {}
+        # Each version of a lock file is built in another directory, and a project may be moved with its `.venv`.
+        name = f"{directory}/lock file" if prefix == software.built else prefix
+        name = name.removeprefix(self._project_root)
+        environment = [batch.dispatch.project, "" if host.is_local else host.name, name, str(software.is_function)]
+        generation = self._history.get_latest(environment, packages)
+        if generation is None:
+            identify = partial(self._history.identify, environment, packages, is_saved=not batch.is_dry_run)
+            generation = await run_in_thread(identify)
+        return {PACKAGES_PART + generation.change: generation.id}
 
 
 def _is_new_job(query: InputQuery) -> bool:

@@ -26,11 +26,27 @@ from warrener.workflows.job_inputs import ProbeKind, SourceReader
 
 
 class Software(NamedTuple):
-    """The variables and programs that a job's commands name. `path` is the job's own `PATH`, if it sets one."""
+    """The variables and programs that a job's commands name.
+
+    Attributes:
+        variables: The inherited variables that they expand.
+        programs: The words that may be programs.
+        path: The job's own `PATH`, if it sets one.
+        interpreters: The programs that its scripts may start. Only their environments count.
+        prefixes: The directories that may be environments, and in which it names a program by its path.
+        built: The project's environment, if that was built for the job from a lock file.
+        has_own_environment: Whether the job asks for packages, which are then a part of its work key.
+        is_function: Whether the job is a function, whose key already covers the code of editable packages.
+    """
 
     variables: Sequence[str]
     programs: Sequence[str]
     path: str
+    interpreters: Sequence[str] = ()
+    prefixes: Sequence[str] = ()
+    built: str = ""
+    has_own_environment: bool = False
+    is_function: bool = False
 
 
 class InputTrace(NamedTuple):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,6 +19,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.sdk.encoding import TAG, VALUE
 from warrener.workflows.source_versions import SourceVersions
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener_services.job_submission.inherited_env import activate_project
 from warrener_services.job_submission.project_writes import ProjectWrites
 from warrener_services.job_submission.url_inputs import UrlInputFetcher
 
@@ -38,16 +40,19 @@ class JobStorage:
         url_inputs: Downloads the inputs that are URLs.
         default_image: The image of jobs without an environment, if the target runs every job in a container.
         sandbox: The sandbox of the jobs. With it, they cannot use the worker to reach files that they do not see.
+        is_personal: Whether the worker belongs to the user's own server.
     """
 
     def __init__(
         self, host: JobHost, stores: SiteFiles, access: LocalAccess,
         url_inputs: UrlInputFetcher, *, default_image: str = "", sandbox: Sandbox | None = None,
+        is_personal: bool = False,
     ) -> None:  # fmt: skip
         self.host = host
         self.stores = stores
         self.access = access
         self.sandbox = sandbox
+        self._is_personal = is_personal
         self.writes = ProjectWrites(stores.site)
         self.url_inputs = url_inputs
         self.default_image = default_image
@@ -58,6 +63,10 @@ class JobStorage:
         return self.stores.open(
             dispatch.project, report_wait, run_site=dispatch.run_site, upload_link=dispatch.code_address
         )
+
+    def activate_project(self, inherited: Mapping[str, str], directory: str | None) -> Mapping[str, str]:
+        """Return the variables of a job, given those that it inherits and its workflow's directory."""
+        return activate_project(inherited, directory) if self._is_personal else inherited
 
     def open_versions(self, dispatch: Dispatch) -> SourceVersions:
         """Return the versions of the sources that an attempt's run has used."""

@@ -16,7 +16,8 @@ from warrener.files.run_files import LocalStore
 from warrener.files.workspace import CollectedOutputs, FailedOutputs, Workspace, WorkspacePlan, open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.targets.programs import hash_programs
+from warrener.targets.packages import list_packages
+from warrener.targets.programs import Program, hash_programs
 from warrener.workflows.job_inputs import SourceReader
 
 
@@ -45,8 +46,13 @@ class LocalJobHost:
         reader = SourceReader(self._access, self._digests)
         return await run_in_thread(reader.list_absolute, inputs, "this worker's host")
 
-    async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
-        return await run_in_thread(hash_programs, names, path, setup, self._digests)
+    async def hash_programs(
+        self, names: Sequence[str], path: str, setup: Sequence[str], first_dir: str = ""
+    ) -> dict[str, Program]:
+        return await run_in_thread(hash_programs, names, path, setup, self._digests, first_dir)
+
+    async def list_packages(self, prefix: str, *, with_sources: bool) -> dict[str, str]:
+        return await run_in_thread(list_packages, prefix, self._digests, with_sources=with_sources)
 
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
         return await run_in_thread(Workspace(self.site, ref, project).fill, plan)

@@ -37,7 +37,7 @@ from warrener.worker.functions.subprocesses import FunctionSubprocess, ProcessDi
 from warrener.workflows.spec.task_kinds import FunctionCallSpec
 from warrener_services.job_submission.errors import translate_os_errors
 from warrener_services.job_submission.functions import find_own_interpreter, install_sdk
-from warrener_services.job_submission.inherited_env import InheritedEnv
+from warrener_services.job_submission.inherited_env import InheritedEnv, activate_project
 from warrener_services.job_submission.outcome import build_function_error
 from warrener_services.job_submission.project_writes import ProjectWrites, get_writer
 
@@ -295,6 +295,7 @@ class OnDemandExecutor:
         directory = await run_in_thread(self._access.resolve_workflow_directory, spec.directory, spec.directory_inode)
         python = await run_in_thread(find_own_interpreter, spec.python)
         inherited = await self._inherited_env.get(dispatch, assignment.report_wait)
+        inherited = activate_project(inherited, spec.directory)
         argv = [python, "-u", "-c", BOOTSTRAP, str(sdk_dir), "worker"]
         if (context := await self._inherited_env.get_command(dispatch, assignment.report_wait)) is not None:
             argv = system.wrap_with_process_settings(argv, context.umask, [*context.process_settings])

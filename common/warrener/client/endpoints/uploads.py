@@ -123,6 +123,7 @@ class UploadApi(ClientApiBase):
         param_sets: Iterable[Mapping[str, Json] | None] | None = None,
         *,
         project: str | None = None,
+        target: str | None = None,
         dry_run: bool = False,
         on_progress: ProgressMessages | None = None,
     ) -> dict[str, Json]:
@@ -132,15 +133,17 @@ class UploadApi(ClientApiBase):
             workflow: The workflow.
             param_sets: The parameters of its runs, if not its own. None among them stands for unknown ones.
             project: The project in which it will run.
+            target: The name of the target of its runs, unless that is the server's default.
             dry_run: Whether to return the definition without uploading anything.
             on_progress: Receives messages for the user, if source files are uploaded.
         """
         from warrener.client.overrides import add_overrides
 
         workflow = await self._connection.run_blocking(partial(add_overrides, workflow, self._connection.configuration))
+        self._connection.expect_workflow()
+        workflow = await self._connection.run_blocking(partial(self._add_project_environment, workflow, target))
         definition = workflow.definition.definition
         upload = workflow.package
-        self._connection.expect_workflow()
         if not await self._is_directory_shared(definition, project):
             from warrener.packaging.uploads import replace_directory
 
@@ -150,6 +153,11 @@ class UploadApi(ClientApiBase):
         if upload is not None and not dry_run:
             await self.upload(upload, project=project, on_progress=on_progress if upload.paths else None)
         return definition
+
+    def _add_project_environment(self, workflow: LoadedWorkflow, target: str | None) -> LoadedWorkflow:
+        from warrener.client.project_environment import add_project_environment
+
+        return add_project_environment(workflow, self._connection.find_local_session, target)
 
     async def _is_directory_shared(self, definition: Mapping[str, Json], project: str | None) -> bool:
         # A directory without an inode is one that the workflow names on the workers.

@@ -518,6 +518,10 @@ class TaskQueries(BaseQueries):
         """Return the tasks of a run that are neither map items nor helpers, without `message` and `output`."""
         return self._select(_SELECT_SMALL.where(tasks.c.run == run, tasks.c.parent.is_(None)))
 
+    def list_builders(self, run: RunId) -> Sequence[TaskRow]:
+        """Return the tasks that build the environments of a run's jobs."""
+        return self._select(select(*_COLUMNS).where(tasks.c.run == run, tasks.c.role == TaskRole.BUILDER))
+
     def list_top_level_needs(self, run: RunId) -> Sequence[tuple[int, int, EdgeCondition | None]]:
         """Return those of `list_run_needs` that do not lead to a map item."""
         query = select(needs.c.upstream, needs.c.n, needs.c.condition, needs.c.cases).where(

@@ -38,6 +38,7 @@ class EnvironmentRequest:
         channels: The conda channels, in order of priority.
         variables: The variables that activating a conda environment sets.
         pip: The Python packages to install into a conda environment.
+        wheels: Python packages to install last, without their dependencies, as Base64 by file name.
     """
 
     manager: str
@@ -48,6 +49,7 @@ class EnvironmentRequest:
     channels: tuple[str, ...] = ()
     variables: dict[str, str] = field(default_factory=dict)
     pip: EnvironmentRequest | None = None
+    wheels: dict[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

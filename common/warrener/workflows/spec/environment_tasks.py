@@ -17,14 +17,14 @@ from dataclasses import replace
 
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX, TaskKind
-from warrener.core.task_queues import get_target_queue
+from warrener.core.task_queues import LOCAL_TARGET, get_target_queue
 from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import JsonPath, ValidationProblem
 from warrener.scheduling.retries import RetryPolicy
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.spec.placement import MAX_PLACEMENT_RULES
-from warrener.workflows.spec.software import SOFTWARE_FIELDS, lacks_python, merge_software
+from warrener.workflows.spec.software import ENVIRONMENT_FIELDS, SOFTWARE_FIELDS, lacks_python, merge_software
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, compile_template, iter_strings
@@ -37,16 +37,20 @@ _OLD_PYTHON_PATTERN = re.compile(r'(?:"python": "|[":]python[ =]+|/python-)(?:2|
 
 
 def add_environment_tasks(
-    tasks: tuple[TaskSpec, ...], defaults: Mapping[str, Json], problems: list[ValidationProblem]
+    tasks: tuple[TaskSpec, ...],
+    defaults: Mapping[str, Json],
+    project: Mapping[str, Json],
+    problems: list[ValidationProblem],
 ) -> tuple[TaskSpec, ...]:
     """Move the software fields of the jobs to generated env tasks, and return all tasks.
 
     Args:
         tasks: The parsed tasks, with their sites.
         defaults: The valid software fields of the workflow's `defaults`.
+        project: The valid `ProjectEnvironmentSpec` of the workflow, or nothing.
         problems: Receives the errors.
     """
-    if not defaults and all(task.spec.keys().isdisjoint(SOFTWARE_FIELDS) for task in tasks):
+    if not (defaults or project) and all(task.spec.keys().isdisjoint(SOFTWARE_FIELDS) for task in tasks):
         return tasks
     converted: dict[int, tuple[dict[str, Json], str]] = {}  # Tasks that share a spec must continue to share it.
     requests: dict[str, tuple[dict[str, Json], JsonPath, list[TaskSpec]]] = {}
@@ -56,6 +60,8 @@ def add_environment_tasks(
             continue
         if id(task.spec) not in converted:
             software = merge_software({} if "application" in task.spec else defaults, task.spec)
+            if _needs_project_environment(task, software, project):
+                software |= {name: value for name, value in project.items() if name != "includes_local"}
             spec = {name: value for name, value in task.spec.items() if name not in SOFTWARE_FIELDS}
             spec |= {"modules": software["modules"]} if software.get("modules") else {}
             name = ""
@@ -79,6 +85,14 @@ def add_environment_tasks(
             requires[task.scheduling_key.task_queue].add(task.policy.requires)
     result[end:end] = [_build_task(name, *entry, requires) for name, entry in requests.items()]
     return tuple(result)
+
+
+def _needs_project_environment(job: TaskSpec, software: Mapping[str, Json], project: Mapping[str, Json]) -> bool:
+    """Return whether a job has neither asked for an environment nor declined one, and cannot use the user's own."""
+    has_chosen = "application" in job.spec or any(name in job.spec or name in software for name in ENVIRONMENT_FIELDS)
+    if has_chosen or not project:
+        return False
+    return project.get("includes_local", True) or job.spec.get("target") != LOCAL_TARGET
 
 
 def _build_request(job: TaskSpec, software: dict[str, Json], problems: list[ValidationProblem]) -> dict[str, Json]:

@@ -20,6 +20,7 @@ from pydantic import (
     ValidationInfo,
     model_validator,
 )
+from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import describe_value
@@ -31,6 +32,8 @@ from warrener.workflows.spec.base import SpecModel, allow_templates, is_unrender
 ENVIRONMENT_FIELDS: Final = ("container", "conda", "pip", "packages")
 """The fields that describe an environment which has to be built."""
 SOFTWARE_FIELDS: Final = (*ENVIRONMENT_FIELDS, "modules")
+
+PROJECT_ENVIRONMENT_FIELD: Final = "project_environment"
 
 _PYTHON_MINOR_VERSIONS = range(7, 31)
 _MAX_FILE_CHARS = 480 * 1024
@@ -96,6 +99,15 @@ def _reject_local_paths(text: str) -> str:
     return text
 
 
+def _check_wheel_size(text: str) -> str:
+    if len(text) > _MAX_FILE_CHARS:
+        raise ValueError(
+            f"a package of the project is larger than {_MAX_FILE_CHARS * 3 // 4 // 1024} KiB, and cannot be sent with "
+            "the workflow; move its data out of it, or install it from an index or a Git repository"
+        )
+    return text
+
+
 def _reject_unread_file(name: str) -> str:
     raise ValueError(
         f"{name[:80]!r} stands for a file, which can be read only if the workflow is submitted from a file too; "
@@ -105,6 +117,8 @@ def _reject_unread_file(name: str) -> str:
 
 _Text = Annotated[str, StringConstraints(max_length=_MAX_FILE_CHARS), AfterValidator(_reject_password)]
 _RequirementsText = Annotated[_Text, AfterValidator(_reject_local_paths)]
+_WheelName = Annotated[str, StringConstraints(pattern=r"^\w[\w.+!-]{0,200}\.whl$")]
+_Wheel = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9+/=]*$"), AfterValidator(_check_wheel_size)]
 _VariableName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z_][A-Za-z0-9_]*$")]
 
 
@@ -123,6 +137,8 @@ class PipSpec(SpecModel):
     """The content of such a file. The client sets this field."""
     constraints: _RequirementsText = ""
     """The content of the constraints files that it refers to. The client sets this field."""
+    wheels: SkipJsonSchema[dict[_WheelName, _Wheel]] = Field(default={}, max_length=100)
+    """The project's own packages, as the contents of wheels in Base64 by file name. The client sets this field."""
     python: Annotated[str, AfterValidator(_validate_python_version)] | None = None
     """A Python version that the target has, in quotes, such as "3.11"."""
 
@@ -225,7 +241,7 @@ class SoftwareSpec(SpecModel):
             return self
         if self.pip and self.conda.pip:
             raise ValueError("the conda environment already has a pip section; list all Python packages there")
-        if pip.python:
+        if pip.python and not is_pylock(pip.text):  # A uv project may pin it.
             raise ValueError(f"the conda environment provides Python; add python={pip.python} to it instead")
         if lacks_python(self.conda.lock):
             raise ValueError("pip needs Python, which the conda lock file does not have; add it there")
@@ -252,8 +268,17 @@ class SoftwareSpec(SpecModel):
         )
 
 
+class ProjectEnvironmentSpec(SoftwareSpec):
+    """The environment of the project's lock file, for the jobs that name no software."""
+
+    locked_versions: dict[str, str] = Field(default={}, max_length=_MAX_PACKAGES)
+    """The version of each package by name, with which a dry run says what has changed."""
+    includes_local: bool = True
+    """Whether it also applies to jobs with `target: local`. These otherwise use the user's own environment."""
+
+
 def _build_pip_request(pip: PipSpec) -> EnvironmentRequest:
-    return EnvironmentRequest("pip", pip.packages, pip.text, pip.constraints, pip.python)
+    return EnvironmentRequest("pip", pip.packages, pip.text, pip.constraints, pip.python, wheels=pip.wheels)
 
 
 def merge_software(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:

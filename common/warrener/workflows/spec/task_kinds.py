@@ -572,6 +572,15 @@ class EnvironmentTaskOutput(BaseModel):
     details: dict[str, Any] = Field(default={})
     modules: tuple[str, ...] = ()
     """All modules that were loaded, with their versions."""
+    is_project: bool = False
+    """Whether the job has it only because the project has a lock file, and not because it has asked for it."""
+    change: str = ""
+    """In a dry run, how the lock file differs from this environment, which was built for an earlier run."""
+
+
+def is_project_environment(output: Mapping[str, Any]) -> bool:
+    """Return the `is_project` of an `EnvironmentTaskOutput` in JSON, unless it also stands for modules."""
+    return bool(output.get("is_project") and not output.get("modules"))
 
 
 def _expand_shell(value: Any) -> Any:
@@ -677,6 +686,8 @@ class EnvironmentTaskSpec(SoftwareSpec, TaskKindSpec):
     """The packages of the task's previous result, if its run is resumed."""
     pinned_digest: SkipJsonSchema[str] = ""
     """The digest of that result. The task fails unless it can provide the same software."""
+    locked_versions: SkipJsonSchema[dict[str, str] | None] = None
+    """The version of each package, if this is the project's environment. See `ProjectEnvironmentSpec`."""
 
 
 Workdir = Literal["private", "project"]

@@ -47,7 +47,12 @@ from warrener.workflows.spec.notify import NotifySpec
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, JobOverrideSpec, apply_overrides
 from warrener.workflows.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
 from warrener.workflows.spec.schedule import Calendars, ScheduleSpec
-from warrener.workflows.spec.software import SOFTWARE_FIELDS, merge_software
+from warrener.workflows.spec.software import (
+    PROJECT_ENVIRONMENT_FIELD,
+    SOFTWARE_FIELDS,
+    ProjectEnvironmentSpec,
+    merge_software,
+)
 from warrener.workflows.spec.task import (
     ClassName,
     SiteName,
@@ -188,6 +193,8 @@ class WorkflowFieldsSpec(SpecModel):
         default={}, max_length=200
     )
     """The setting of the same name. The client sets this field."""
+    project_environment: SkipJsonSchema[ProjectEnvironmentSpec | None] = None
+    """The environment of the project's lock file. The client sets this field."""
     include: Annotated[tuple[str, ...], AfterValidator(_reject_include)] = ()
     """Files in the workflow's directory whose tasks and parameters are added to this workflow."""
     publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
@@ -274,7 +281,8 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     tasks += _build_publish_task(header, tasks, problems)
     tasks = assign_sites(tasks, header.site, problems)
     tasks = _apply_workflow_settings(header, tasks, problems)
-    tasks = _mark_confinable(add_environment_tasks(tasks, software, problems))
+    project = raw_fields[PROJECT_ENVIRONMENT_FIELD] if header.project_environment else {}
+    tasks = _mark_confinable(add_environment_tasks(tasks, software, project, problems))
     if len({(task.scheduling_key, task.templated_limits, task.policy.requires) for task in tasks}) > MAX_READY_QUEUES:
         message = (
             f"the tasks use more than {MAX_READY_QUEUES:,} different combinations of limits, requires, "

@@ -37,6 +37,7 @@ from warrener.fs.threads import run_in_thread
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, SiteCleanupResult, SiteSurvey
 from warrener.messages.dispatches import RunSite
 from warrener.ssh.connections import SshConnectionPool
+from warrener.targets.programs import Program
 from warrener_plugins.hpc.remote import store_server
 from warrener_plugins.hpc.remote.rpc_channel import (
     ProtocolError,
@@ -59,7 +60,8 @@ _ANYTHING = TypeAdapter[Any](Any)
 _BATCH = TypeAdapter[list[bytes | tuple[int, int, int] | None]](list[StrictBytes | _Status | None])
 _SURVEY = TypeAdapter(SiteSurvey)
 _CLEANUP = TypeAdapter(SiteCleanupResult)
-_DIGESTS = TypeAdapter(dict[str, str])
+_PROGRAMS = TypeAdapter(dict[str, Program])
+_VERSIONS = TypeAdapter(dict[str, str])
 
 _MAX_BATCH_KEYS = 2_000
 _MAX_CONCURRENT_CHUNKS = 2
@@ -305,9 +307,16 @@ class SshJobHost:
             raise ProtocolError("the remote host sent a malformed response")
         return entries
 
-    async def hash_programs(self, names: Sequence[str], path: str, setup: Sequence[str]) -> dict[str, str]:
-        found = await self._connection.call(_DIGESTS, "hash_programs", names=names, path=path, setup=setup)
+    async def hash_programs(
+        self, names: Sequence[str], path: str, setup: Sequence[str], first_dir: str = ""
+    ) -> dict[str, Program]:
+        found = await self._connection.call(
+            _PROGRAMS, "hash_programs", names=names, path=path, setup=setup, first_dir=first_dir
+        )
         return {name: found[name] for name in names if name in found}
+
+    async def list_packages(self, prefix: str, *, with_sources: bool) -> dict[str, str]:
+        return await self._connection.call(_VERSIONS, "list_packages", prefix=prefix, with_sources=with_sources)
 
     async def fill(self, ref: AttemptRef, project: str, plan: WorkspacePlan) -> set[str]:
         inputs, support = ([entry[:-1] for entry in entries] for entries in (plan.inputs, plan.support))

@@ -36,6 +36,7 @@ from warrener.targets.host_checks import get_base_env
 from warrener.targets.interactive import offer_through_pipe, run_interactively
 from warrener.targets.local import FORK_SERVER_SCRIPT, LocalTarget
 from warrener.targets.output_reader import LocalOutputReader
+from warrener.targets.packages import list_packages
 from warrener.targets.programs import hash_programs
 from warrener.workflows.job_inputs import SourceReader, match_source_paths
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
@@ -175,8 +176,12 @@ class _TargetRpcHandler(StoreRpcHandler):
         reader = SourceReader(self._get_access(roots), self._digests)
         return [entry[:-1] for entry in await self._run(reader.list_absolute, AbsoluteInputs(*inputs), host)]
 
-    async def hash_programs(self, names: list[str], path: str, setup: list[str]) -> Any:
-        return await self._run(hash_programs, names, path, setup, self._digests)
+    async def hash_programs(self, names: list[str], path: str, setup: list[str], first_dir: str) -> Any:
+        found = await self._run(hash_programs, names, path, setup, self._digests, first_dir)
+        return {name: [*program] for name, program in found.items()}
+
+    async def list_packages(self, prefix: str, *, with_sources: bool) -> Any:
+        return await self._run(partial(list_packages, prefix, self._digests, with_sources=with_sources))
 
     async def match_paths(self, pattern: str, roots: list[str] | None) -> Any:
         def match() -> list[str]:

@@ -158,7 +158,9 @@ def _read_for_runs(
             read_own = partial(read, current.params)
             loaded = edited or load_workflow_file(path, name or current.workflow, read_params=read_own)
             params = read_own(edited.definition.params) if edited else loaded.params
-            definition = client.upload_workflow(loaded, [params], project=current.project, on_progress=print_stderr)
+            definition = client.upload_workflow(
+                loaded, [params], project=current.project, target=current.target or None, on_progress=print_stderr
+            )
             edits[run] = definition, dict(loaded.params)
     return edits
 

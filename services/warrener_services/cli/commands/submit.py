@@ -149,7 +149,9 @@ def _submit_one_run(
     The remaining `options` are passed to `Client.submit`.
     """
     with open_client(workflow.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
-        definition = client.upload_workflow(workflow, project=options.get("project"), on_progress=print_stderr)
+        definition = client.upload_workflow(
+            workflow, project=options.get("project"), target=options.get("target"), on_progress=print_stderr
+        )
         run = client.submit(definition, workflow.params, **options)
         for warning in run.note.splitlines() if run.new else ():
             print_stderr(f"warning: {warning}")

@@ -98,6 +98,16 @@ async def _solve(
     )
 
 
+def _select_platform(text: str) -> str:
+    """Return this host's part of a lock file that has a part for each of several platforms."""
+    _, *parts = re.split(r"^# platform: (\S+)$", text, flags=re.MULTILINE)
+    by_platform = dict(zip(parts[::2], parts[1::2], strict=True))
+    platform = str(rattler.Subdir.current())
+    if by_platform and platform not in by_platform:
+        raise ValueError(f"the lock file is for {', '.join(by_platform)}; add this host's platform, {platform}")
+    return by_platform.get(platform, text)
+
+
 async def _fetch_locked(
     text: str, config: rattler.Config, condarc: dict[str, Any], downloads: Path
 ) -> list[rattler.RepoDataRecord]:
@@ -122,7 +132,9 @@ async def _fetch_locked(
             raise ValueError(f"{path.name} is for {record.subdir}, but this host needs a lock file for {platform}")
         return record
 
-    lines = [line for line in map(str.strip, text.splitlines()) if line and not line.startswith(("#", "@"))]
+    lines = [
+        line for line in map(str.strip, _select_platform(text).splitlines()) if line and not line.startswith(("#", "@"))
+    ]
     return await asyncio.gather(*map(fetch, lines))
 
 

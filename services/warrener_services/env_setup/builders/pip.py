@@ -11,6 +11,7 @@ import io
 import json
 import re
 import shlex
+from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -202,14 +203,21 @@ class PipBuilder(EnvironmentBuilder):
         Raises:
             TaskFailedError: If the installer fails. The cause is `ENV`.
         """
-        if not (text := "\n".join((*request.requirements, request.text)).strip()):
-            return
+        if text := "\n".join((*request.requirements, request.text)).strip():
+            name = "pylock.toml" if is_pylock(text) else "requirements.txt"
+            options = ["--requirement", await build.write_file(name, text + "\n")]
+            options += ["--require-hashes"] if "--hash=" in text else []
+            if request.constraints:
+                options += ["--constraint", await build.write_file("constraints.txt", request.constraints)]
+            await self._run_installer(request, build, options)
+        if request.wheels:
+            wheels = [await build.write_file(name, b64decode(content)) for name, content in request.wheels.items()]
+            await self._run_installer(request, build, ["--no-deps", *wheels])
+
+    async def _run_installer(
+        self, request: EnvironmentRequest, build: EnvironmentBuildContext, options: list[str]
+    ) -> None:
         python = str(build.directory / "bin/python")
-        name = "pylock.toml" if is_pylock(text) else "requirements.txt"
-        options = ["--requirement", await build.write_file(name, text + "\n")]
-        options += ["--require-hashes"] if "--hash=" in text else []
-        if request.constraints:
-            options += ["--constraint", await build.write_file("constraints.txt", request.constraints)]
         if uv := await self._find_uv(build.host):
             # Compile bytecode now, because many jobs start at the same time and may not write to the environment.
             installer = ["-c", _read_uv_launcher(), uv, "pip", "install", "--python", python, "--compile-bytecode"]
@@ -276,7 +284,7 @@ async def _find_python(version: str | None, host: EnvironmentHost) -> _Python:
     raise TaskFailedError(
         FailureCause.ENV,
         f"there is no Python {wanted} on this host: install python{wanted}, load it with `modules`, "
-        f"or get it with `conda: [python={wanted}]`",
+        f"or get it with `conda: [python={wanted}]`, beside which a uv project needs `pip: uv.lock`",
     )
 
 

@@ -1,0 +1,294 @@
+"""Turns a project's `uv.lock` or `pixi.lock` into the software fields of a job. uv and rattler read the files.
+
+Python packages become a `pylock.toml` (PEP 751), and conda packages an explicit lock file. A package that the project
+installs from one of its own directories is built here, and travels as a wheel.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import tomllib
+import zipfile
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from warrener.core.json_utils import Json
+from warrener.fs.confined_reader import UnreadableFileError
+from warrener.fs.project_environment import PIXI_LOCK, UV_LOCK
+
+if TYPE_CHECKING:
+    import rattler
+
+_PACKAGE_HEADER = "[[packages]]\n"
+_WHEEL_LINE_PATTERN = re.compile(r'\s+\{ .*-(?P<python>[^-]+)-(?P<abi>[^-]+)-(?P<platform>[^-]+)\.whl"')
+_UNUSED_PLATFORMS = ("win", "ios", "android", "pyodide", "pyemscripten", "emscripten")
+_UNUSED_FIELD_PATTERN = re.compile(r", upload-time = [^,]+(?=,)")
+_PLATFORM_MARKERS = {
+    "linux-64": "sys_platform == 'linux' and platform_machine == 'x86_64'",
+    "linux-aarch64": "sys_platform == 'linux' and platform_machine == 'aarch64'",
+    "linux-ppc64le": "sys_platform == 'linux' and platform_machine == 'ppc64le'",
+    "osx-64": "sys_platform == 'darwin' and platform_machine == 'x86_64'",
+    "osx-arm64": "sys_platform == 'darwin' and platform_machine == 'arm64'",
+}
+"""The conda platforms on which jobs can run, with their environment markers (PEP 508)."""
+_FIXED_BUILD_TIME = "315532800"
+"""1980-01-01, the earliest time in a zip file. With it, the same sources give the same wheel."""
+
+
+class LockedSoftware(NamedTuple):
+    """The fields `pip` or `conda` that install a lock file, and the version of each package by name."""
+
+    fields: dict[str, Json]
+    versions: dict[str, str]
+
+
+def find_lock_file(root: Path) -> Path | None:
+    """Return the lock file in a directory, if it has one."""
+    return next((root / name for name in (UV_LOCK, PIXI_LOCK) if (root / name).is_file()), None)
+
+
+def read_lock_file(path: Path, *, builds_local: bool) -> LockedSoftware:
+    """Return the software of a `uv.lock` or a `pixi.lock`.
+
+    Args:
+        path: The file.
+        builds_local: Whether to include the project's own packages. Functions bring their code themselves.
+
+    Raises:
+        UnreadableFileError: If the file is invalid or out of date, or a local package cannot be built.
+    """
+    read = _read_uv_lock if path.name == UV_LOCK else _read_pixi_lock
+    return read(path.parent, builds_local=builds_local)
+
+
+# ── uv ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def is_venv_synchronized(root: Path) -> bool:
+    """Return whether a project's `.venv` has the packages of its `uv.lock`, as far as uv can tell without a network.
+
+    Raises:
+        UnreadableFileError: If the lock file is out of date.
+    """
+    _check_uv_lock(root, _run_uv(root, "lock", "--check"))
+    result = _run_uv(root, "sync", "--frozen", "--check", "--inexact", "--offline")
+    return "environment is outdated" not in result.stderr
+
+
+def _read_uv_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
+    result = _run_uv(root, "export", "--locked", "--format", "pylock.toml", "--no-header")
+    _check_uv_lock(root, result)
+    if result.returncode:
+        raise UnreadableFileError(f"uv cannot read {root / UV_LOCK}: {result.stderr.strip()}")
+    python = _read_python_version(root)
+    header, *blocks = result.stdout.split(_PACKAGE_HEADER)
+    kept = [header]
+    versions = dict[str, set[str]]()
+    directories = dict[str, Path]()
+    for block in blocks:
+        package = tomllib.loads(_PACKAGE_HEADER + block)["packages"][0]
+        if "directory" in package:
+            directories[package["name"]] = root / package["directory"]["path"]
+        else:
+            kept.append(_drop_unused_wheels(block, python))
+            version = " ".join(filter(None, (package.get("version"), package.get("vcs", {}).get("commit-id"))))
+            versions.setdefault(package["name"], set()).add(version)
+    pip: dict[str, Json] = {"text": _PACKAGE_HEADER.join(kept)} if len(kept) > 1 else {}
+    pip |= {"python": python} if python else {}
+    versions |= {"python": {python}} if python else {}
+    if builds_local:
+        pip |= _build_wheels(directories, versions)
+    return LockedSoftware({"pip": pip}, _join_versions(versions))
+
+
+def _run_uv(root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run the user's own uv, which has written the lock file, or else the one that comes with Warrener."""
+    from uv import find_uv_bin
+
+    variables = {name: value for name, value in os.environ.items() if name != "VIRTUAL_ENV"}
+    variables = {"UV_SYSTEM_CERTS": "1"} | variables | {"SOURCE_DATE_EPOCH": _FIXED_BUILD_TIME, "NO_COLOR": "1"}
+    command = [shutil.which("uv") or find_uv_bin(), *arguments]
+    return subprocess.run(  # noqa: S603 - the user's own project
+        command, cwd=root, env=variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
+
+
+def _check_uv_lock(root: Path, result: subprocess.CompletedProcess[str]) -> None:
+    if result.returncode and "needs to be updated" in result.stderr:
+        raise UnreadableFileError(f"{root / UV_LOCK} is out of date, because pyproject.toml has changed; run `uv sync`")
+
+
+def _read_python_version(root: Path) -> str:
+    """Return the minor version of Python that a project pins, or an empty string."""
+    with suppress(OSError):
+        if found := re.search(r"^(?:cpython[@-]?)?(3\.\d+)", (root / ".python-version").read_text(), re.MULTILINE):
+            return found[1]
+    return ""
+
+
+def _drop_unused_wheels(block: str, python: str) -> str:
+    """Return a package's entry without the wheels that no job can use. They are most of a large lock file."""
+
+    def is_usable(line: str) -> bool:
+        if (wheel := _WHEEL_LINE_PATTERN.match(line)) is None:
+            return True
+        fits_python = (
+            not python or wheel["abi"] in ("none", "abi3") or wheel["python"] == f"cp{python.replace('.', '')}"
+        )
+        return fits_python and not wheel["platform"].startswith(_UNUSED_PLATFORMS)
+
+    kept = "".join(filter(is_usable, block.splitlines(keepends=True)))
+    has_file = "sdist = " in kept or '.whl"' in kept  # An entry without any file would be invalid.
+    return _UNUSED_FIELD_PATTERN.sub("", kept if has_file else block)
+
+
+def _build_wheels(directories: Mapping[str, Path], versions: dict[str, set[str]]) -> dict[str, Json]:
+    """Return the field `wheels` for some local packages, and add their versions."""
+    wheels = {}
+    for name, directory in directories.items():
+        if name == "warrener":  # Jobs get what they need of it from their worker.
+            continue
+        with TemporaryDirectory(prefix="warrener-") as output:
+            result = _run_uv(directory, "build", "--out-dir", output)
+            if result.returncode:
+                raise UnreadableFileError(f"cannot build {name} for the hosts of the jobs: {result.stderr.strip()}")
+            (wheel,) = Path(output).glob("*.whl")
+            wheels[wheel.name] = base64.b64encode(wheel.read_bytes()).decode()
+            versions[name] = {f"{wheel.name.split('-')[1]} {_hash_wheel(wheel)}"}
+    return {"wheels": wheels} if wheels else {}
+
+
+def _hash_wheel(path: Path) -> str:
+    """Return a digest of a wheel without its metadata, which changes whenever the project adds a dependency."""
+    with zipfile.ZipFile(path) as wheel:
+        files = sorted((file.filename, file.CRC) for file in wheel.infolist() if ".dist-info/" not in file.filename)
+    return hashlib.sha256(json.dumps(files).encode()).hexdigest()[:8]
+
+
+def _join_versions(versions: Mapping[str, Iterable[str]]) -> dict[str, str]:
+    return {name: " or ".join(sorted(found)) for name, found in sorted(versions.items())}
+
+
+# ── pixi ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _read_pixi_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
+    try:
+        import rattler
+    except ImportError:
+        message = f"{root / PIXI_LOCK} needs the extra `conda`; run: pip install 'warrener[conda]'"
+        raise UnreadableFileError(message) from None
+    try:
+        environment = rattler.LockFile.from_path(root / PIXI_LOCK).default_environment()
+    except Exception as error:  # The library's errors have no common base class.
+        raise UnreadableFileError(f"cannot read {root / PIXI_LOCK}: {error}") from error
+    if environment is None:
+        raise UnreadableFileError(f"{root / PIXI_LOCK} has no default environment; run `pixi lock`")
+    manifest = _read_pixi_manifest(root)
+    lines = ["@EXPLICIT"]
+    blocks = list[str]()
+    versions = dict[str, set[str]]()
+    directories = dict[str, Path]()
+    for platform in environment.platforms():
+        subdir = str(platform.subdir)
+        if subdir not in _PLATFORM_MARKERS:
+            continue
+        packages = environment.packages(platform) or []
+        _check_pixi_lock(root, manifest, subdir, packages)
+        lines.append(f"# platform: {subdir}")
+        for package in packages:
+            version = str(package.version)  # type: ignore[attr-defined]
+            if "://" not in package.location:
+                directories[package.name] = root / package.location
+                continue
+            if isinstance(package, rattler.PypiLockedPackage):
+                blocks.append(_format_pylock_entry(package, _PLATFORM_MARKERS[subdir]))
+            else:
+                lines.append(f"{package.location}#{_get_sha256(package)}")
+                version += " " + Path(package.location).stem.rpartition("-")[2]
+            versions.setdefault(package.name, set()).add(version)
+    conda: dict[str, Json] = {"lock": "\n".join(lines)}
+    header = 'lock-version = "1.0"\ncreated-by = "warrener"\n'
+    pip: dict[str, Json] = {"text": _PACKAGE_HEADER.join([header, *blocks])} if blocks else {}
+    if builds_local:
+        pip |= _build_wheels(directories, versions)
+    conda |= {"pip": pip} if pip else {}
+    variables = manifest.get("activation", {}).get("env", {})
+    conda |= {"variables": {name: value for name, value in variables.items() if "$" not in value}} if variables else {}
+    return LockedSoftware({"conda": conda}, _join_versions(versions))
+
+
+def _read_pixi_manifest(root: Path) -> dict[str, Any]:
+    """Return the tables of `pixi.toml`, or those of `tool.pixi` in `pyproject.toml`."""
+    try:
+        if (root / "pixi.toml").is_file():
+            return tomllib.loads((root / "pixi.toml").read_text(encoding="utf-8"))
+        project = tomllib.loads((root / "pyproject.toml").read_text(encoding="utf-8"))
+    except (OSError, ValueError) as error:
+        raise UnreadableFileError(f"cannot read the manifest beside {root / PIXI_LOCK}: {error}") from error
+    return {
+        **project.get("tool", {}).get("pixi", {}),
+        "requirements": project.get("project", {}).get("dependencies", []),
+    }
+
+
+def _check_pixi_lock(
+    root: Path, manifest: Mapping[str, Any], subdir: str, packages: Iterable[rattler.LockedPackage]
+) -> None:
+    """Raise `UnreadableFileError` unless the packages of one platform meet the requirements of the manifest."""
+    import rattler
+
+    from warrener.targets.packages import normalize_name
+
+    by_name = {normalize_name(package.name): package for package in packages}
+    for name, version, is_conda in _iter_pixi_requirements(manifest, subdir):
+        package = by_name.get(normalize_name(name))
+        if isinstance(package, rattler.CondaLockedPackage):
+            is_met = not is_conda or package.satisfies(f"{name} {version}")
+        elif isinstance(package, rattler.PypiLockedPackage):
+            is_met = not is_conda and (version in ("", "*") or package.satisfies(name + version))
+        else:
+            is_met = False
+        if not is_met:
+            raise UnreadableFileError(
+                f"{root / PIXI_LOCK} is out of date, because it lacks {name} {version} for {subdir}; run `pixi lock`"
+            )
+
+
+def _iter_pixi_requirements(manifest: Mapping[str, Any], subdir: str) -> Iterator[tuple[str, str, bool]]:
+    """Yield the name and the versions of each requirement for a platform, and whether it is a conda package."""
+    targets = ("unix", subdir.partition("-")[0], subdir)
+    tables = [manifest, *(manifest.get("target", {}).get(target, {}) for target in targets)]
+    for field in ("dependencies", "pypi-dependencies"):
+        requirements = {name: spec for table in tables for name, spec in table.get(field, {}).items()}
+        for name, spec in requirements.items():
+            version = spec if isinstance(spec, str) else spec.get("version", "*")
+            yield name, version, field == "dependencies"
+    for requirement in manifest.get("requirements", ()):
+        # One with a marker or a URL is not checked.
+        if found := re.fullmatch(r"([\w.-]+)(?:\[.*\])?\s*([<>=!~][^;@]*)?", requirement):
+            yield found[1], found[2] or "", False
+
+
+def _format_pylock_entry(package: rattler.PypiLockedPackage, marker: str) -> str:
+    location = package.location.removeprefix("direct+")
+    if location.startswith("git+"):
+        address, _, commit = location.removeprefix("git+").partition("#")
+        source = f'vcs = {{ type = "git", url = {json.dumps(address.partition("?")[0])}, commit-id = "{commit}" }}'
+    else:
+        file = f'{{ url = {json.dumps(location)}, hashes = {{ sha256 = "{_get_sha256(package)}" }} }}'
+        source = f"wheels = [{file}]" if location.endswith(".whl") else f"sdist = {file}"
+    return f'name = "{package.name}"\nversion = "{package.version}"\nmarker = "{marker}"\n{source}\n'
+
+
+def _get_sha256(package: rattler.LockedPackage) -> str:
+    return ((package.hashes and package.hashes.sha256) or b"").hex()

@@ -1,0 +1,117 @@
+"""Tasks use the environment of a uv project, in which Warrener is not installed, and notice its upgrades."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from uv import find_uv_bin
+
+from tests.support.terminal import Terminal
+
+pytestmark = pytest.mark.integration
+
+PROJECT = """
+[project]
+name = "lab"
+version = "1"
+requires-python = ">=3.11"
+[tool.uv]
+no-index = true
+find-links = ["{wheels}"]
+"""
+WORKFLOW = """
+workflow: {name}
+publish: [script.txt, shebang.txt]
+tasks:
+  script: {{outputs: script.txt, shell: python score.py > script.txt}}
+  shebang: {{outputs: shebang.txt, shell: ./score.py > shebang.txt}}
+  plain: {{outputs: plain.txt, shell: seq 3 > plain.txt}}
+"""
+FLOW = """
+import scoring
+from warrener import task, workflow
+
+@task(cache=True)
+def score():
+    return scoring.VERSION
+
+@workflow
+def scores():
+    return f"version {score()}"
+"""
+
+
+def write_wheel(directory: Path, name: str, version: int) -> None:
+    info = f"{name}-{version}.dist-info"
+    with zipfile.ZipFile(directory / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
+        wheel.writestr(f"{name}.py", f"VERSION = {version}")
+        wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
+        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr(f"{info}/RECORD", "")
+
+
+def run_uv(terminal: Terminal, *arguments: str) -> None:
+    command = [find_uv_bin(), *arguments, "--quiet", "--python", sys.executable]
+    subprocess.run(command, cwd=terminal.directory, env=terminal.environment, check=True)
+
+
+@pytest.fixture
+def lab(shared_server: Terminal, tmp_path: Path) -> Terminal:
+    """Provide a terminal in a uv project whose index has two versions of `scoring`. Nothing is activated."""
+    wheels = tmp_path / "wheels"
+    directory = tmp_path / "lab"
+    wheels.mkdir()
+    directory.mkdir()
+    for name, version in (("scoring", 1), ("scoring", 2), ("other", 1)):
+        write_wheel(wheels, name, version)
+    (directory / "pyproject.toml").write_text(PROJECT.format(wheels=wheels))
+    (directory / "score.py").write_text("#!/usr/bin/env python3\nimport scoring\nprint(scoring.VERSION)\n")
+    (directory / "score.py").chmod(0o755)
+    (directory / "w.yaml").write_text(WORKFLOW.format(name=tmp_path.name))
+    (directory / "flow.py").write_text(FLOW)
+    variables = shared_server.environment | {"VIRTUAL_ENV": "", "CONDA_PREFIX": "", "COLUMNS": "200"}
+    return replace(shared_server, directory=directory, environment=variables)
+
+
+def read_results(lab: Terminal) -> list[str]:
+    return [(lab.directory / "results" / name).read_text() for name in ("script.txt", "shebang.txt")]
+
+
+@pytest.mark.parametrize("options", [(), ("--no-sync",)], ids=["its .venv", "built from its lock file"])
+def test_upgrade_reruns_the_commands_that_use_the_environment(lab: Terminal, options: tuple[str, ...]) -> None:
+    run_uv(lab, "add", "scoring==1", *options)
+    lab.check_output("run", "w.yaml")
+    assert read_results(lab) == ["1\n", "1\n"]
+
+    run_uv(lab, "add", "other", *options)
+    assert "0 to run, 3 cached" in lab.check_output("run", "w.yaml", "--dry-run")
+    assert "3 cached" in lab.check_output("run", "w.yaml")
+
+    run_uv(lab, "add", "scoring==2", *options)
+    preview = lab.check_output("run", "w.yaml", "--dry-run")
+    assert preview.count("will run: the package scoring changed from 1 to 2\n") == 2
+    assert "2 ran, 1 cached" in lab.check_output("run", "w.yaml")
+    assert read_results(lab) == ["2\n", "2\n"]
+
+
+def test_upgrade_reruns_a_cached_function(lab: Terminal) -> None:
+    run_uv(lab, "add", "scoring==1")
+    assert "version 1" in lab.check_output("run", "flow.py")
+    run_uv(lab, "add", "other")
+    assert "1 cached" in lab.check_output("run", "flow.py")
+    run_uv(lab, "add", "scoring==2")
+    assert "version 2" in lab.check_output("run", "flow.py")
+
+
+def test_outdated_lock_file_is_an_error(lab: Terminal) -> None:
+    run_uv(lab, "add", "scoring==1")
+    manifest = lab.directory / "pyproject.toml"
+    manifest.write_text(manifest.read_text().replace("scoring==1", "scoring==2"))
+    done = lab.run("run", "w.yaml")
+    assert done.returncode == 2
+    assert "uv.lock is out of date" in done.stderr
