@@ -1805,6 +1805,11 @@ components:
           maxItems: 16
           title: Known Inputs
           type: array
+        touch:
+          anyOf:
+          - $ref: '#/components/schemas/TouchRequest'
+          - type: 'null'
+          default: null
         has_auto_memory:
           default: false
           title: Has Auto Memory
@@ -2836,6 +2841,11 @@ components:
           default: false
           title: Is Size Only
           type: boolean
+        touch:
+          anyOf:
+          - $ref: '#/components/schemas/TouchRequest'
+          - type: 'null'
+          default: null
       required:
       - n
       title: InputQuery
@@ -4866,7 +4876,7 @@ components:
       title: TargetJobReport
       type: object
     TaskFiles:
-      maxItems: 7
+      maxItems: 8
       prefixItems:
       - default: ''
         pattern: ^(?:[0-9a-f]{64})?$
@@ -4896,6 +4906,13 @@ components:
         pattern: ^[0-9a-f]{0,32}$
         title: Left
         type: string
+      - anyOf:
+        - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          type: string
+        - const: ''
+          type: string
+        default: ''
+        title: Touched By
       type: array
     TaskKind:
       description: The kind of a task. Workers run the first four kinds, and the scheduler handles the others itself.
@@ -4910,6 +4927,43 @@ components:
       - driver
       title: TaskKind
       type: string
+    TouchRequest:
+      description: Tells a worker to accept the existing outputs of a job, and not to start it. See `touched_outputs`.
+      properties:
+        is_named:
+          title: Is Named
+          type: boolean
+        results_dir:
+          maxLength: 67108864
+          title: Results Dir
+          type: string
+        time_s:
+          anyOf:
+          - maximum: 1000000000000.0
+            minimum: -1000000000000.0
+            type: number
+          - type: 'null'
+          default: null
+          title: Time S
+        files:
+          $ref: '#/components/schemas/TaskFiles'
+          default:
+          - ''
+          - ''
+          - ''
+          - ''
+          - ''
+          - ''
+          - ''
+          - ''
+        output:
+          default: null
+          title: Output
+      required:
+      - is_named
+      - results_dir
+      title: TouchRequest
+      type: object
     UploadDownloadLink:
       description: 'The parameters of the signed URL from which a worker downloads the uploaded files of a workflow.
 

@@ -82,6 +82,9 @@ class FileOriginView(ResponseModel):
         description="The files that the task has read, each with the task that wrote it, or null for a source file."
     )
     lineage: list[int] = Field(description="The numbers of the task and of all whose files have gone into this one.")
+    touched_by: str | None = Field(
+        default=None, description="The run in which `--touch` has accepted the file, if the task has not computed it."
+    )
 
 
 class JsonTextPage(ResponseModel):

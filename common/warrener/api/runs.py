@@ -474,7 +474,7 @@ class DeletedRunView(ResponseModel):
     finished_at: UtcDatetime
 
 
-DryRunAction = Literal["run", "cached", "skip", "fail", "unknown"]
+DryRunAction = Literal["run", "cached", "skip", "fail", "unknown", "accept"]
 
 
 class DryRunCall(RequestModel):
@@ -504,7 +504,8 @@ class DryRunTaskView(ResponseModel):
     name: LongString = Field(description="The task, such as `plot` or `align[B]`.")
     action: DryRunAction = Field(
         description="Whether the task would run, get a cached result, be skipped or fail. "
-        "It is `unknown` if that depends on a value that only running a task can provide."
+        "It is `unknown` if that depends on a value that only running a task can provide, "
+        "and `accept` if `--touch` would take its existing outputs."
     )
     reason: LongString = Field(default="", description="Why, such as `data/B.fastq changed`.")
     depends_on: LongString | None = Field(

@@ -25,9 +25,9 @@ from warrener.cache.cache_keys import PickleScope, WorkKey, describe_key_change,
 from warrener.core.json_utils import Json
 from warrener.core.task_states import NO_RESULT_REASON
 from warrener.db.rows.results import ResultCacheEntryRow
-from warrener.messages.files import MAX_KNOWN_INPUTS, parse_task_files
+from warrener.messages.files import MAX_KNOWN_INPUTS, TouchRequest, parse_task_files
 from warrener.scheduling.wait_state import ExaminedInputs
-from warrener.sdk.encoding import is_pickled_output
+from warrener.sdk.encoding import is_pickled_output, parse_output
 
 FORCED_REASON = "it is forced to run"
 CHANGED_OUTPUTS_REASON = "its outputs in the workflow's directory were changed or deleted"
@@ -132,6 +132,14 @@ def build_work(key: WorkKey, scope: PickleScope, cache: Mapping[str, Json], *, i
 def get_traced_key(result: ResultCacheEntryRow) -> WorkKey:
     """Return the work key of a job that has the trace ID of a result. It lacks the parts."""
     return WorkKey(result.work_key, result.task_id, {}, reads_files=True, has_inputs=True)
+
+
+def build_touch_request(fields: Mapping[str, Json], previous: ResultCacheEntryRow | None) -> TouchRequest:
+    """Return the request for a job with these `touch` fields, given the result that it has computed or used last."""
+    if previous is None:
+        return TouchRequest(**fields)
+    files = parse_task_files(previous.files)
+    return TouchRequest(**fields, time_s=previous.at.timestamp(), files=files, output=parse_output(previous.output))
 
 
 def to_lease_key(key: str) -> str:

@@ -171,6 +171,8 @@ class DeferredWaitType(StrEnum):
     DRIVER = "driver"  # The next request of the program that drives the run.
 
 
+TOUCHED_PREFIX = "accepted by --touch: "
+"""The beginning of the message of a job that has succeeded without running."""
 NO_RESULT_REASON = "no earlier result"
 """The reason for the cache miss of a task that has not been computed before."""
 

@@ -645,7 +645,7 @@ class _OutputScan:
         if stat.S_ISDIR(stats.st_mode):
             self._entries.append(entry)
         elif stat.S_ISREG(stats.st_mode):
-            tag = hashlib.sha256(os.fsencode(name)).hexdigest()[:16] if name in self._temporary else ""
+            tag = compute_tag(name) if name in self._temporary else ""
             digest = self._hash(path)
             mode = entry.mode | 0o400
             self._entries.append(Entry(name, "file", mode, entry.mtime_ns, stats.st_size, digest, tag=tag))
@@ -696,6 +696,11 @@ class _OutputScan:
         if self._plan.outputs:
             raise TaskFailedError(FailureCause.ERROR, f"the output {name} {problem}")
         self._discarded.append(name)
+
+
+def compute_tag(path: str) -> str:
+    """Return the `Entry.tag` of a temporary output."""
+    return hashlib.sha256(os.fsencode(path)).hexdigest()[:16]
 
 
 def _list_delivered(plan: WorkspacePlan) -> list[Entry]:

@@ -25,7 +25,7 @@ from warrener.messages.base import (
     Token,
     WorkerNameText,
 )
-from warrener.messages.files import MAX_KNOWN_INPUTS, MAX_LAYERS, Layer, ShortDigest
+from warrener.messages.files import MAX_KNOWN_INPUTS, MAX_LAYERS, Layer, ShortDigest, TouchRequest
 from warrener.messages.turns import HistoryPage
 from warrener.scheduling.attempt_progress import MAX_PROGRESS_LINE_LENGTH
 
@@ -108,6 +108,8 @@ class Dispatch(AttemptScopedModel):
     """Whether the job's result will be stored in the result cache."""
     known_inputs: list[ShortDigest] = Field(default=[], max_length=MAX_KNOWN_INPUTS)
     """The input digests for which the cache has a result. A job with one of them is not started, but reported."""
+    touch: TouchRequest | None = None
+    """With this, the job is not started."""
     has_auto_memory: bool = False
     """Whether the scheduler chose the job's memory, because the task has `memory: auto`."""
     code_address: UploadDownloadLink | None = None

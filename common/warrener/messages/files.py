@@ -7,11 +7,11 @@ import json
 import re
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final, Literal, NamedTuple
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import MAX_INT32, MessageText, SanitizeForStorage, ShortString
+from warrener.core.field_types import MAX_INT32, LongString, MessageText, SanitizeForStorage, ShortString
 from warrener.core.json_utils import Json
 from warrener.messages.base import DigestText, MessageModel, RunIdText
 from warrener.scheduling.wait_state import ExaminedInputs
@@ -71,6 +71,7 @@ class TaskFiles(NamedTuple):
         written: The first paths that a function has written in the workflow's directory, one on each line.
         found: Those of its optional outputs and the files of its splits that exist, one on each line.
         left: For a cached function, the digest of the files that it has left in the project and of its outputs.
+        touched_by: The run in which `--touch` has accepted these outputs, if the job has not computed them.
     """
 
     outputs: _OptionalDigest = ""
@@ -80,6 +81,7 @@ class TaskFiles(NamedTuple):
     written: Annotated[str, Field(max_length=_MAX_WRITTEN_LENGTH)] = ""
     found: Annotated[str, Field(max_length=MAX_FOUND_LENGTH)] = ""
     left: ShortDigest = ""
+    touched_by: RunIdText | Literal[""] = ""
 
     def matches_project(self, project_outputs: str | None) -> bool:
         """Return whether the project still has what the attempt has left there. See `InputDigests`."""
@@ -98,7 +100,9 @@ class TaskFiles(NamedTuple):
     @property
     def text(self) -> str:
         """The form in which the database keeps this."""
-        return json.dumps(self if self.written or self.found or self.left else self[:-3], separators=(",", ":"))
+        is_long = self.written or self.found or self.left
+        fields = self if self.touched_by else self[:-1] if is_long else self[:-4]
+        return json.dumps(fields, separators=(",", ":"))
 
 
 @lru_cache(maxsize=256)
@@ -115,6 +119,19 @@ def parse_task_files(text: str | None) -> TaskFiles:
 
 UNKNOWN_MANIFEST: Final = "0" * 64
 """Stands for a manifest that has to be created again. A worker reports it as missing."""
+
+
+class TouchRequest(MessageModel):
+    """Tells a worker to accept the existing outputs of a job, and not to start it. See `touched_outputs`."""
+
+    is_named: bool
+    """Whether the user has allowed that for this job. Otherwise it fails."""
+    results_dir: LongString
+    """The directory into which the workflow publishes."""
+    time_s: UnixTime | None = None
+    """When the job's last result was stored, if it has one."""
+    files: TaskFiles = TaskFiles()
+    output: Json = None
 
 
 class InputQuery(MessageModel):
@@ -142,6 +159,8 @@ class InputQuery(MessageModel):
     """With `time_s`, the first run of the task's chain. What the jobs of that chain have written is no change."""
     is_size_only: bool = False
     """Asks only for `copied_bytes`, so that no file is read. The job may then have templates and missing inputs."""
+    touch: TouchRequest | None = None
+    """Asks only for the `problem` that would keep the job's outputs from being accepted. No file is read."""
 
 
 class InputDigests(MessageModel):

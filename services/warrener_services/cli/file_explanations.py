@@ -38,6 +38,7 @@ class FileExplanation(BaseModel):
     Attributes:
         path: Its path among the files of `run`.
         cached_from: The run that computed it, if that is another one.
+        touched_by: See `FileOriginView`.
         command: The lines of the task's command.
         inputs: See `FileOriginView`.
         is_edited: Whether the file on the disk is missing, or differs from what the task wrote.
@@ -50,6 +51,7 @@ class FileExplanation(BaseModel):
     workflow: str
     task: str
     cached_from: str | None
+    touched_by: str | None
     command: list[str]
     inputs: dict[str, str | None]
     is_edited: bool
@@ -58,7 +60,11 @@ class FileExplanation(BaseModel):
 
     def format_lines(self) -> Iterator[str]:
         cached = f" (cached from run {self.cached_from})" if self.cached_from else ""
-        yield f"{self.path} was made by the task {self.task} in run {self.run} of {self.workflow}{cached}."
+        if self.touched_by is None:
+            yield f"{self.path} was made by the task {self.task} in run {self.run} of {self.workflow}{cached}."
+        else:
+            yield f"{self.path} is an output of the task {self.task} in run {self.run} of {self.workflow}."
+            yield f"It was accepted by --touch in run {self.touched_by}, and not computed with this command and inputs."
         yield from format_command_lines(self.command)
         yield "Inputs:" if self.inputs else "Inputs: none"
         for path, task in islice(self.inputs.items(), _MAX_LISTED_INPUTS):
@@ -102,7 +108,7 @@ def explain_file(client: Client, name: str) -> FileExplanation:
     task = client.get_task(run.id, origin.task)
     found = FileExplanation(
         path=path, run=run.id, workflow=run.workflow, task=task.name, cached_from=task.cached_from,
-        command=read_command(client, task), inputs=origin.inputs,
+        command=read_command(client, task), inputs=origin.inputs, touched_by=origin.touched_by,
         is_edited=bool(place or file.exists()) and _hash_file(file) != origin.digest,
     )  # fmt: skip
     try:

@@ -35,7 +35,12 @@ from warrener.workflows.templates.compiler import compile_template
 
 
 def select_files(
-    definition: WorkflowDefinition, params: Mapping[str, Json], requests: Sequence[str], *, force: bool = False
+    definition: WorkflowDefinition,
+    params: Mapping[str, Json],
+    requests: Sequence[str],
+    *,
+    force: bool = False,
+    touch: bool = False,
 ) -> WorkflowDefinition:
     """Return a workflow that only creates and publishes some files.
 
@@ -44,6 +49,8 @@ def select_files(
         params: The parameters of the run.
         requests: Paths and patterns of outputs, or the names of tasks or items, which stand for their outputs.
         force: Whether the jobs that write these files run even if they are cached.
+        touch: Whether to accept the existing outputs of these jobs instead, or without requests, of all cached jobs.
+            Nothing is published then, and no `finally` task runs.
 
     Raises:
         InvalidRequestError: If no task writes one of the files.
@@ -54,10 +61,15 @@ def select_files(
     if run.known is None:
         definition.plan(params, run=RunAttributes("0" * 16, ""))
     publish = raw["publish"] if isinstance(raw.get("publish"), dict) else {}
-    search = _Search(run, ItemPath(publish.get("to", "results"), run.known or {}).render({})[0])
+    results_dir = ItemPath(publish.get("to", "results"), run.known or {}).render({})[0]
+    search = _Search(run, results_dir)
+    if touch and not requests:
+        requests = [task.name for task in run.planned if _is_cached_job(task) and not task.policy.is_finally]
     files = [path for request in requests for path in search.add_request(request)]
-    forced = sorted(run.planned[n].name for n in search.wanted) if force else []
-    kept = search.follow_dependencies()
+    requested = [run.planned[n] for n in search.wanted]
+    if touch:
+        _check_cached(requested)
+    kept = [task for task in search.follow_dependencies() if not (touch and task.policy.is_finally)]
     names = {task.name for task in kept}
     selection = {
         "items": {
@@ -65,7 +77,7 @@ def select_files(
             for task in kept
             if not (wanted := search.wanted[task.n]).is_whole and "for_each" in task.spec
         },
-        "forced": forced,
+        "forced": sorted(task.name for task in requested if force),
         "unordered_outputs": {
             task.name: found for task in kept if (found := _get_fields(task).get("unordered_outputs"))
         },
@@ -82,7 +94,24 @@ def select_files(
         "finally": [task.name for task in kept if task.policy.is_finally and task.name in raw["tasks"]],
         "publish": files and {**publish, "files": [path.replace("{{", "{{ '{{' }}") for path in dict.fromkeys(files)]},
     }
+    if touch:
+        selection["touch"] = {"tasks": sorted(task.name for task in requested), "results_dir": results_dir}
+        changes |= {"publish": [], "notify": [], "on_failure": []}
     return WorkflowDefinition.parse({name: value for name, value in (raw | changes).items() if changes.get(name) != []})
+
+
+def _is_cached_job(task: TaskPlan) -> bool:
+    data = {*task.spec.get("data", ()), *task.spec.get("item_data", ())} if task.is_unresolved else set()
+    return task.kind is TaskKind.JOB and "cache" in data
+
+
+def _check_cached(tasks: Sequence[TaskPlan]) -> None:
+    """Raise `InvalidRequestError` unless there are tasks, and `--touch` can apply to each of them."""
+    if not tasks:
+        raise InvalidRequestError("--touch has nothing to accept, because no task is cached; declare their `outputs`")
+    for task in tasks:
+        if not _is_cached_job(task) or task.policy.is_finally:
+            raise InvalidRequestError(f"--touch cannot accept {task.name}, because it is not a cached command")
 
 
 class _Wanted:

@@ -41,6 +41,7 @@ from warrener.cache.resolve import (
     Follow,
     Reuse,
     Work,
+    build_touch_request,
     build_work,
     explain_miss,
     get_traced_key,
@@ -179,6 +180,15 @@ class _Lookup(NamedTuple):
     layers: list[Layer]
 
 
+class _Touched(NamedTuple):
+    """A job in a run with `--touch`, with its rendered spec as far as that is known, and its unresolved spec."""
+
+    prediction: _Prediction
+    queue: str
+    body: dict[str, Json]
+    spec: Mapping[str, Any]
+
+
 class _Job(NamedTuple):
     """A job that may get copies of its inputs. `layers` has the outputs of its cached upstream tasks."""
 
@@ -311,6 +321,7 @@ class _RunPredictor:
         )
         self._lookups: list[_Lookup] = []
         self._jobs: list[_Job] = []
+        self._touched: list[_Touched] = []
         self._upstream: _Upstream | None = None
         self._has_results = False
 
@@ -362,6 +373,11 @@ class _RunPredictor:
         lookups, self._lookups = self._lookups, []
         for queue in dict.fromkeys(lookup.task.scheduling_key.task_queue for lookup in lookups):
             await self._look_up([lookup for lookup in lookups if lookup.task.scheduling_key.task_queue == queue], queue)
+        touched, self._touched = self._touched, []
+        for queue in dict.fromkeys(job.queue for job in touched):
+            await self._check_touched(
+                [job for job in touched if job.queue == queue and not job.prediction.entry], queue
+            )
         for task in tasks.values():
             outcome = self._outcomes[task.n]
             for index, prediction in enumerate(outcome.predictions):
@@ -370,6 +386,30 @@ class _RunPredictor:
                 prediction.producers = self._list_producers(task, None if outcome.items is None else index)
                 _predict_recreation(prediction)
         tasks.clear()
+
+    async def _check_touched(self, jobs: Sequence[_Touched], queue: str) -> None:
+        """Predict whether `--touch` accepts the outputs of some jobs that would otherwise run."""
+        jobs = [job for job in jobs if job.prediction.action in ("run", "unknown")]
+
+        def build_queries(tx: Transaction) -> list[InputQuery]:
+            queries = []
+            for n, job in enumerate(jobs):
+                previous = tx.events.get_latest_result(compute_task_id(job.spec, self._run))
+                queries.append(InputQuery(n=n, job=job.body, touch=build_touch_request(job.spec["touch"], previous)))
+            return queries
+
+        with suppress(NoWorkerError):
+            for answer in await self._files.query_inputs(await self._gateway.read(build_queries), queue, self._near):
+                prediction = jobs[answer.n].prediction
+                if not answer.problem:
+                    prediction.action = "accept"
+                    prediction.state = TaskState.SUCCEEDED
+                    if prediction.depends_on is not None:
+                        prediction.reason = f"if the new result of {prediction.depends_on} affects it"
+                elif prediction.depends_on is None or jobs[answer.n].spec["touch"]["is_named"]:
+                    prediction.action = "fail"
+                    prediction.state = TaskState.FAILED
+                    prediction.reason = answer.problem
 
     def _get_upstream(self, task: TaskPlan) -> _Upstream:
         """Return the upstream files of the task that is being predicted. All its items share this."""
@@ -751,6 +791,8 @@ class _RunPredictor:
         )
         if task.temporary_needs and not isinstance(body, _Prediction):
             prediction.reads = _list_read_paths(task.kind, body)
+        if "touch" in spec:
+            self._touched.append(_Touched(prediction, task.scheduling_key.task_queue, known, spec))
         prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
         if task.kind is TaskKind.JOB and not prefers_project_dir(known.get("workdir"), known.get("function")):
             layers = self._list_layers(task, index, ())

@@ -32,7 +32,11 @@ async def find_file_origin(gateway: GatewayContext, run: RunRow, path: str) -> F
         read = [(file, writers.get((file.path, file.digest))) for file in await _list_files(client, run, layers)]
         inputs |= {file.path: None if n is None else rows[n].name for file, n in read if file.task == found.task}
         pending = {n for _, n in read if n is not None} - lineage
-    return FileOriginView(task=rows[found.task].name, digest=found.digest, inputs=inputs, lineage=sorted(lineage))
+    writer = rows[found.task]
+    touched_by = parse_task_files(writer.files).touched_by or None
+    return FileOriginView(
+        task=writer.name, digest=found.digest, inputs=inputs, lineage=sorted(lineage), touched_by=touched_by
+    )
 
 
 async def _list_files(client: SiteFileClient, run: RunRow, layers: Sequence[Layer]) -> list[ListedFile]:

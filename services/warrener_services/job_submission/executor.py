@@ -194,6 +194,12 @@ class JobExecutor:
             if FILES_FIELD in dispatch.body:
                 self._without_files.add(assignment.ref)
                 return await self._execute_file_request(assignment)
+            if dispatch.touch is not None:
+                self._without_files.add(assignment.ref)
+                await self._files.touch(
+                    assignment, dispatch.touch, await self._inherited_env.get(dispatch, assignment.report_wait)
+                )
+                return {"exit_code": 0} if dispatch.touch.time_s is None else dispatch.touch.output
             return await self._execute_job(assignment)
 
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:

@@ -38,7 +38,6 @@ from warrener.files.manifest import (
 )
 from warrener.files.run_files import RunFiles, build_view
 from warrener.files.uploads import place_files
-from warrener.files.workspace import iter_project_files
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch, RunSite
@@ -49,6 +48,7 @@ from warrener.messages.files import (
     InputDigests,
     InputQuery,
     Layer,
+    TouchRequest,
     hash_layers,
 )
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
@@ -78,6 +78,7 @@ from warrener_services.job_submission.input_traces import (
     repeat_trace,
 )
 from warrener_services.job_submission.package_history import PackageHistory
+from warrener_services.job_submission.touched_outputs import list_project_outputs, select_touched_outputs
 
 if TYPE_CHECKING:
     from warrener.targets.sandbox import Sandbox
@@ -304,6 +305,17 @@ class InputExaminer:
         except TaskFailedError as error:
             return RunFileResponse(error=str(error), is_unreachable=not _is_task_error(error))
 
+    async def list_touched(
+        self, files: RunFiles, spec: JobSpec, request: TouchRequest, reader: SourceReader
+    ) -> list[Entry]:
+        """Return the result of `select_touched_outputs` for a job."""
+        digest = request.files.outputs
+        previous = Manifest()
+        with suppress(MissingContentError):
+            previous = (await files.load_manifests([digest] if digest else [])).get(digest, previous)
+        project_dir = await run_in_thread(self._files.get_project_dir, spec)
+        return await run_in_thread(select_touched_outputs, spec, request, previous, reader, project_dir)
+
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
         files = self._files.open(dispatch, report_wait)
         batch = _Batch(dispatch, files, SourceReader(self._files.access, files.local.digests), env)
@@ -332,7 +344,7 @@ class InputExaminer:
                 return None
             batch.program_names.update(repeated.trace.software.programs)
             return repeated if self._confirm_versions(batch, query, repeated.trace, repeated.files) else None
-        if _is_new_job(query) and not query.is_size_only:
+        if _is_new_job(query) and not (query.is_size_only or query.touch):
             return self._select(batch, JobSpec.model_validate(query.job), query)
         return None
 
@@ -368,8 +380,8 @@ class InputExaminer:
             ):
                 return InputDigests(n=query.n, digest=query.expected.input_digest)
             return InputDigests(n=query.n, is_outdated=True)
-        if query.is_size_only:
-            return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
+        if query.is_size_only or query.touch is not None:
+            return await self._answer_without_reading(batch, query)
         if selected is not None:
             now = await self._resolve(batch, selected, report_wait)
             if query.time_s is None or query.recorded is None:
@@ -388,6 +400,13 @@ class InputExaminer:
                 raise
             change = str(error)
         return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
+
+    async def _answer_without_reading(self, batch: _Batch, query: InputQuery) -> InputDigests:
+        if query.touch is None:
+            return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
+        spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
+        await self.list_touched(batch.files, spec, query.touch, SourceReader(self._files.access, None))
+        return InputDigests(n=query.n)
 
     def _measure_copies(self, batch: _Batch, query: InputQuery) -> int:
         """Return the bytes that a job would get copied of those inputs that exist already. This blocks."""
@@ -664,16 +683,7 @@ def _is_task_error(error: Exception) -> bool:
 
 def hash_project_outputs(directory: Path, spec: JobSpec, reader: SourceReader) -> str:
     """Return the `digest_lasting` that a job would report if it left its outputs in a directory as they are now."""
-    entries = []
-    for name, path, stats in iter_project_files(directory, spec.outputs):
-        if path.is_symlink():
-            entries.append(Entry(name, "link", target=str(path.readlink())))
-        else:
-            entry = Entry(
-                name, "directory" if path.is_dir() else "file", stats.st_mode & 0o777 | 0o400, source=str(path)
-            )
-            entries.append(reader.add_digest(entry))
-    return digest_lasting(overlay([entries]), spec)
+    return digest_lasting(overlay([list_project_outputs(directory, spec, reader)]), spec)
 
 
 def digest_lasting(outputs: Manifest, spec: JobSpec) -> str:

@@ -22,6 +22,7 @@ from warrener.core.backoff import Backoff
 from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef
 from warrener.core.shell_and_paths import normalize_path
+from warrener.core.task_states import TOUCHED_PREFIX
 from warrener.files.base import WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, has_deliveries, open_delivery
 from warrener.files.directory_store import DigestMismatchError
@@ -43,6 +44,7 @@ from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import (
     MAX_FOUND_LENGTH,
     TaskFiles,
+    TouchRequest,
 )
 from warrener.sdk.encoding import VALUE, iter_references
 from warrener.targets.base import DISK_FULL_ADVICE, DISK_FULL_PATTERN, ContainerMount
@@ -258,6 +260,38 @@ class JobFiles(JobStorage):
             advice = "to keep a file, add it to outputs" if spec.outputs else "only files and links to them are kept"
             assignment.log("stderr", f"note: discarded {names}; {advice}\n")
         return warnings
+
+    async def touch(self, assignment: AssignedAttempt, request: TouchRequest, env: Mapping[str, str]) -> None:
+        """Set `assignment.files` as if a job had just read its inputs, and had written the outputs that exist."""
+        spec = assignment.parse_spec(JobSpec)
+        files = self.open(assignment.dispatch, assignment.report_wait)
+
+        def record_locations(entries: Sequence[Entry]) -> None:
+            for entry in entries:
+                files.local.add_location(entry.key, entry.source)
+
+        with translate_os_errors("cannot accept the job's outputs"):
+            reader = SourceReader(self.access, files.local.digests)
+            resolved = await self.examiner.resolve(assignment, spec, env, assignment.report_wait)
+            entries = await self.examiner.list_touched(files, spec, request, reader)
+            adopted = [entry for entry in entries if entry.source and entry.kind == "file"]
+            await run_in_thread(record_locations, adopted)
+            others = (entry._replace(source="") for entry in entries)
+            outputs = Manifest([*others, *await files.share(adopted)]).validate()
+            assignment.files = TaskFiles(
+                outputs=await files.save(outputs) if outputs else "",
+                output_digest=outputs.content_digest if outputs else "",
+                inputs=await files.save(Manifest(resolved.entries)) if resolved.entries else "",
+                input_digest=resolved.digest,
+                found=_list_found(outputs, spec),
+                left=digest_lasting(outputs, spec) if resolved.selected.project_dir else "",
+                touched_by=assignment.dispatch.run,
+            )
+        origin = f"adopted {format_names([entry.path for entry in adopted])}" if adopted else "kept its last result"
+        if not adopted and request.time_s is None:
+            origin = "its temporary outputs will be made if a task needs them"
+        assignment.exit_summary = f"{TOUCHED_PREFIX}{origin}"
+        assignment.log("stderr", f"note: {assignment.exit_summary}\n")
 
     def _reject_edited_inputs(self, spec: JobSpec, changed: Sequence[str]) -> None:
         """Raise `TaskFailedError` if a declared input in the workflow's directory was edited in place. This blocks."""

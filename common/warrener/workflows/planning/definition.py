@@ -603,6 +603,9 @@ def _parse_task(
     data |= {"gather": gather} if gather else {}
     if graph.workflow.selection and task.name in graph.workflow.selection.forced and "cache" in task.data:
         data["is_forced"] = True
+    touch = graph.workflow.selection and graph.workflow.selection.touch
+    if touch and "cache" in task.data and task.kind is TaskKind.JOB:
+        data["touch"] = {"is_named": task.name in touch.tasks, "results_dir": touch.results_dir}
     return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, data)
 
 

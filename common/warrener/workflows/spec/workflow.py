@@ -119,6 +119,13 @@ class ItemSelection(SpecModel):
     paths: list[str]
 
 
+class TouchSelection(SpecModel):
+    """The tasks whose existing outputs `--touch` accepts, and the directory into which the workflow publishes."""
+
+    tasks: tuple[str, ...]
+    results_dir: str = Field(max_length=4_000)
+
+
 class FileSelection(SpecModel):
     """What is run of a workflow when only some files were requested; see `requested_files.py`."""
 
@@ -129,6 +136,8 @@ class FileSelection(SpecModel):
     """The `TaskFileDependencies` of these names in the whole workflow, which keep leftovers away from the jobs."""
     forced: tuple[str, ...] = ()
     """The tasks that run even if they are cached."""
+    touch: TouchSelection | None = None
+    """With this, no cached job runs."""
     digest: DigestText
     """Identifies the tables and globs that this was derived from, so that a change of those starts a new run."""
 

@@ -55,6 +55,7 @@ _EPILOG = """
   warrener run hello.yaml
   warrener run variants.yaml --dry-run      # what would run, and why
   warrener run variants.yaml vcf/P1.vcf     # only what this file needs
+  warrener run variants.yaml --touch plot   # keep its results after a harmless edit
   warrener run variants.yaml --jobs 4       # at most four tasks at once
   warrener run variants.yaml --target slurm+ssh://hpc
   warrener run etl.py:daily_sales -p day=2026-11-21
@@ -81,6 +82,12 @@ def run(
     dry_run: Annotated[bool, typer.Option("--dry-run", "-n", help="Only show which tasks would run, and why.")] = False,
     force: Annotated[
         bool, typer.Option("--force", help="Start a new run, and ignore cached results: all, or those of OUTPUTS.")
+    ] = False,
+    touch: Annotated[
+        bool,
+        typer.Option(
+            "--touch", help="Accept existing results as up to date, without running: all, or those of OUTPUTS."
+        ),
     ] = False,
     publish_partial: Annotated[
         bool, typer.Option("--publish-partial", help="If the run fails, publish the results that are finished.")
@@ -117,7 +124,11 @@ def run(
 
     if publish_partial and (detach or in_process):
         raise InvalidRequestError("--publish-partial cannot be combined with --detach or --in-process")
-    select = _build_selector(file, outputs, force=force) if outputs else None
+    if touch and (force or check_inputs or detach or in_process or publish_partial):
+        raise InvalidRequestError(
+            "--touch cannot be combined with --force, --check-inputs, --detach, --in-process or --publish-partial"
+        )
+    select = _build_selector(file, outputs or [], force=force, touch=touch) if outputs or touch else None
     if in_process:
         if dry_run or detach or as_json or target or code_dir or check_inputs:
             raise InvalidRequestError(
@@ -149,7 +160,7 @@ def run(
         "tags": tag or (),
         "note": note,
     }
-    options |= {"check_inputs": True} if check_inputs else {}  # Otherwise the setting decides.
+    options |= {"check_inputs": check_inputs} if check_inputs or touch else {}  # Otherwise the setting decides.
     is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
     workflow = read_workflow(file, code_dir, env, param or [], params, is_remote=is_remote, select=select)
     build_run_request(workflow.params, **options)  # This reports invalid options before the server is used.
@@ -168,13 +179,21 @@ def run(
         started = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
         print_submitted_run(started.id, started.key, is_new=started.is_new, as_json=as_json)
         return
+    if touch:
+        from warrener_services.cli.touch import run_touch
+
+        raise typer.Exit(run_touch(workflow, options, as_json=as_json, quiet=quiet))
     raise typer.Exit(_run_to_end(workflow, options, as_json=as_json, quiet=quiet, publish_partial=publish_partial))
 
 
-def _build_selector(file: str, outputs: list[str], *, force: bool) -> Selector:
+def _build_selector(file: str, outputs: list[str], *, force: bool, touch: bool) -> Selector:
     from warrener.client.requests import is_python_workflow
     from warrener_services.cli.requested_files import select_files
 
+    if touch and (file == "-" or is_python_workflow(file)):
+        raise InvalidRequestError(
+            "--touch needs a YAML file, because the calls of a Python workflow are known only when it runs"
+        )
     if file == "-" or is_python_workflow(file):
         advice = "to set a parameter, write -p NAME=VALUE"
         raise InvalidRequestError(f"only a YAML file can be asked for an output such as {outputs[0]}; {advice}")
@@ -187,7 +206,7 @@ def _build_selector(file: str, outputs: list[str], *, force: bool) -> Selector:
         else name
         for path, name in paths
     ]
-    return partial(select_files, requests=names, force=force)
+    return partial(select_files, requests=names, force=force, touch=touch)
 
 
 def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> int:

@@ -8,11 +8,17 @@ from warrener_services.cli.formatting.terminal import format_one_line, print_lin
 
 _TASK_LABELS: dict[DryRunAction, str] = {
     "run": "will run",
+    "accept": "will be accepted",
     "skip": "will be skipped",
     "fail": "will fail",
     "unknown": "not known yet",
 }
-_COUNT_LABELS: dict[DryRunAction, str] = {"fail": "to fail", "skip": "skipped", "unknown": "not known yet"}
+_COUNT_LABELS: dict[DryRunAction, str] = {
+    "accept": "to accept",
+    "fail": "to fail",
+    "skip": "skipped",
+    "unknown": "not known yet",
+}
 _MAX_NAME_WIDTH = 40
 
 

@@ -42,7 +42,7 @@ from warrener_services.scheduler.lifecycle.attempts import (
 )
 from warrener_services.scheduler.lifecycle.files import list_layers
 from warrener_services.scheduler.lifecycle.python import serialize_page
-from warrener_services.scheduler.lifecycle.reuse import list_known_inputs
+from warrener_services.scheduler.lifecycle.reuse import get_touch_request, list_known_inputs
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -255,10 +255,12 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
 
 
 def _serialize_cache_fields(tick: Tick, row: TaskRow) -> str:
+    touch = get_touch_request(tick, row)
+    fields = "" if touch is None else f',"touch":{touch.model_dump_json()}'
     if row.wait_state.miss is None:
-        return ""
+        return fields
     known_inputs = list_known_inputs(tick, row)
-    return ',"is_cached":true' + (f',"known_inputs":{dump_json(known_inputs)}' if known_inputs else "")
+    return fields + ',"is_cached":true' + (f',"known_inputs":{dump_json(known_inputs)}' if known_inputs else "")
 
 
 def _serialize_call_signature(row: TaskRow) -> str:

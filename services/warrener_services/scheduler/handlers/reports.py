@@ -148,7 +148,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         output = _serialize_output(report.output)
         size_bytes = 0 if output is None else len(output.encode())
         if output is not None and size_bytes <= MAX_OUTPUT_BYTES:
-            record_run_time(tick.state, row, seconds, reporter)
+            _record_run_time_if_run(tick, row, report, seconds, reporter)
             record_attempt_success(tick, row, reporter)
             _apply_success(tick, row, report, output, started_at, worker)
             return
@@ -342,6 +342,11 @@ def _record_stale_report(tick: Tick, message: ReportBatch, report: AttemptReport
     tick.changes.attempts.stale_reports.append(
         StaleReportRow(report.run, report.n, report.attempt, message.worker, reason, report_json[:16_384], tick.now)
     )
+
+
+def _record_run_time_if_run(tick: Tick, row: TaskRow, report: AttemptReport, seconds: float, reporter: str) -> None:
+    if report.files is None or not report.files.touched_by:
+        record_run_time(tick.state, row, seconds, reporter)
 
 
 def record_run_time(state: SchedulerState, row: TaskRow, seconds: float, reporter: str) -> None:

@@ -605,7 +605,9 @@ def _apply_recreation(tick: Tick, helper: TaskRow) -> None:
             tick.maps.save(items)
     tick.tasks.set_flag(producer, TaskFlag.TEMPORARY_DELETED | TaskFlag.CACHE_HIT, value=False)
     producer.message = f"it ran again as {helper.name}, because {helper.cache_miss}"
-    if _get_output_digest(helper) == _get_output_digest(producer):
+    # `--touch` cannot know the content of a temporary output that was already deleted.
+    is_unknown = producer.policy.has_temporary_outputs and parse_task_files(producer.files).touched_by
+    if is_unknown or _get_output_digest(helper) == _get_output_digest(producer):
         producer.files = helper.files  # The contents may be in another store now, and the old manifest may be gone.
         _update_cache_entry(tick, producer, helper.files)
         if (map_task := tick.tasks.find(producer.run, producer.parent)) and map_task.wait_state.merged_outputs:

@@ -29,6 +29,7 @@ from pydantic import TypeAdapter, ValidationError
 from warrener.cache.cache_keys import (
     PickleScope,
     WorkKey,
+    compute_task_id,
     compute_trace_id,
     compute_work_key,
     join_key,
@@ -44,6 +45,7 @@ from warrener.cache.resolve import (
     Resolution,
     Reuse,
     Work,
+    build_touch_request,
     build_work,
     explain_miss,
     get_traced_key,
@@ -57,7 +59,15 @@ from warrener.core.ids import RunId, TaskRef, get_run_shard, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import NO_RESULT_REASON, DeferredWaitType, TaskFlag, TaskRole, TaskState, TaskTransition
+from warrener.core.task_states import (
+    HELPER_ROLES,
+    NO_RESULT_REASON,
+    DeferredWaitType,
+    TaskFlag,
+    TaskRole,
+    TaskState,
+    TaskTransition,
+)
 from warrener.db.rows.results import ResultCacheEntryRow, ResultUse
 from warrener.db.rows.tasks import TaskRow
 from warrener.events.topics import compute_short_digest, format_task_key
@@ -69,6 +79,7 @@ from warrener.messages.files import (
     MAX_QUERIES,
     InputDigests,
     Layer,
+    TouchRequest,
     hash_layers,
     parse_task_files,
 )
@@ -495,6 +506,14 @@ def list_known_inputs(tick: Tick, row: TaskRow) -> list[str]:
         return []
     results = [entry for entry in tick.results.list_by_work(miss.work_key) if not entry.is_lease]
     return sorted({parse_task_files(result.files).input_digest for result in results[:MAX_KNOWN_INPUTS]})
+
+
+def get_touch_request(tick: Tick, row: TaskRow) -> TouchRequest | None:
+    """Return the `Dispatch.touch` of a job."""
+    if row.spec.cache is None or row.role in HELPER_ROLES or "touch" not in (spec := get_unresolved_spec(row)):
+        return None
+    previous = tick.tx.events.get_latest_result(compute_task_id(spec, tick.runs.read(row.run)))
+    return build_touch_request(spec["touch"], previous)
 
 
 def handle_known_inputs(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
