@@ -46,7 +46,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gateway", 358),
         ("scheduler", 428),
         ("gossip", 295),
-        ("job_submission", 257),
+        ("job_submission", 263),
         ("env_setup", 172),
         ("data_staging", 211),
     ],

@@ -297,7 +297,10 @@ def test_build_pins_its_run_where_the_jobs_can_run(
 def own_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CacheHarness:
     """Return a single user's server that has two sets of batch options for Slurm, and is starting workers for `hpc`."""
     server: Any = SimpleNamespace(
-        targets={"slurm", "slurm-0123abcd", "hpc"}, default_target=None, list_starting_targets=lambda: ["hpc"]
+        targets={"slurm", "slurm-0123abcd", "hpc"},
+        default_target=None,
+        list_starting_targets=lambda: ["hpc"],
+        record_activity=lambda: None,
     )
     harness = CacheHarness(tmp_path)
     gateway = replace(harness.gateway, local_server=server)

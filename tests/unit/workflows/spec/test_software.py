@@ -69,7 +69,7 @@ def test_there_is_one_task_for_each_place_with_the_account_and_setup_of_its_jobs
         ({"pip": True}, "expected a list of packages"),
         ({"pip": 0}, "expected a list of packages"),
         ({"pip": "../requirements.txt"}, "outside"),
-        ({"pip": "uv.lock"}, "convert it with `uv export"),
+        ({"pip": "poetry.lock"}, "convert it with `poetry export"),
         ({"pip": "editable.txt"}, "'-e .' is editable"),
         ({"pip": "loop.txt"}, "includes itself"),
         ({"pip": "envs/environment.yml"}, "write conda: envs/environment.yml"),
