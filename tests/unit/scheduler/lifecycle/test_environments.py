@@ -301,6 +301,7 @@ def own_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CacheHarness:
         default_target=None,
         list_starting_targets=lambda: ["hpc"],
         record_activity=lambda: None,
+        has_scheduler=True,
     )
     harness = CacheHarness(tmp_path)
     gateway = replace(harness.gateway, local_server=server)
