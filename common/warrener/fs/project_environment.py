@@ -70,5 +70,5 @@ def activate(variables: Mapping[str, str], venv: str) -> Mapping[str, str]:
     """Return variables as the script `activate` of a virtual environment leaves them. An empty `venv` has no effect."""
     if not venv:
         return variables
-    kept = {name: value for name, value in variables.items() if name != "PYTHONHOME"}
-    return kept | {"VIRTUAL_ENV": venv, "PATH": f"{venv}/bin:{variables.get('PATH', os.defpath)}"}
+    others = {name: value for name, value in variables.items() if name != "PYTHONHOME"}
+    return others | {"VIRTUAL_ENV": venv, "PATH": f"{venv}/bin:{variables.get('PATH', os.defpath)}"}

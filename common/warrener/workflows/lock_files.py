@@ -24,13 +24,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from warrener.core.json_utils import Json
 from warrener.fs.confined_reader import UnreadableFileError
 from warrener.fs.project_environment import PIXI_LOCK, UV_LOCK
+from warrener.workflows.spec.software import MAX_FILE_CHARS
 
 if TYPE_CHECKING:
     import rattler
 
 _PACKAGE_HEADER = "[[packages]]\n"
 _WHEEL_LINE_PATTERN = re.compile(r'\s+\{ .*-(?P<python>[^-]+)-(?P<abi>[^-]+)-(?P<platform>[^-]+)\.whl"')
-_UNUSED_PLATFORMS = ("win", "ios", "android", "pyodide", "pyemscripten", "emscripten")
+_USED_PLATFORM_PATTERN = re.compile(r"any|(?:\w*linux|macosx).*_(?:x86_64|aarch64|ppc64le|arm64|universal2)")
 _UNUSED_FIELD_PATTERN = re.compile(r", upload-time = [^,]+(?=,)")
 _PLATFORM_MARKERS = {
     "linux-64": "sys_platform == 'linux' and platform_machine == 'x86_64'",
@@ -91,7 +92,7 @@ def _read_uv_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
         raise UnreadableFileError(f"uv cannot read {root / UV_LOCK}: {result.stderr.strip()}")
     python = _read_python_version(root)
     header, *blocks = result.stdout.split(_PACKAGE_HEADER)
-    kept = [header]
+    entries = [header]
     versions = dict[str, set[str]]()
     directories = dict[str, Path]()
     for block in blocks:
@@ -99,10 +100,15 @@ def _read_uv_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
         if "directory" in package:
             directories[package["name"]] = root / package["directory"]["path"]
         else:
-            kept.append(_drop_unused_wheels(block, python))
+            entries.append(_drop_unused_wheels(block, python))
             version = " ".join(filter(None, (package.get("version"), package.get("vcs", {}).get("commit-id"))))
             versions.setdefault(package["name"], set()).add(version)
-    pip: dict[str, Json] = {"text": _PACKAGE_HEADER.join(kept)} if len(kept) > 1 else {}
+    pip: dict[str, Json] = {"text": _PACKAGE_HEADER.join(entries)} if len(entries) > 1 else {}
+    if len(pip.get("text", "")) > MAX_FILE_CHARS:
+        raise UnreadableFileError(
+            f"{root / UV_LOCK} lists more than {MAX_FILE_CHARS // 1024} KiB of files; choose one version of Python with "
+            "`uv python pin`, or fewer platforms with the setting `tool.uv.environments`"
+        )
     pip |= {"python": python} if python else {}
     versions |= {"python": {python}} if python else {}
     if builds_local:
@@ -144,11 +150,11 @@ def _drop_unused_wheels(block: str, python: str) -> str:
         fits_python = (
             not python or wheel["abi"] in ("none", "abi3") or wheel["python"] == f"cp{python.replace('.', '')}"
         )
-        return fits_python and not wheel["platform"].startswith(_UNUSED_PLATFORMS)
+        return fits_python and _USED_PLATFORM_PATTERN.match(wheel["platform"]) is not None
 
-    kept = "".join(filter(is_usable, block.splitlines(keepends=True)))
-    has_file = "sdist = " in kept or '.whl"' in kept  # An entry without any file would be invalid.
-    return _UNUSED_FIELD_PATTERN.sub("", kept if has_file else block)
+    usable = "".join(filter(is_usable, block.splitlines(keepends=True)))
+    has_file = "sdist = " in usable or '.whl"' in usable  # An entry without any file would be invalid.
+    return _UNUSED_FIELD_PATTERN.sub("", usable if has_file else block)
 
 
 def _build_wheels(directories: Mapping[str, Path], versions: dict[str, set[str]]) -> dict[str, Json]:

@@ -36,7 +36,7 @@ SOFTWARE_FIELDS: Final = (*ENVIRONMENT_FIELDS, "modules")
 PROJECT_ENVIRONMENT_FIELD: Final = "project_environment"
 
 _PYTHON_MINOR_VERSIONS = range(7, 31)
-_MAX_FILE_CHARS = 480 * 1024
+MAX_FILE_CHARS = 480 * 1024
 _MAX_PACKAGES = 10_000
 _PASSWORD_PATTERN = re.compile(
     r"""://(?: [^/\s:]*+ : (?!\$\{|x-oauth-basic@) [^/\s@]++ @
@@ -100,9 +100,9 @@ def _reject_local_paths(text: str) -> str:
 
 
 def _check_wheel_size(text: str) -> str:
-    if len(text) > _MAX_FILE_CHARS:
+    if len(text) > MAX_FILE_CHARS:
         raise ValueError(
-            f"a package of the project is larger than {_MAX_FILE_CHARS * 3 // 4 // 1024} KiB, and cannot be sent with "
+            f"a package of the project is larger than {MAX_FILE_CHARS * 3 // 4 // 1024} KiB, and cannot be sent with "
             "the workflow; move its data out of it, or install it from an index or a Git repository"
         )
     return text
@@ -115,7 +115,7 @@ def _reject_unread_file(name: str) -> str:
     )
 
 
-_Text = Annotated[str, StringConstraints(max_length=_MAX_FILE_CHARS), AfterValidator(_reject_password)]
+_Text = Annotated[str, StringConstraints(max_length=MAX_FILE_CHARS), AfterValidator(_reject_password)]
 _RequirementsText = Annotated[_Text, AfterValidator(_reject_local_paths)]
 _WheelName = Annotated[str, StringConstraints(pattern=r"^\w[\w.+!-]{0,200}\.whl$")]
 _Wheel = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9+/=]*$"), AfterValidator(_check_wheel_size)]
