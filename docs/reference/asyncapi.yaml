@@ -2740,6 +2740,14 @@ components:
           minimum: 0
           title: Copied Bytes
           type: integer
+        size_bytes:
+          anyOf:
+          - maximum: 9007199254740991
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Size Bytes
         missing:
           default: []
           items:
@@ -2846,6 +2854,10 @@ components:
           - $ref: '#/components/schemas/TouchRequest'
           - type: 'null'
           default: null
+        needs_total_size:
+          default: false
+          title: Needs Total Size
+          type: boolean
       required:
       - n
       title: InputQuery

@@ -20,7 +20,7 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
 from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT
-from warrener.workflows.planning.job_templates import describe_commands
+from warrener.workflows.planning.job_templates import INPUT_SIZE_KEY, describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS, is_project_environment
 from warrener.workflows.templates.compiler import compile_template
@@ -34,6 +34,7 @@ _IGNORED_FIELDS = frozenset(
         "notice",
         "index_hint",
         "target_options",
+        "timeout",
         "checkpoint",
         "once",
         "isolate",
@@ -223,6 +224,7 @@ def compute_trace_id(
     options = unresolved_spec["data"]["cache"]
     definition = [unresolved_spec.get(name) for name in ("task", "template", "target_settings", "reads_resources")]
     context = build_context(unresolved_spec, results) | {"defer_token": ""}
+    context.pop(INPUT_SIZE_KEY, None)  # It is not known yet when a job looks for its result.
     origin = [_get_version(), run.project, run.owner, run.workflow, _get_logical_time(run, options)]
     text = dump_json([definition, options, context, origin, upstream, layers_digest])
     return hashlib.sha256(text.encode()).hexdigest()[:32]

@@ -10,7 +10,7 @@ MAX_DURATION = timedelta(days=3650)
 """The maximum value of any duration in a workflow."""
 
 _UNITS_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0}
-_NUMBER = r"\d{1,12}(?:\.\d{1,9})?"
+_NUMBER = r"\d{1,12}(?:\.\d{1,20})?"
 _DURATION_PART = re.compile(rf"({_NUMBER})(ms|s|m|h|d)")
 _DURATION_PATTERN = re.compile(rf"(?:{_DURATION_PART.pattern})+")
 _DURATION_HINT = "write a number of seconds, or a number with a unit: 500ms, 30s, 5m, 2h, 1d, 1h30m"

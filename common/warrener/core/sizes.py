@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-_SIZE_PATTERN = re.compile(r"(\d{1,15}(?:\.\d{1,9})?)\s*([kmgtp]?)(i?)b?", re.IGNORECASE)
+_SIZE_PATTERN = re.compile(r"(\d{1,15}(?:\.\d{1,20})?)\s*([kmgtp]?)(i?)b?", re.IGNORECASE)
 SIZE_REGEX = r"^\s*\d+(\.\d+)?\s*[kKmMgGtTpP]?[iI]?[bB]?\s*$"
 """The syntax of a size for JSON Schemas, whose patterns cannot ignore case."""
 _UNITS = " kmgtp"

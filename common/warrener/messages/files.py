@@ -161,6 +161,8 @@ class InputQuery(MessageModel):
     """Asks only for `copied_bytes`, so that no file is read. The job may then have templates and missing inputs."""
     touch: TouchRequest | None = None
     """Asks only for the `problem` that would keep the job's outputs from being accepted. No file is read."""
+    needs_total_size: bool = False
+    """Asks only for `size_bytes`."""
 
 
 class InputDigests(MessageModel):
@@ -183,6 +185,8 @@ class InputDigests(MessageModel):
     """For a query with a `trace`, whether that no longer holds. The inputs may be the same nevertheless."""
     copied_bytes: int = Field(default=0, ge=0, le=MAX_COPIED_BYTES)
     """How much would be copied into the job's private directory."""
+    size_bytes: int | None = Field(default=None, ge=0, le=MAX_COPIED_BYTES)
+    """For a query with `needs_total_size`, the size of all files that the job's `inputs` select."""
     missing: list[LayerTask] = Field(default=[], max_length=MAX_MISSING_TASKS)
     """The upstream tasks whose manifests are missing."""
     change: MessageText | None = None

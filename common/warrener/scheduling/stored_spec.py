@@ -84,6 +84,11 @@ class StoredSpec:
         return "reads_resources" in self.fields
 
     @property
+    def reads_input_size(self) -> bool:
+        """Whether a worker must measure a job's inputs, because what the job requests depends on their size."""
+        return "reads_input_size" in self.fields
+
+    @property
     def reads_run_status(self) -> bool:
         """Whether a `finally` task reads its run's outcome or the results of other tasks."""
         return "run_status" in self.fields

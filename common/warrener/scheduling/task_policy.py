@@ -104,6 +104,8 @@ class TaskPolicy(BaseModel):
     retries: RetryPolicy = RetryPolicy()
     auto_memory: RetryResourceGrowth | None = None
     """For a job with `memory: auto`, how its memory grows after it has run out, and its maximum."""
+    has_templated_timeout: bool = False
+    """Whether `timeout_s` is taken from the job's rendered spec for each attempt, and is unknown until then."""
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
     run_site: str = ""

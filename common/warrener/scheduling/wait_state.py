@@ -177,6 +177,7 @@ class TaskWaitState:
         checkpoint_owner: The task of an earlier run from whose checkpoint the job continues.
         inherited_approval_at: For a map that has kept the approval of an earlier run, the time from which a change to
             a file makes an item ask again.
+        input_size_bytes: The total size of its declared inputs, if its templates use that and it has been measured.
         is_uncacheable: Whether the inputs could not be hashed or have changed since, so that no result is stored.
         cache_key: The key of the cached result that the task has computed or used.
         first_lookup_at: When the task began to wait for another that computes its result.
@@ -205,6 +206,7 @@ class TaskWaitState:
     awaited: str | None = None
     inputs: ExaminedInputs | None = None
     input_change: str | None = None
+    input_size_bytes: int | None = None
     checkpoint_owner: TaskRef | None = None
     inherited_approval_at: datetime | None = None
     is_uncacheable: bool = False

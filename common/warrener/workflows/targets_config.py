@@ -73,7 +73,9 @@ from warrener.workflows.planning.target_settings import (
     TargetJobSettings,
     apply_target_settings,
     get_extra_time_s,
+    validate_option_values,
     validate_resource_limits,
+    validate_timeout,
     validate_total_time,
 )
 from warrener.workflows.spec.base import (
@@ -581,6 +583,8 @@ def _resolve_target_settings(
         problems.append(ValidationProblem((*path, "application"), message))
     installation = installations.get(name)
     is_local = (raw_spec.get("target") or run_target or LOCAL_TARGET) == LOCAL_TARGET
+    options = parse_batch_options(raw_spec.get("target_options") or {}, has_templates=True)
+    templated_options = [option for option, value in options.items() if TEMPLATE_OPEN in value]
     settings = TargetJobSettings(
         name,
         installation.argv if installation else (),
@@ -592,10 +596,9 @@ def _resolve_target_settings(
         _get_max_timeout_s(task.policy, target, get_extra_time_s(raw_spec)),
         config=target.config,
         capacity=targets_config.local_capacity if is_local else {},
+        allowed_options={option: target.options[option] for option in templated_options if option in target.options},
     )
-    problems.extend(
-        _validate_options(parse_batch_options(raw_spec.get("target_options") or {}), name, target, targets_config, path)
-    )
+    problems.extend(_validate_options(options, name, target, targets_config, path))
     problems.extend(validate_resource_limits(_get_constant_resources(raw_spec.get("resources")), settings, path))
     problems.extend(_validate_growth_limits(task, name, target))
     problems.extend(validate_total_time(raw_spec, settings, path))
@@ -623,11 +626,8 @@ def _validate_options(
             yield ValidationProblem(
                 option_path, f"jobs on {name}{_format_target_hint(name)} cannot set {option}; {offers}. {remedy}"
             )
-        elif value not in allowed:
-            message = (
-                f"jobs on {name} cannot use the {option} '{format_name(value)}'; allowed values: {', '.join(allowed)}"
-            )
-            yield ValidationProblem(option_path, message, value, allowed)
+        elif TEMPLATE_OPEN not in value:
+            yield from validate_option_values({option: value}, {option: allowed}, name, path)
 
 
 def _get_constant_resources(resources: Json) -> dict[str, float]:
@@ -655,9 +655,7 @@ def _validate_growth_limits(task: TaskPlan, name: str, target: TargetSpec) -> It
     grow = task.policy.retries.grow
     limits = target.max
     max_time_s = target.max_time_s or math.inf
-    if (timeout_s := task.policy.timeout_s or 0) > max_time_s:
-        message = f"{format_duration(timeout_s)} exceeds the time limit on {name}: {format_duration(max_time_s)}"
-        yield ValidationProblem((*path, "timeout"), message)
+    yield from validate_timeout(task.policy.timeout_s or 0, target.max_time_s, name, path)
     if _get_last_step(grow.timeout if grow else None) > max_time_s:
         message = f"the last step exceeds the time limit on {name}: {format_duration(max_time_s)}"
         yield ValidationProblem((*path, "retries", "grow", "timeout"), message)
@@ -687,7 +685,7 @@ def _get_last_step(steps: float | tuple[float, ...] | None) -> float:
 def _apply_target_policy(policy: TaskPolicy, target: TargetSpec, extra_s: float) -> TaskPolicy:
     """Return a job's policy with the target's default timeout, and `retries.grow` capped at the target's limits."""
     changed: dict[str, object] = {}
-    if policy.timeout_s is None and target.defaults.timeout is not None:
+    if policy.timeout_s is None and not policy.has_templated_timeout and target.defaults.timeout is not None:
         changed["timeout_s"] = target.defaults.timeout.total_seconds()
     grow = policy.retries.grow
     limits = target.max

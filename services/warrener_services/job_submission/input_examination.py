@@ -19,7 +19,7 @@ from pydantic import ValidationError
 from warrener.cache.package_changes import PACKAGES_PART
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import is_url
+from warrener.core.shell_and_paths import get_input_path, is_url
 from warrener.core.system import get_host_name
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
@@ -344,7 +344,7 @@ class InputExaminer:
                 return None
             batch.program_names.update(repeated.trace.software.programs)
             return repeated if self._confirm_versions(batch, query, repeated.trace, repeated.files) else None
-        if _is_new_job(query) and not (query.is_size_only or query.touch):
+        if _is_new_job(query) and not (query.is_size_only or query.touch or query.needs_total_size):
             return self._select(batch, JobSpec.model_validate(query.job), query)
         return None
 
@@ -380,8 +380,8 @@ class InputExaminer:
             ):
                 return InputDigests(n=query.n, digest=query.expected.input_digest)
             return InputDigests(n=query.n, is_outdated=True)
-        if query.is_size_only or query.touch is not None:
-            return await self._answer_without_reading(batch, query)
+        if query.is_size_only or query.touch is not None or query.needs_total_size:
+            return await self._answer_without_reading(batch, query, report_wait)
         if selected is not None:
             now = await self._resolve(batch, selected, report_wait)
             if query.time_s is None or query.recorded is None:
@@ -401,12 +401,37 @@ class InputExaminer:
             change = str(error)
         return InputDigests(n=query.n, change=change[:_MAX_PROBLEM_LENGTH])
 
-    async def _answer_without_reading(self, batch: _Batch, query: InputQuery) -> InputDigests:
+    async def _answer_without_reading(
+        self, batch: _Batch, query: InputQuery, report_wait: WaitReporter
+    ) -> InputDigests:
+        if query.needs_total_size:
+            return InputDigests(n=query.n, size_bytes=await self._measure_declared(batch, query, report_wait))
         if query.touch is None:
             return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
         spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
         await self.list_touched(batch.files, spec, query.touch, SourceReader(self._files.access, None))
         return InputDigests(n=query.n)
+
+    async def _measure_declared(self, batch: _Batch, query: InputQuery, report_wait: WaitReporter) -> int:
+        """Return the total size of a job's declared inputs, without companions and files that it only names."""
+        spec = JobSpec.model_validate(query.job)
+        inputs = await run_in_thread(self._list_unread, batch, spec, query)
+        entries = [*inputs.entries]
+        if inputs.absolute.declared:
+            absolute = inputs.absolute._replace(named=(), is_fast=True)
+            entries += await self._files.host.inspect(batch.dispatch.project, absolute)
+        sizes = {entry.path: entry.size_bytes for entry in entries if entry.kind == "file"}
+        sizes |= await self._files.url_inputs.list_sizes(spec, report_wait)
+        declared = PathPatterns(map(get_input_path, spec.inputs))
+        return sum(size_bytes for path, size_bytes in sizes.items() if path in declared)
+
+    def _list_unread(self, batch: _Batch, spec: JobSpec, query: InputQuery) -> JobInputs:
+        """List a job's inputs without reading any of them. This blocks."""
+        is_private = self._files.get_project_dir(spec) is None
+        upload = _unwrap(batch.uploads.get(spec.code)) if is_private else None
+        upstream = build_view(query.layers, batch.manifests)
+        resolver = InputResolver(spec, upstream, SourceReader(self._files.access, None), upload)
+        return resolver.resolve(is_private=is_private)
 
     def _measure_copies(self, batch: _Batch, query: InputQuery) -> int:
         """Return the bytes that a job would get copied of those inputs that exist already. This blocks."""

@@ -70,6 +70,10 @@ class UrlInputFetcher(AsyncCloseable):
         """Return a text for each of a job's objects that changes with its content, by URL."""
         return {file.path: f"{file.size_bytes} {file.version}" for file in await self._list(spec, report_wait)}
 
+    async def list_sizes(self, spec: JobSpec, report_wait: WaitReporter) -> dict[str, int]:
+        """Return the size in bytes of each of a job's objects, by the path under which the job gets it."""
+        return {get_input_path(file.path): file.size_bytes or 0 for file in await self._list(spec, report_wait)}
+
     async def download(
         self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter, assignment: AssignedAttempt
     ) -> list[Entry]:

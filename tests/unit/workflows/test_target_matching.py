@@ -228,7 +228,7 @@ def test_retry_growth_stops_at_maximum_of_target():
         ({"argv": ["b"], "args": ["c"]}, "args requires application; otherwise put the arguments in argv"),
         ({"argv": ["a"], "setup": {"init": ["id"]}}, "can be set only in the targets file"),
         ({"argv": ["a"], "target_options": {"partition": "--uid=0"}}, "is not a valid partition"),
-        ({"argv": ["a"], "target_options": {"partition": "{{ run.id }}"}}, "is not a valid partition"),
+        ({"argv": ["a"], "target_options": {"partition": "{{ 'a b' }}"}}, "is not a valid partition"),
         ({"argv": ["a"], "target_options": {"wrap": "id"}}, "there is no option 'wrap'"),
         ({"argv": ["a"], "target_options": "{{ run.id }}"}, "expected a mapping"),
         ({"application": "{{ run.id }}"}, "application"),

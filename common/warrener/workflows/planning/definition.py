@@ -52,6 +52,7 @@ from warrener.workflows.planning.graph import (
 )
 from warrener.workflows.planning.item_paths import list_variables
 from warrener.workflows.planning.item_rules import infer_item_rules
+from warrener.workflows.planning.job_templates import reads_input_size
 from warrener.workflows.planning.map_items import ItemSourceSpec, group_alternatives
 from warrener.workflows.planning.plan import (
     ParsedForEach,
@@ -576,6 +577,7 @@ def _parse_task(
     is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
     # A job's resources are known only when the settings of its target have been applied.
     is_rendered_late = references.is_deferred or references.attempt or "resources" in references.names
+    is_rendered_late = is_rendered_late or (task.kind is TaskKind.JOB and reads_input_size(spec))
     if is_constant:
         spec = validate_spec(task.kind, spec, task.spec_path, problems)
     plan = TaskPlan(

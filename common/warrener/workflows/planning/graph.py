@@ -31,14 +31,18 @@ from warrener.scheduling.joins import (
     EdgeCondition,
     JoinMode,
 )
-from warrener.workflows.planning.job_templates import can_use_job_variables, compile_command_template
+from warrener.workflows.planning.job_templates import (
+    can_use_job_variables,
+    compile_command_template,
+    compile_request_template,
+)
 from warrener.workflows.spec import workflow as fields
 from warrener.workflows.spec.control_flow import RESERVED_NAMES
 from warrener.workflows.spec.data_fields import iter_data_templates
 from warrener.workflows.spec.job_files import FILE_FIELDS, list_file_locations
 from warrener.workflows.spec.secrets import find_misplaced_secrets
 from warrener.workflows.spec.task import TaskSpec
-from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, SIZED_FIELDS
 from warrener.workflows.templates.compiler import (
     NO_REFERENCES,
     Template,
@@ -62,6 +66,10 @@ Reachability = Mapping[int, _Outcomes]
 A task that is not listed may have any outcome.
 """
 
+ITEM_CHAIN_ADVICE = (
+    "but the items of a task are independent of each other; write these steps as a loop in a Python workflow, in which "
+    "each call gets the result of the one before"
+)
 MAX_SEARCH_STEPS = 5_000_000
 """The maximum number of edges that are traversed to find out how tasks are ordered."""
 _MAX_REACHABILITY_COST = 2_000_000
@@ -362,6 +370,8 @@ def _iter_task_templates(task: TaskSpec) -> Iterator[tuple[Sequence[_TemplateSou
                 ],
                 [*runtime_names, *JOB_VARIABLES],
             )
+        elif task.kind is TaskKind.JOB and location[0] in SIZED_FIELDS:
+            yield [(path, text, partial(compile_request_template, task.spec))], [*runtime_names, "inputs"]
         else:
             yield [(path, text, compile_template)], runtime_names
     for path, text in _iter_expressions(task):
@@ -489,7 +499,10 @@ def find_cycle_problems(tasks: Sequence[TaskSpec], needs: Sequence[Collection[in
     cycle = find_cycle(needs)
     if not cycle:
         return []
+    first = tasks[cycle[0]]
+    if len({*cycle}) == 1 and first.for_each is not None:
+        return [
+            ValidationProblem(first.task_path, f"dependency cycle: the task depends on itself, {ITEM_CHAIN_ADVICE}")
+        ]
     names = format_cycle([tasks[n].name for n in cycle])
-    return [
-        ValidationProblem(tasks[cycle[0]].task_path, f"dependency cycle: {names}; remove one of these dependencies")
-    ]
+    return [ValidationProblem(first.task_path, f"dependency cycle: {names}; remove one of these dependencies")]

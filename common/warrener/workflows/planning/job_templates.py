@@ -2,6 +2,9 @@
 
 `inputs`, `outputs` and `resources` are rendered first. The results are then values for the commands, like any
 parameter, so nothing is rendered twice.
+
+In `resources`, `timeout` and `target_options`, `inputs` has only the total size of the inputs. A worker measures it
+once the job is known to run. Until then, the job is rendered without the values that use it.
 """
 
 from __future__ import annotations
@@ -30,9 +33,21 @@ from warrener.scheduling.placement.resources import MIB
 from warrener.scheduling.resource_suggestions import FIRST_MEMORY_BYTES
 from warrener.workflows.planning.item_paths import ItemPath, has_empty_name
 from warrener.workflows.spec.job_files import FILE_FIELDS, FILE_LAYOUT_FIELD, list_file_locations
-from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LITERAL_FIELDS, ResourcesSpec, check_declared_path
+from warrener.workflows.spec.task_kinds import (
+    JOB_VARIABLES,
+    LITERAL_FIELDS,
+    SIZED_FIELDS,
+    ResourcesSpec,
+    check_declared_path,
+)
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.compiler import Template, TemplateReferences, compile_template, render_value
+from warrener.workflows.templates.compiler import (
+    Template,
+    TemplateReferences,
+    compile_template,
+    iter_strings,
+    render_value,
+)
 from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import FileList, FilePattern, TemplateError, TemplateOutputBudget, to_text
 from warrener.workflows.templates.shell_scripts import build_option_string_error, compile_script, is_option_string
@@ -43,6 +58,9 @@ GATHERED_KEY: Final = "gathered inputs"
 """The entry of a job's context that holds `SelectedInputs.gathered`."""
 GRANTED_KEY: Final = "granted resources"
 """The entry of a job's context that holds the resources of an attempt. No template can name it."""
+INPUT_SIZE_KEY: Final = "input size"
+"""The entry of a job's context that holds the total size of its inputs in bytes, once that is known."""
+_SIZE_NAME: Final = "size_mib"
 _RESOURCE_NAMES: Final = ("cpus", "memory", "memory_mib")
 _FIELDS_WITH_JOB_VARIABLES: Final = frozenset({"shell", "argv", "args", "env", *_HOOK_FIELDS})
 _SCRIPT_LOCATIONS: Final = frozenset({("shell",), *((hook, "shell") for hook in _HOOK_FIELDS)})
@@ -86,6 +104,33 @@ def compile_command_template(
     return template
 
 
+def compile_request_template(job: Mapping[str, Json], text: str) -> Template:
+    """Compile a template in one of the `SIZED_FIELDS` of a job. Raise `TemplateError` if it is invalid."""
+    template = compile_template(text)
+    if "inputs" not in template.references.names:
+        return template
+    if not job.get("inputs"):
+        raise TemplateError("the task has no inputs; declare them, as in inputs: [PATH, …]")
+    expressions = nodes.Output([piece for piece in template.pieces if not isinstance(piece, str)])
+    sizes = {id(node.node) for node in expressions.find_all(nodes.Getattr) if node.attr == _SIZE_NAME}
+    if any(node.name == "inputs" and id(node) not in sizes for node in expressions.find_all(nodes.Name)):
+        raise TemplateError(f"only inputs.{_SIZE_NAME}, the total size of the inputs, is available here")
+    return template
+
+
+def reads_input_size(job: Mapping[str, Json]) -> bool:
+    """Return whether a valid job needs the size of its inputs."""
+    return any(_uses_inputs(text) for name in SIZED_FIELDS for _, text in iter_strings(job.get(name), ()))
+
+
+def _uses_inputs(value: Json) -> bool:
+    if not isinstance(value, str) or TEMPLATE_OPEN not in value or "inputs" not in value:
+        return False
+    with suppress(TemplateError):  # It is reported when the value is rendered.
+        return "inputs" in compile_template(value).references.names
+    return False
+
+
 def _check_name(job: Mapping[str, Json], variable: str, name: str, *, has_auto_memory: bool) -> None:
     if variable == "resources":
         if name not in _RESOURCE_NAMES:
@@ -97,6 +142,8 @@ def _check_name(job: Mapping[str, Json], variable: str, name: str, *, has_auto_m
             raise TemplateError("the command uses the task's memory, but it requests none; set memory, such as 4GiB")
         return
     known = job.get(FILE_LAYOUT_FIELD, {}).get(variable)
+    if variable == "inputs" and name == _SIZE_NAME and not (isinstance(known, Mapping) and name in known):
+        raise TemplateError(f"inputs.{_SIZE_NAME} is available only in resources, timeout and target_options")
     if not known:
         raise TemplateError(
             f"{variable} has no '{format_name(name)}'; to name the files, write {variable}: "
@@ -136,6 +183,8 @@ class JobRenderer:
                 rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]
             elif name in LITERAL_FIELDS[TaskKind.JOB] or name in _PATH_LISTS:
                 rendered[name] = value
+            elif name in SIZED_FIELDS:
+                rendered[name] = self._render_request(name, value)
             elif name not in _FIELDS_WITH_JOB_VARIABLES:
                 rendered[name] = render_value(
                     value,
@@ -156,6 +205,17 @@ class JobRenderer:
             name: rendered[name] if name in rendered else self._render_command_field(value, (name,))
             for name, value in self.job.items()
         }
+
+    def _render_request(self, name: str, value: Json) -> Json:
+        context = self.context
+        if INPUT_SIZE_KEY in context:
+            context = {**context, "inputs": {_SIZE_NAME: math.ceil(context[INPUT_SIZE_KEY] / MIB)}}
+        elif isinstance(value, Mapping):
+            value = {key: item for key, item in value.items() if not _uses_inputs(item)}
+        elif _uses_inputs(value):
+            return None
+        path = (*self.path, name)
+        return render_value(value, context, self.budget, path, self.problems, keep_deferred=self.keep_deferred)
 
     def _render_text(self, text: Json, location: JsonPath, render: Callable[[str], Json]) -> Json:
         """Return `render(text)` if the text has templates that can be rendered now, and otherwise the text."""

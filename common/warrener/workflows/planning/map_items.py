@@ -204,8 +204,8 @@ def _render_lists(
 
 def _evaluate_list(over: Json, context: Mapping[str, Json], budget: TemplateOutputBudget) -> list[Json]:
     found = compile_expression(over).render(context, budget) if isinstance(over, str) else over
-    if not isinstance(found, (list, tuple)):
-        raise TemplateError(f"expected a list, got {describe_value(found)}")
+    if not isinstance(found, (list, tuple, Mapping)):  # The items of a mapping are its keys.
+        raise TemplateError(f"expected a list or a mapping, got {describe_value(found)}")
     return list(found)
 
 

@@ -24,6 +24,7 @@ from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.workflows.planning.job_templates import reads_input_size
 from warrener.workflows.planning.large_parameters import LargeParameters
 from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,
@@ -364,6 +365,7 @@ def _build_unresolved_spec(
     uses_run_status = plan.policy.is_finally and (references.is_deferred or has_reader(extra.get("for_each", {})))
     # The same holds for a job with an environment, which may be rebuilt in another directory.
     builder = plan.builder
+    needs_size = plan.kind is TaskKind.JOB and "inputs" in references.names and reads_input_size(plan.spec)
     return {
         "template": {**plan.spec, "environment": f"{{{{ tasks['{builder}'].output }}}}"}
         if builder
@@ -384,6 +386,7 @@ def _build_unresolved_spec(
             if "resources" in references.names and plan.kind is TaskKind.JOB
             else {}
         ),
+        **({"attempt": True, "reads_input_size": True} if needs_size else {}),
         **({"attempt": True, "run_status": {}} if uses_run_status else {}),
         **({"attempt": True, **task.data} if task.data or builder else {}),
         **{name: value for name, value in extra.items() if value is not None},

@@ -15,7 +15,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
-from warrener.core.validation_messages import JsonPath, ValidationProblem
+from warrener.core.validation_messages import JsonPath, ValidationProblem, format_name
 from warrener.scheduling.retries import PositiveDuration, format_duration
 from warrener.workflows.spec.task_kinds import AfterHookSpec, CheckpointSpec
 
@@ -52,6 +52,8 @@ class TargetJobSettings(NamedTuple):
     """The settings for the target's plug-in."""
     capacity: Mapping[str, int] = {}
     """The resources of the user's own machine, if the job runs there. Larger requests are reduced to them."""
+    allowed_options: Mapping[str, Sequence[str]] = {}
+    """The values that the target allows for those of the job's `target_options` that have templates."""
 
 
 def parse_target_settings(stored: Mapping[str, Json]) -> TargetJobSettings:
@@ -70,6 +72,12 @@ def apply_target_settings(
         result["argv"] = [*settings.command, *body.get("args", ())]
     resources = {**settings.defaults, **body.get("resources", {})}
     problems.extend(validate_resource_limits(resources, settings, path))
+    problems.extend(
+        validate_option_values(body.get("target_options", {}), settings.allowed_options, settings.target, path)
+    )
+    if "timeout" in body:
+        problems.extend(validate_timeout(body["timeout"], settings.max_time_s, settings.target, path))
+        settings = settings._replace(timeout_s=max(settings.timeout_s, body["timeout"]))
     problems.extend(validate_total_time(body, settings, path))
     problems.extend(_validate_task_count(resources, settings, path))
     if "gpu" in body.get("target_options", ()) and not resources.get("gpus"):
@@ -112,6 +120,26 @@ def validate_resource_limits(
             )
             found.append(ValidationProblem((*path, "resources", name), message))
     return found
+
+
+def validate_option_values(
+    options: Mapping[str, str], allowed: Mapping[str, Sequence[str]], target: str, path: JsonPath
+) -> Iterator[ValidationProblem]:
+    """Yield a problem for each of a job's `target_options` that is in `allowed`, but has another value."""
+    for option, value in options.items():
+        if option in allowed and value not in allowed[option]:
+            values = ", ".join(allowed[option])
+            message = f"jobs on {target} cannot use the {option} '{format_name(value)}'; allowed values: {values}"
+            yield ValidationProblem((*path, "target_options", option), message, value, allowed[option])
+
+
+def validate_timeout(
+    timeout_s: float, max_time_s: float | None, target: str, path: JsonPath
+) -> Iterator[ValidationProblem]:
+    """Yield a problem if a job's timeout exceeds the time limit of its target."""
+    if max_time_s and timeout_s > max_time_s:
+        message = f"{format_duration(timeout_s)} exceeds the time limit on {target}: {format_duration(max_time_s)}"
+        yield ValidationProblem((*path, "timeout"), message)
 
 
 def _validate_task_count(

@@ -35,7 +35,7 @@ from warrener.core.validation_messages import (
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
 from warrener.workflows.planning.item_paths import UNKNOWN
-from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, JobRenderer
+from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, INPUT_SIZE_KEY, JobRenderer
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
 from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, get_spec_path
@@ -68,6 +68,8 @@ def get_unresolved_spec(row: TaskRow) -> Mapping[str, Json]:
     if not fields:
         raise ValueError(f"the task {row.n} has an invalid spec")
     values = row.wait_state.template_values
+    if row.wait_state.input_size_bytes is not None:
+        values = {**values, INPUT_SIZE_KEY: row.wait_state.input_size_bytes}
     return {**fields, "known": fields["known"] | values} if values else fields
 
 

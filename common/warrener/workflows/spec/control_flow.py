@@ -59,7 +59,7 @@ class ForEachSpec(ShortFormModel):
     )
 
     over: Annotated[Any, PlainValidator(_validate_items, json_schema_input_type=list[Any] | str | None)] = None
-    """The items: a list, an expression that evaluates to a list, or a glob such as `data/{sample}.fastq`."""
+    """The items: a list, an expression that gives a list or a mapping's keys, or a glob such as `data/{sample}.fq`."""
     literal: bool = Field(default=False, strict=True)
     """Whether the listed items are data, in which `{{` is plain text. Items from a file are always data."""
     table: Annotated[tuple[str, ...], Field(max_length=10), OneOrMany()] = ()

@@ -153,8 +153,8 @@ class TaskDefaultsSpec(SpecModel):
     """Tasks with a higher priority start first."""
     slots: int = Field(default=1, ge=1, le=10_000, strict=True)
     """How many worker slots the task uses."""
-    timeout: PositiveDuration | None = None
-    """How long one attempt may run."""
+    timeout: Annotated[PositiveDuration | None, JsonSchemaTypeHint(PositiveDuration | TemplateText | None)] = None
+    """How long one attempt may run. For a job, it can have templates."""
     lease: LeaseDuration | None = None
     """How long an attempt may go without a heartbeat. Use several minutes for work that should survive outages."""
     start_timeout: Duration | None = None

@@ -108,30 +108,42 @@ def validate_batch_option(name: str, value: str) -> None:
         advice = suggest_name(name, BATCH_OPTIONS) or "; pass it for the whole run with --batch-options"
         raise ValueError(f"there is no option '{format_name(name)}'{advice}")
     if not (_BATCH_VALUE_PATTERN.fullmatch(value) or (not value and name in _BATCH_FLAGS)):
-        raise ValueError(f"{format_name(value)!r} is not a valid {name}: write one word, without quotes or templates")
+        raise ValueError(f"{format_name(value)!r} is not a valid {name}: write one word, without quotes")
 
 
-def parse_batch_options(value: Any) -> Any:
-    """Validate a job's `target_options`, and convert numbers and flags to text. Other types are left for pydantic."""
+def parse_batch_options(value: Any, *, has_templates: bool = False) -> Any:
+    """Validate a job's `target_options`, and convert numbers and flags to text. Other types are left for pydantic.
+
+    With `has_templates`, only the name of an option is checked if its value has a template.
+    """
     if not isinstance(value, dict):
         return value
     options = {
         name: "" if chosen is True else str(chosen) if isinstance(chosen, int) else chosen
         for name, chosen in value.items()
-        if chosen is not False
+        if chosen is not False and chosen is not None
     }
     for name, chosen in options.items():
         if isinstance(chosen, str):
-            validate_batch_option(name, chosen)
+            validate_batch_option(name, "template" if has_templates and TEMPLATE_OPEN in chosen else chosen)
     return options
+
+
+def _validate_batch_options(value: Any, info: ValidationInfo) -> Any:
+    return parse_batch_options(value, has_templates=info.context == UNRENDERED_CONTEXT)
 
 
 _BATCH_OPTIONS_SCHEMA = {
     "type": "object",
     "propertyNames": {"enum": list(BATCH_OPTIONS)},
-    "additionalProperties": {"type": ["string", "integer", "boolean"], "pattern": f"^{_BATCH_VALUE_PATTERN.pattern}$"},
+    "additionalProperties": {
+        "type": ["string", "integer", "boolean", "null"],
+        "pattern": rf"^{_BATCH_VALUE_PATTERN.pattern}$|\{{\{{",
+    },
 }
-BatchOptions = Annotated[dict[str, str], BeforeValidator(parse_batch_options), WithJsonSchema(_BATCH_OPTIONS_SCHEMA)]
+BatchOptions = Annotated[
+    dict[str, str], BeforeValidator(_validate_batch_options), WithJsonSchema(_BATCH_OPTIONS_SCHEMA)
+]
 """A job's options for its batch system."""
 
 
@@ -226,7 +238,6 @@ LITERAL_FIELDS = {
         "files",
         "target",
         "application",
-        "target_options",
         "file_layout",
         "upstream_outputs",
         "companion_outputs",
@@ -256,6 +267,9 @@ COMMAND_FIELDS: Final = ("argv", "shell", "application", "function")
 """The fields that give the command of a job. A job has exactly one of them."""
 JOB_VARIABLES: Final = ("inputs", "outputs", "resources")
 """The fields of a job that the templates in its commands and environment variables can refer to."""
+
+SIZED_FIELDS: Final = ("resources", "timeout", "target_options")
+"""The fields of a job whose templates can use the size of its inputs. None of them is a part of its cache key."""
 
 _FUNCTION_PATTERN = re.compile(NAME_REGEX + r"(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
 _JOB_FUNCTION_REGEX = r"^[^:/\x00-\x1f{]{1,255}:[\w.]+$"
@@ -775,6 +789,8 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """The target to run on, such as a cluster. The default is any job worker that does not serve a named target."""
     target_options: BatchOptions = Field(default={})
     """Options for the target's batch system. The targets file lists the allowed values."""
+    timeout: SkipJsonSchema[PositiveDuration | None] = None
+    """The task's `timeout`, if that has a template. The scheduler copies it to the task's policy."""
     notice: SkipJsonSchema[str] = ""
     """A warning from the planner, which the worker adds to the job's log and to its result."""
     setup: SkipJsonSchema[TargetSetupSpec | None] = None

@@ -70,6 +70,7 @@ from warrener.workflows.spec.task import (
 from warrener.workflows.spec.task_kinds import (
     COMMAND_FIELDS,
     KIND_SPECS,
+    SIZED_FIELDS,
     UNRENDERED_CONTEXT,
     JobSpec,
     drop_auto_memory,
@@ -127,8 +128,9 @@ class TaskKindSpecParser:
             return
         resources = spec.get("resources")
         has_memory = has_auto_memory or (isinstance(resources, dict) and "memory" in resources)
+        has_timeout = task.timeout is not None or "timeout" in spec
         missing = {
-            "timeout": task.retries.grow.timeout and task.timeout is None and "add timeout: 10m to the task",
+            "timeout": task.retries.grow.timeout and not has_timeout and "add timeout: 10m to the task",
             "memory": task.retries.grow.memory
             and not has_memory
             and "write resources: {memory: 4GiB} next to the command",
@@ -197,7 +199,21 @@ def parse_defaults(fields: Mapping[str, Json], problems: list[ValidationProblem]
     supported = reject_misplaced_fields(fields, "task", ("defaults",), problems)
     if supported.pop("site", None) is not None:
         problems.append(ValidationProblem(("defaults", "site"), "set the run's site at the top level, next to tasks:"))
-    return supported if validate_model(WorkflowDefaultsSpec, supported, ("defaults",), problems) else {}
+    constant = _drop_templated_requests(supported)
+    return supported if validate_model(WorkflowDefaultsSpec, constant, ("defaults",), problems) else {}
+
+
+def _has_template(value: Json) -> bool:
+    return isinstance(value, str) and TEMPLATE_OPEN in value
+
+
+def _drop_templated_requests(fields: Mapping[str, Json]) -> dict[str, Json]:
+    """Return some fields without the templates in the `SIZED_FIELDS`, which are validated with each job."""
+    constant = {name: value for name, value in fields.items() if name != "timeout" or not _has_template(value)}
+    for name in SIZED_FIELDS:
+        if isinstance(constant.get(name), dict):
+            constant[name] = {key: value for key, value in constant[name].items() if not _has_template(value)}
+    return constant
 
 
 @dataclass(frozen=True, slots=True)
@@ -376,6 +392,9 @@ class TaskParser:
             for name in ("workdir", "input_mode")
             if self.defaults.get(name) and name not in job
         }
+        timeout = fields.get("timeout", self.defaults.get("timeout"))
+        if _has_template(timeout):
+            job["timeout"] = timeout
         if options := self.defaults.get("target_options"):
             job = merge_defaults({"target_options": options}, job)
         if not isinstance(job.get("resources", {}), dict):
@@ -395,8 +414,11 @@ class TaskParser:
             for name, value in fields.items()
             if name != "needs" and name not in KIND_FIELDS and name not in _JOB_FIELDS
         }
+        if is_job(fields) and _has_template(fields.get("timeout")):
+            common_fields["timeout"] = None  # It is rendered with the fields of the job.
         text = repr(common_fields)
         defaults = {name: value for name, value in self.defaults.items() if name not in JOB_DEFAULT_FIELDS}
+        defaults = _drop_templated_requests(defaults)
         validated = self._fields_cache.get(text) or validate_model(
             TaskFieldsSpec, merge_defaults(defaults, common_fields), path, self.problems, _SUGGESTED_JOB_FIELDS
         )
@@ -487,7 +509,7 @@ def find_unretried_defaults(task: TaskSpec) -> Iterator[ValidationProblem]:
     resources = task.spec.get("resources")
     has_resource = {
         "memory": has_auto_memory or (isinstance(resources, dict) and "memory" in resources),
-        "timeout": policy.timeout_s is not None and task.kind not in WORKERLESS_KINDS,
+        "timeout": policy.has_templated_timeout or (policy.timeout_s is not None and task.kind not in WORKERLESS_KINDS),
     }
     for resource, message in _find_unretried_growth(policy.retries, has_auto_memory=has_auto_memory):
         if has_resource[resource]:
@@ -505,6 +527,7 @@ def _get_memory_growth(grow: RetryResourceGrowth | None) -> RetryResourceGrowth:
 def _build_policy(task: TaskFieldsSpec, spec: Mapping[str, Json], *, is_finally: bool, **others: Any) -> TaskPolicy:
     return TaskPolicy(
         timeout_s=_to_seconds(task.timeout),
+        has_templated_timeout="timeout" in spec,
         lease_s=_to_seconds(task.lease),
         start_timeout_s=_to_seconds(task.start_timeout),
         deadline_s=_to_seconds(task.deadline),

@@ -304,6 +304,13 @@ def _filter_abs(value: Json) -> Json:
     return abs(value)
 
 
+def _select_number(select: Callable[[Sequence[float]], float], value: Json) -> float:
+    is_valid = isinstance(value, (list, tuple)) and value and all(type(item) in (int, float) for item in value)
+    if not is_valid:
+        raise TemplateError(f"{select.__name__} needs a list of numbers, as in [a, b] | {select.__name__}")
+    return select(value)
+
+
 def _filter_length(value: Json) -> int:
     if not isinstance(value, (str, list, tuple, Mapping)):
         raise _build_type_error("length", "text, a list or an object", value)
@@ -376,6 +383,8 @@ FILTERS: dict[str, TemplateFilter] = {
     "float": TemplateFilter("float", range(1), lambda _, v: _convert_number(float, "a number", v)),
     "round": TemplateFilter("round or round(digits)", range(2), lambda _, v, *a: _filter_round(v, *a)),
     "abs": TemplateFilter("abs", range(1), lambda _, v: _filter_abs(v)),
+    "min": TemplateFilter("min, as in [a, b] | min", range(1), lambda _, v: _select_number(min, v)),
+    "max": TemplateFilter("max, as in [a, b] | max", range(1), lambda _, v: _select_number(max, v)),
     "length": TemplateFilter("length", range(1), lambda _, v: _filter_length(v)),
     "first": TemplateFilter("first", range(1), lambda _, v: _get_list_end(v, "first", 0)),
     "last": TemplateFilter("last", range(1), lambda _, v: _get_list_end(v, "last", -1)),

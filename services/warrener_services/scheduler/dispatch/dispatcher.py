@@ -40,6 +40,7 @@ from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPl
 from warrener_services.scheduler.dispatch.reservations import cancel_reservations, get_unreserved_backfill_window
 from warrener_services.scheduler.dispatch.slot_budget import DispatchBudget
 from warrener_services.scheduler.lifecycle.attempts import (
+    apply_templated_timeout,
     build_attempt_spec,
     cap_to_start_deadline,
     check_next_spec,
@@ -335,6 +336,8 @@ class _QueueDispatcher:
             tick.set_timer(row, tick.now)  # The timer handler fails the task in the next tick.
             self._skip_task(row, WaitReason.TURN)
             return None
+        if row.policy.has_templated_timeout:
+            apply_templated_timeout(tick, row)
         if row.policy.is_driver:
             drop_lost_process(tick, row)
         differs = row.kind == TaskKind.JOB and has_attempt_spec(tick, row)

@@ -144,6 +144,14 @@ def build_attempt_policy(tick: Tick, row: TaskRow) -> TaskPolicy:
     return policy.model_copy(update={"timeout_s": timeout_s})
 
 
+def apply_templated_timeout(tick: Tick, row: TaskRow) -> None:
+    """Put the timeout of a job's next attempt into its policy. Its spec must render."""
+    timeout_s = json.loads(render_next_spec(tick, row)).get("timeout")
+    if timeout_s != row.policy.timeout_s:
+        row.policy = row.policy.model_copy(update={"timeout_s": timeout_s})
+        tick.tasks.replace_spec(row, row.spec, templated=row.templated)  # The policy is written with the spec.
+
+
 def render_next_spec(tick: Tick, row: TaskRow) -> str:
     """Return the rendered spec of a task's next attempt.
 

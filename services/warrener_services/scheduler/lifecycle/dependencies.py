@@ -68,6 +68,7 @@ from warrener_services.scheduler.lifecycle.python import commit_state, end_histo
 from warrener_services.scheduler.lifecycle.reuse import (
     apply_answers,
     check_cache,
+    check_input_size,
     send_input_queries,
     store_result,
     wake_followers,
@@ -368,6 +369,7 @@ def _evaluate_and_start(tick: Tick, row: TaskRow) -> None:
         and (not row.templated or check_cache(tick, row))
         and check_upstream_files(tick, row)
         and check_helper_environment(tick, row)
+        and (not row.templated or check_input_size(tick, row))
     ):
         _enqueue_task(tick, row)
 

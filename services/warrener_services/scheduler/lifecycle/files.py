@@ -577,7 +577,10 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
     key = key._replace(limits=tuple(use for use in key.limits if use.keep == KEEP_FOR_ATTEMPT))
     policy = producer.policy.model_copy(update=_RECREATE_POLICY | {"survives_cancel": reader.policy.is_teardown})
     spec = get_unresolved_spec(producer)
-    if producer.spec.reads_resources:  # The helper's command is fixed, so its memory must be too.
+    is_unmeasured = producer.spec.reads_input_size and producer.wait_state.input_size_bytes is None
+    if is_unmeasured:  # The producer has reused a result, so the helper must have the inputs measured first.
+        spec = {name: value for name, value in spec.items() if name not in ("data", "when")}
+    elif producer.spec.reads_resources:  # The helper's command is fixed, so its memory must be too.
         spec = json.loads(build_attempt_spec(tick, producer, max(1, producer.attempt)))
         policy = policy.model_copy(update={"auto_memory": None})
     elif producer.templated:
@@ -586,6 +589,7 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
             spec = resolve_spec(spec, results, attempt=max(1, producer.attempt))
     helper = add_helper(tick, producer, TaskRole.RECREATE, spec or producer.spec.fields, policy, key=key)
     helper.kind = TaskKind.JOB
+    helper.templated = is_unmeasured
     helper.slots = producer.slots
     helper.due_at = tick.now
     helper.cache_miss = f"{reader.original_name} needs its output, which is no longer stored"

@@ -563,7 +563,7 @@ def _start_item(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, it
                 message=f"its `when` condition is false: {fields['when']}",
             )
             return
-        if "item_data" in unresolved_spec:
+        if "item_data" in unresolved_spec or "reads_input_size" in unresolved_spec:
             spec = build_item_spec(unresolved_spec, item)
             _set_unresolved_spec(tick, row, spec)
             if not reuse_forecast(tick, row, spec):

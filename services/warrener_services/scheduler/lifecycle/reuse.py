@@ -17,6 +17,7 @@ task that cannot start never holds up another.
 
 from __future__ import annotations
 
+import json
 from collections import ChainMap, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -86,9 +87,11 @@ from warrener.messages.files import (
 from warrener.messages.reports import AttemptClaim, AttemptOutcome, AttemptReport
 from warrener.scheduling.alerts import to_single_line
 from warrener.scheduling.joins import JoinMode
+from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.wait_state import CHECKING_CACHE, CacheHit, CacheMiss, ExaminedInputs
 from warrener.sdk.encoding import parse_output
 from warrener.workflows.planning.unresolved_spec import TaskResults, evaluate_when, get_unresolved_spec
+from warrener_services.scheduler.lifecycle.attempts import render_next_spec
 from warrener_services.scheduler.lifecycle.expansion import add_file_helper, build_file_helper_policy, can_add_helpers
 from warrener_services.scheduler.lifecycle.files import (
     ENDED_REQUEST,
@@ -594,6 +597,20 @@ def request_input_digests(
     _wait_for_answer(tick, query)
 
 
+def check_input_size(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a task may go on, or else defer it until a worker has measured its inputs."""
+    if not row.spec.reads_input_size or row.wait_state.input_size_bytes is not None:
+        return True
+    try:
+        job = json.loads(render_next_spec(tick, row))
+    except TaskFailedError as error:
+        tick.fail(row, FailureCause.TEMPLATE, str(error))
+        return False
+    if (layers := provide_layers(tick, row)) is not None:
+        _wait_for_answer(tick, _build_query(row, job, None, {"job": job, "layers": layers, "needs_total_size": True}))
+    return False
+
+
 def _build_full_query(
     row: TaskRow, job: Mapping[str, Json], layers: Sequence[Layer], expected: ResultCacheEntryRow | None
 ) -> PendingQuery:
@@ -680,6 +697,7 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
             answers = {answer.n: answer for answer in _ANSWERS.validate_json(helper.output or "")}
         problem = None if answers.keys() & {*helper.wait_state.waiters} else "its inputs could not be examined"
         helper.output = "null"
+    request = helper.spec
     tick.tasks.replace_spec(helper, ENDED_REQUEST, templated=False)  # It is large, and of no more use.
     forecasts = tick.state.runs.forecasts.get(helper.run, {})
     answered = answers.keys() & forecasts.keys()
@@ -688,12 +706,28 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
         forecasts[n].inputs = answers[n].to_examined()
     for row in waiters:
         answer = answers.get(row.n)
-        if answer is None or not (row.n in forecasts or answer.is_outdated):
+        if row.spec.reads_input_size and _asks_for_size(request, row):
+            _apply_size(tick, helper, row, answer, problem)
+        elif answer is None or not (row.n in forecasts or answer.is_outdated):
             _apply_answer(tick, helper, row, answer, problem)
     active_map = None if helper.parent is None else tick.state.maps.get(TaskRef(helper.run, helper.parent))
     if active_map is not None:
         active_map.awaited_helpers.discard(helper.n)
         tick.state.maps.mark_pending(active_map.row.ref)
+
+
+def _asks_for_size(request: StoredSpec, row: TaskRow) -> bool:
+    queries = request.fields.get(FILES_FIELD, {}).get("queries", ())
+    return any(query["n"] == row.n and "needs_total_size" in query for query in queries)
+
+
+def _apply_size(tick: Tick, helper: TaskRow, row: TaskRow, answer: InputDigests | None, problem: str | None) -> None:
+    if answer is not None and answer.missing:
+        record_missing(tick, row, helper, answer.missing, "")
+    elif answer is not None and answer.size_bytes is not None:
+        tick.update_wait_state(row, input_size_bytes=answer.size_bytes)
+    elif answer is not None or problem:
+        tick.fail(row, FailureCause.ERROR, f"its inputs cannot be measured: {answer.problem if answer else problem}")
 
 
 def _apply_answer(tick: Tick, helper: TaskRow, row: TaskRow, answer: InputDigests | None, problem: str | None) -> None:

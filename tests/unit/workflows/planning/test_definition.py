@@ -287,7 +287,7 @@ def test_all_problems_are_reported_together():
         ({**JOB, "slots": 0}, "tasks.t.slots: must be at least 1, not 0"),
         ({**JOB, "timeout": "5 parsecs"}, "tasks.t.timeout: '5 parsecs' is not a duration; write"),
         ({**JOB, "timeout": 0}, "tasks.t.timeout: must be longer than 0"),
-        ({**JOB, "timeout": "{{ params.t }}"}, "templates are allowed only in"),
+        ({**JOB, "lease": "{{ params.t }}"}, "templates are allowed only in"),
         ({**JOB, "on_lost": "retri"}, "did you mean 'retry'?"),
         ({**JOB, "retries": {"cuont": 1}}, "tasks.t.retries.cuont: unknown field 'cuont'; did you mean 'count'?"),
         ({**JOB, "retries": {"on": ["exitt"]}}, "tasks.t.retries.on[0]: 'exitt' is not a failure cause; expected"),
@@ -498,8 +498,8 @@ def test_all_invalid_parameters_are_reported_together():
     assert param_problems({"yaer": 1, "year": "2013", "rate": True}) == (
         "params.yaer: the workflow has no such parameter; did you mean 'year'?",
         "params.year: expected a whole number, got the text '2013'",
-        "params.name: this parameter is required, and none was given",
         "params.rate: expected a number, got true",
+        "params.name: this parameter is required, and none was given",
     )
 
 
@@ -845,3 +845,8 @@ def test_loop_and_abort_in_other_places_get_a_hint():
 def test_removed_features_are_rejected(fields, description):
     with pytest.raises(InvalidWorkflowError, match=description):
         WorkflowDefinition.parse(workflow({"a": CALL, "b": {**CALL, **fields}}))
+
+
+def test_map_that_reads_its_own_results_is_pointed_to_python():
+    task = {"for_each": [1, 2], "argv": ["echo", "{{ tasks.t.output[item - 1] }}"]}
+    assert "a loop in a Python workflow" in only_problem({"t": task})
