@@ -116,7 +116,7 @@ class StartRunRequest(AttributedRequest):
         default={},
         max_length=1_000,
         description="Further values as text, which is parsed as for `-p NAME=VALUE`: "
-        "a string is taken as it is, and any other type is YAML.",
+        "a string is taken as it is, and any other type is YAML. A name with dots sets a key of a mapping.",
     )
     param_files: dict[str, ParamFile] = Field(
         default={}, max_length=100, description="Further parameters, which get the paths of these uploaded files."

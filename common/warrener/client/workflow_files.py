@@ -170,7 +170,8 @@ def load_python_workflow(
 ) -> LoadedWorkflow:
     """Load and validate a decorated workflow. The keyword arguments are those of `load_workflow_file`.
 
-    `read_params` may return Python values. With `caller`, the workflow starts with the state of this process.
+    `read_params` may return Python values. With `caller`, the workflow starts with the state of this process, and a
+    mapping replaces its parameter's default, as in a call. Otherwise the two are merged.
 
     Raises:
         InvalidWorkflowError: If the workflow or its parameters are invalid. Each problem has its file and line.
@@ -179,7 +180,9 @@ def load_python_workflow(
 
     builder = DefinitionBuilder(workflow)
     overrides = dict(overrides or {})
-    arguments = None if read_params is None else read_params(builder.declare_params())
+    arguments = None if read_params is None else read_params(builder.declare_nested_params())
+    if arguments is not None and caller is None:
+        arguments = builder.merge_defaults(arguments)
     built = builder.build(arguments, is_remote=is_remote, caller=caller)
     if overrides.pop("code", None) and "directory" not in overrides:
         raise InvalidWorkflowError([f"{builder.locate(())}: the code of tasks is packaged automatically; omit --dir"])

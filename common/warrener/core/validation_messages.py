@@ -290,12 +290,16 @@ _REMOVED_EVENT_RULE_HINTS = {
     "throttle": "limit the active runs with concurrency: {key: NAME, max: N} in the workflow",
     "drop_above": "write concurrency: {key: NAME, max: N, when_full: reject} in the workflow",
 }
+_INCLUDE_HINT = (
+    "share tasks with include: [FILE] or [{file: FILE, prefix: TEXT, params: {…}}], "
+    "or call one Python workflow from another"
+)
 _REMOVED_QUALITY_HINT = "delete it, and let the task that produces the data set fail if the data is bad"
 
 REMOVED_FIELD_HINTS: dict[str, dict[str, str]] = {
     "WorkflowFieldsSpec": {
         "datasets": "to notice late data, schedule a workflow that awaits the data set with max_age and a timeout",
-        "workflows": "share tasks with include: [FILE], or call one Python workflow from another",
+        "workflows": _INCLUDE_HINT,
         "inherited": "this was the definition of a child run; run its parent's workflow instead",
         "groups": "write limits: [NAME] in the tasks, or max_parallel at the top level or in for_each",
     },
@@ -314,7 +318,7 @@ REMOVED_FIELD_HINTS: dict[str, dict[str, str]] = {
     "TaskFieldsSpec": {
         "repeat": "write the loop in a Python workflow, or in the task's command",
         "generates_tasks": "write for_each over this task's output in another task, or use a Python workflow",
-        "workflow": "share tasks with include: [FILE], or call one Python workflow from another",
+        "workflow": _INCLUDE_HINT,
         "params": "declare parameters at the top level, where the tasks of included files see them too",
         "abort_on": "write on_failure: fail_fast at the top level, or skip the remaining tasks with when",
         "sets_result": "write allow_failure: true in the tasks whose failure must not fail the run",

@@ -23,7 +23,12 @@ from warrener.core.validation_messages import JsonPath, ValidationProblem, forma
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.fs.project_environment import find_project_python
 from warrener.packaging.function_packages import FunctionPackage, find_project_root
-from warrener.packaging.python_parameters import WorkflowParameter, list_computed_defaults, list_parameters
+from warrener.packaging.python_parameters import (
+    WorkflowParameter,
+    declare_fields,
+    list_computed_defaults,
+    list_parameters,
+)
 from warrener.packaging.run_state import RunState, capture_run_state
 from warrener.packaging.uploads import Upload
 from warrener.packaging.user_code import locate_function
@@ -46,8 +51,16 @@ from warrener.sdk.task_fields import (
     to_json,
 )
 from warrener.workflows.loader import inline_software_files
+from warrener.workflows.param_layers import as_replacement
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener.workflows.spec.params import ParamSpec, parse_params, resolve_params
+from warrener.workflows.spec.params import (
+    ParamSpec,
+    fill_defaults,
+    parse_params,
+    resolve_params,
+    to_exact_layer,
+    validate_layer,
+)
 
 _DRIVER_FIELDS = {
     "is_driver": True,
@@ -121,6 +134,27 @@ class DefinitionBuilder:
             raise InvalidWorkflowError(format_problems(problems, lambda path: f"{self._location}: {format_path(path)}"))
         return declared
 
+    def declare_nested_params(self) -> dict[str, ParamSpec]:
+        """Like `declare_params`, but with the fields of dataclasses and pydantic models; see `declare_fields`."""
+        declared = self.declare_params()
+        for name, spec in declared.items():
+            declared[name] = spec.model_copy(update={"fields": declare_fields(self._parameters[name].hint)})
+        return declared
+
+    def check_fields(self, layer: Mapping[str, Any]) -> None:
+        """Reject the unknown and invalid keys in the values for dataclasses and pydantic models."""
+        nested = {name: spec for name, spec in self.declare_nested_params().items() if spec.fields}
+        mappings = {name: layer[name] for name in nested if isinstance(layer.get(name), dict)}
+        if problems := validate_layer(nested, mappings):
+            raise InvalidWorkflowError(format_problems(problems))
+
+    def merge_defaults(self, layer: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the arguments for values that come from files or options, in which a mapping may be partial."""
+        self.check_fields(layer)
+        mappings = {name: value for name, value in layer.items() if isinstance(value, dict)}
+        merged = fill_defaults(self.declare_params(), mappings)
+        return {name: merged[name] if name in mappings else value for name, value in layer.items()}
+
     def to_params(self, values: Mapping[str, Any]) -> dict[str, Json]:
         """Convert Python values to parameter values. Unknown names are kept, and reported by `build`."""
         known = {name: value for name, value in values.items() if name in self._parameters}
@@ -150,8 +184,10 @@ class DefinitionBuilder:
         if arguments is not None:
             given = self.to_params({name: value for name, value in arguments.items() if name not in fixed})
             declared = {name: spec for name, spec in self.declare_params().items() if name in declarations}
-            params = resolve_params(declared, given)
-            self._convert_each(params, WorkflowParameter.from_json)
+            # As in any Python call, an argument replaces the whole default.
+            values = resolve_params(declared, {name: as_replacement(value) for name, value in given.items()})
+            self._convert_each(values, WorkflowParameter.from_json)
+            params = to_exact_layer(declared, values)
         state = RunState({}, frozenset(), None)
         if caller is not None:
             with self._locate_errors():

@@ -11,6 +11,7 @@ so that `1.10` does not become `1.1`.
 A workflow can reference files in its directory. Their contents are embedded in the definition:
 
     include: [mapping.yaml]               the file's tasks and parameters become the workflow's own
+    config: config.yaml                   the file has defaults for parameters
     conda: environment.yml                the file lists a job's packages, as it can for `pip`
 
 The client that submits the workflow reads these files, and only from within the workflow's directory, because the
@@ -28,7 +29,7 @@ from dataclasses import dataclass, field
 from io import StringIO
 from itertools import islice
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import yaml
 
@@ -42,15 +43,20 @@ from warrener.core.validation_messages import (
     format_problems,
     sort_problems,
 )
+from warrener.core.yaml_shorthands import ensure_list
 from warrener.fs.confined_reader import ConfinedFileReader, UnreadableFileError
 from warrener.fs.safe_io import read_text_limited
 from warrener.workflows.embedded_files import EMBEDDED_FILES_FIELD, RecordingFileReader
+from warrener.workflows.param_layers import build_layer, get_nested_value, merge_params
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.software_files import SoftwareFileInliner
 from warrener.workflows.sources import find_source_paths
+from warrener.workflows.spec.base import validate_model
 from warrener.workflows.spec.directory import MAX_SOURCE_PATHS
-from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
-from warrener.workflows.spec.workflow import get_size_error
+from warrener.workflows.spec.job_files import list_paths
+from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec, fill_defaults, find_param
+from warrener.workflows.spec.workflow import IncludeSpec, get_size_error
+from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import iter_strings
 
 
@@ -141,6 +147,8 @@ _FLOAT_PATTERN = re.compile(r"[-+]?(?:(?:0|[1-9][0-9]*)(?:\.[0-9]*|(?=[eE]))|\.[
 _AMBIGUOUS_NUMBER_PATTERN = re.compile(r"[0-9]+\.[0-9]+0|[0-9]+[eE][0-9]+")
 """Matches numbers that may be versions or labels and would lose their spelling, such as `1.10` and `1e3`."""
 _SCALAR_KEYWORDS: dict[str, Json] = {"": None, "~": None, "null": None, "true": True, "false": False}
+_AMBIGUOUS_WORDS = {"yes": "true", "on": "true", "no": "false", "off": "false"}
+"""The words that are text in YAML 1.2, with their values in YAML 1.1."""
 _STRING_TAGS = {"!", "tag:yaml.org,2002:str"}
 
 
@@ -181,6 +189,9 @@ def load_workflow(
             includer = _Includer(directory, Path(name).parent, value, locate)
             value = includer.resolve(path_or_text)
             locate = includer.locate
+        if isinstance(value.get("config"), (str, list)):
+            config, locate = _read_config(value["config"], directory, Path(name).parent, locate)
+            value = {**value, "config": config}
         value = inline_software_files(value, directory, problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, locate))
@@ -195,8 +206,21 @@ def load_workflow(
 
 
 _INCLUDED_FIELDS = frozenset({"tasks", "params", "include", "workflow", "version", "description"})
+_MAX_INCLUDES = 1_000
+"""Files that each include the next one twice would otherwise grow exponentially."""
 _PATH_PATTERN = re.compile(r"[\w./+-]+")
 _Locator = Callable[[JsonPath], str]
+
+
+class _Entry(NamedTuple):
+    """A task or a parameter of a file. `locate` formats a path below it, and `source` is its file and original name."""
+
+    value: Json
+    locate: _Locator
+    source: tuple[str, str]
+
+
+_Sections = dict[str, dict[str, _Entry]]
 
 
 class _Includer:
@@ -207,50 +231,124 @@ class _Includer:
         self._shown_dir = shown_dir
         self._root = root
         self._locate_in_root = locate
-        self._sections: dict[str, dict[str, Json]] = {"params": {}, "tasks": {}}
-        self._origins: dict[JsonPath, _Locator] = {}
-        self._added: set[str] = set()
+        self._sections: _Sections = {"params": {}, "tasks": {}}
+        self._files_read = 0
 
     def resolve(self, file: Path) -> dict[str, Json]:
         """Return the whole definition of the workflow in `file`, or raise `InvalidWorkflowError`."""
-        self._add(self._root, self._locate_in_root, {os.path.realpath(file): file.name})
-        own = {name: value for name, value in self._root.items() if name != "include"}
-        return own | {name: entries for name, entries in self._sections.items() if entries}
+        self._add(self._sections, set(), self._root, self._locate_in_root, {os.path.realpath(file): file.name})
+        self._check_outputs()
+        definition = {name: value for name, value in self._root.items() if name != "include"}
+        for section, entries in self._sections.items():
+            if entries:
+                definition[section] = {name: entry.value for name, entry in entries.items()}
+        return definition
 
     def locate(self, path: JsonPath) -> str:
         """Format a field of the whole definition with the file and the line that it comes from."""
-        return self._origins.get(path[:2], self._locate_in_root)(path)
+        match path:
+            case (str(section), str(name), *rest) if name in self._sections.get(section, ()):
+                return self._sections[section][name].locate(tuple(rest))
+        return self._locate_in_root(path)
 
-    def _add(self, body: dict[str, Json], locate: _Locator, chain: dict[str, str]) -> None:
-        """Add a file after those that it includes. `chain` has the names of the open files, by their real paths."""
-        names = body.get("include", [])
-        if not isinstance(names, list) or not all(isinstance(name, str) and name.isprintable() for name in names):
-            _fail(locate(("include",)), "expected a list of files, such as [mapping.yaml]")
-        for section in self._sections:
+    def _add(
+        self, sections: _Sections, added: set[str], body: dict[str, Json], locate: _Locator, chain: dict[str, str]
+    ) -> None:
+        """Add a file to `sections`, after those that it includes.
+
+        `added` has the real paths of the files that are in `sections` unchanged. `chain` has the names of the open
+        files, by their real paths.
+        """
+        includes = self._parse_includes(body, locate)
+        for section in sections:
             if not isinstance(body.get(section, {}), dict):
                 _fail(locate((section,)), "expected a mapping of names")
-        for n, name in enumerate(names):
+        for n, include in enumerate(includes):
             location = locate(("include", n))
+            name = include.file
             file = os.path.realpath(self._reader.path / name)
             if file in chain:
                 _fail(location, f"the files include each other: {' → '.join([*chain.values(), name])}; remove one")
             if len(chain) > MAX_DEPTH:
                 _fail(location, f"nested more than {MAX_DEPTH} levels deep")
-            if file not in self._added:
-                self._added.add(file)
-                self._add(*self._read(name, location), chain | {file: name})
-        for section, entries in self._sections.items():
+            if include.prefix or include.params:
+                own: _Sections = {"params": {}, "tasks": {}}
+                self._add(own, set(), *self._read(name, location), chain | {file: name})
+                self._add_adapted(sections, own, include, _locate_below(locate, ("include", n)))
+            elif file not in added:
+                added.add(file)
+                self._add(sections, added, *self._read(name, location), chain | {file: name})
+        file = next(reversed(chain))
+        for section in sections:
             for name, value in body.get(section, {}).items():
-                path = (section, name)
-                if name in entries and section == "tasks":
-                    _fail(locate(path), f"another task has this name ({self.locate(path)}); rename one of them")
-                if entries.get(name, value) != value and name not in self._root.get("params", ()):
-                    advice = "declare it in the top-level workflow, which takes precedence"
-                    _fail(locate(path), f"this differs from another declaration ({self.locate(path)}); {advice}")
-                entries[name] = value
-                self._origins[path] = locate
+                entry = _Entry(value, _locate_below(locate, (section, name)), (file, name))
+                self._add_entry(sections, section, name, entry)
+
+    def _parse_includes(self, body: dict[str, Json], locate: _Locator) -> list[IncludeSpec]:
+        written = body.get("include", [])
+        if not isinstance(written, list) or not all(map(_names_file, written)):
+            _fail(locate(("include",)), "expected a list of files, such as [mapping.yaml]")
+        problems: list[ValidationProblem] = []
+        parsed = [validate_model(IncludeSpec, entry, ("include", n), problems) for n, entry in enumerate(written)]
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems, locate))
+        return [include for include in parsed if include is not None]
+
+    def _add_adapted(self, sections: _Sections, own: _Sections, include: IncludeSpec, locate: _Locator) -> None:
+        """Add the content of a file with the prefix and the parameter values of its entry, which `locate` formats."""
+        from warrener.workflows.included_tasks import InvalidIncludeError, TaskAdapter, bind_params
+
+        declarations = {name: entry.value for name, entry in own["params"].items() if name in include.params}
+
+        def locate_problem(path: JsonPath) -> str:
+            return own["params"][str(path[1])].locate(path[2:]) if path[0] == "params" else locate(path[1:])
+
+        problems: list[ValidationProblem] = []
+        values = bind_params(declarations, include.params, own["params"], problems)
+        if problems:
+            raise InvalidWorkflowError(format_problems(problems, locate_problem))
+        for name, entry in own["params"].items():
+            if name not in values:
+                self._add_entry(sections, "params", name, entry)
+        adapter = TaskAdapter({name: include.prefix + name for name in own["tasks"]}, values)
+        for name, entry in own["tasks"].items():
+            try:
+                task = adapter.adapt(entry.value)
+            except InvalidIncludeError as error:
+                _fail(entry.locate(error.path), str(error))
+            new_name = include.prefix + name
+            adapted = _Entry(
+                task, _locate_renamed(entry.locate, new_name) if include.prefix else entry.locate, entry.source
+            )
+            self._add_entry(sections, "tasks", new_name, adapted)
+
+    def _add_entry(self, sections: _Sections, section: str, name: str, entry: _Entry) -> None:
+        other = sections[section].get(name)
+        if other is not None and section == "tasks":
+            is_repeated = other.source == entry.source
+            advice = "give each entry of include its own prefix" if is_repeated else "rename one of them"
+            _fail(entry.locate(()), f"another task has this name ({other.locate(())}); {advice}")
+        if other is not None and other.value != entry.value and name not in self._root.get("params", ()):
+            advice = "declare it in the top-level workflow, which takes precedence"
+            _fail(entry.locate(()), f"this differs from another declaration ({other.locate(())}); {advice}")
+        sections[section][name] = entry
+
+    def _check_outputs(self) -> None:
+        """Fail if two copies of one task would write the same path."""
+        writers: dict[str, str] = {}
+        for name, entry in self._sections["tasks"].items():
+            task = entry.value if isinstance(entry.value, dict) else {}
+            for path in (path for path in list_paths(task.get("outputs")) if isinstance(path, str)):
+                items = task.get("for_each") if TEMPLATE_OPEN in path else None
+                first = writers.setdefault(repr((entry.source, path, items, task.get("when"))), name)
+                if first != name:
+                    advice = "put a parameter into the path, and give it another value in each entry of include"
+                    _fail(entry.locate(("outputs",)), f"'{first}' and '{name}' would both write {path}; {advice}")
 
     def _read(self, name: str, location: str) -> tuple[dict[str, Json], _Locator]:
+        self._files_read += 1
+        if self._files_read > _MAX_INCLUDES:
+            _fail(location, f"a workflow can include files at most {_MAX_INCLUDES:,} times; use for_each instead")
         shown = str(self._shown_dir / name)
         try:
             body, lines = parse_yaml(self._reader.read_definition(name), shown)
@@ -272,6 +370,39 @@ class _Includer:
                     advice = f"write {beside} if you mean that file, or else rename it"
                     _fail(locate(path), f"{word} is relative to the top-level workflow, not to this file; {advice}")
         return body, locate
+
+
+def _names_file(entry: Json) -> bool:
+    """Return whether an entry of `include` is a mapping or a file name, and has no control characters in that name."""
+    name = entry.get("file", "") if isinstance(entry, dict) else entry
+    return isinstance(name, str) and name.isprintable()
+
+
+def _locate_below(locate: _Locator, base: JsonPath) -> _Locator:
+    return lambda path: locate((*base, *path))
+
+
+def _locate_renamed(locate: _Locator, name: str) -> _Locator:
+    return lambda path: f"{locate(path)} (in {name})"
+
+
+def _read_config(
+    names: Json, reader: RecordingFileReader, shown_dir: Path, locate: _Locator
+) -> tuple[dict[str, Json], _Locator]:
+    """Return the merged content of the files in `config`, and a locator that finds the lines of its values."""
+    layers = []
+    origins: dict[JsonPath, _Locator] = {}
+    for name in ensure_list(names):
+        if not isinstance(name, str) or not name.isprintable():
+            _fail(locate(("config",)), "expected a file, such as config.yaml, or a list of files")
+        shown = str(shown_dir / name)
+        try:
+            values, lines = parse_params_file(reader.read_definition(name), shown)
+        except UnreadableFileError as error:
+            _fail(locate(("config",)), str(error))
+        layers.append(values)
+        origins |= dict.fromkeys((("config", *path) for path in lines if path), build_locator(shown, lines))
+    return merge_params(*layers), lambda path: origins[path](path[1:]) if path in origins else locate(path)
 
 
 def _fail(location: str, message: str) -> NoReturn:
@@ -333,9 +464,23 @@ def parse_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, 
     Raises:
         InvalidWorkflowError: If the text is not valid YAML, or uses a YAML feature that is not supported.
     """
+    return _parse_document(text, name, _YamlTreeBuilder(_is_list_item if is_params else _is_parameter_or_item))
+
+
+def parse_params_file(text: str, name: str) -> tuple[dict[str, Json], dict[JsonPath, int]]:
+    """Like `parse_yaml`, for a file of parameter values, which may have been written for another program.
+
+    `True` and `False` are booleans there. An unquoted `yes`, `no`, `on` or `off` is rejected, because programs differ.
+    """
+    value, lines = _parse_document(text, name, _YamlTreeBuilder(_is_list_item, is_foreign=True))
+    if not isinstance(value, dict | None):
+        raise InvalidWorkflowError([f"{name}: expected a mapping of names to values"])
+    return value or {}, lines
+
+
+def _parse_document(text: str, name: str, builder: _YamlTreeBuilder) -> tuple[Json, dict[JsonPath, int]]:
     if message := get_size_error(text):
         raise InvalidWorkflowError([f"{name}: {message}"])
-    builder = _YamlTreeBuilder(_is_list_item if is_params else _is_parameter_or_item)
     try:
         for event in yaml.parse(text, _LOADER):
             builder.handle_event(event)
@@ -379,8 +524,9 @@ _MERGE_KEY = "<<"
 class _YamlTreeBuilder:
     """Builds the value of one YAML document from parser events."""
 
-    def __init__(self, may_be_label: Callable[[JsonPath], bool]) -> None:
+    def __init__(self, may_be_label: Callable[[JsonPath], bool], *, is_foreign: bool = False) -> None:
         self._may_be_label = may_be_label
+        self._is_foreign = is_foreign
         self.value: Json = None
         self.lines: dict[JsonPath, int] = {}
         self._stack: list[_OpenYamlContainer] = []
@@ -434,6 +580,11 @@ class _YamlTreeBuilder:
             raise _UnsupportedYamlError(event, f"the YAML tag {event.tag[:60]} is not supported; remove it")
         if event.tag is not None or not event.implicit[0]:
             return event.value
+        if self._is_foreign and event.value.lower() in _SCALAR_KEYWORDS:
+            return _SCALAR_KEYWORDS[event.value.lower()]
+        if self._is_foreign and event.value.lower() in _AMBIGUOUS_WORDS:
+            boolean = _AMBIGUOUS_WORDS[event.value.lower()]
+            raise _UnsupportedYamlError(event, f"{event.value} is ambiguous; write {boolean}, or put it in quotes")
         value = parse_plain_scalar(event.value)
         if isinstance(value, (int, float)) and not isinstance(value, bool):
             if _is_command_argument(path):
@@ -536,6 +687,8 @@ def _is_parameter_or_item(path: JsonPath) -> bool:
     A number such as `1.10` in these places may be meant as a string, and no declared type settles that.
     """
     match path:
+        case ("params", _, "fields", *nested) if nested:
+            return _is_parameter_or_item(("params", *nested))
         case ("params", _) | ("params", _, "default" | "choices", *_):
             return True
         case ("params" | "values", *_) | ("tasks", _, "for_each", *_) | ("schedule", "params", *_):
@@ -592,6 +745,26 @@ def parse_param_text(param: ParamSpec | None, text: str, name: str) -> Json:
     except InvalidWorkflowError as error:
         reason = "; ".join(problem.partition(": ")[2] for problem in error.problems)
         raise InvalidWorkflowError([f"{name}: invalid YAML value: {reason}"]) from error
+
+
+class ParamTextParser:
+    """Parses values that a user has typed for dotted names, such as `trim.quality`, into layers."""
+
+    def __init__(self, specs: Mapping[str, ParamSpec]) -> None:
+        self._specs = specs
+        self._defaults = fill_defaults(specs, {})
+
+    def parse(self, name: str, text: str, label: str) -> dict[str, Json]:
+        """Return the layer that sets one value. `label` and the errors are as for `parse_param_text`."""
+        param = find_param(self._specs, name)
+        value = parse_param_text(param, text, label)
+        if param is None or param.type is None:
+            default = get_nested_value(self._defaults, name)
+            if isinstance(default, bool) and text in ("True", "False"):
+                value = text == "True"
+            elif isinstance(default, str) and isinstance(value, float) and str(value) != text:
+                value = text  # It is a version, such as 1.10.
+        return build_layer(name, value)
 
 
 def format_param_text(param: ParamSpec, value: Json) -> str:

@@ -33,6 +33,7 @@ from warrener.workflows.command_words import CommandWord
 from warrener.workflows.item_sources import InvalidItemsError, list_glob_items, read_source_file
 from warrener.workflows.job_inputs import InputResolver, SourceReader, match_source_paths, suggest_path
 from warrener.workflows.planning.definition import WorkflowDefinition
+from warrener.workflows.planning.graph import ITEM_CHAIN_ADVICE
 from warrener.workflows.planning.item_builder import LinkedItems, build_items, finish, iter_input_paths
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, OutputIndex, list_variables
 from warrener.workflows.planning.map_items import (
@@ -139,7 +140,7 @@ def find_publish_url(definition: WorkflowDefinition, params: Mapping[str, Json])
     """Return the URL to which a run would publish, if any, with `*` for the parts that are not known yet."""
     publish = definition.definition.get("publish")
     if not publish or "://" not in json.dumps(
-        [publish, dict(params), definition.definition.get("params")], default=str
+        [publish, dict(params), *map(definition.definition.get, ("params", "config", "values"))], default=str
     ):
         return None
     return next(KnownRun(definition, params).iter_publish_urls(), None)
@@ -438,6 +439,9 @@ class KnownRun:
             yield from self._planning_problems
         yield from self._item_problems
         yield from islice(self._find_conflicts(), 1)
+        if chained := next(self._find_chained_items(), None):
+            yield chained
+            return
         directory = self._definition.directory
         outputs = [
             (task.n, pattern)
@@ -473,6 +477,27 @@ class KnownRun:
             # An entry that names an existing file for another item is not misspelled, but a cell may be.
             message = _describe_missing(name, directory, suggest=bool(origin) or location not in matched)
             yield ValidationProblem(location, f"{origin}: {message}" if origin else message)
+
+    def _find_chained_items(self) -> Iterator[ValidationProblem]:
+        """Yield a problem for each input of an item that another item of the same task writes."""
+        for n, items in self.items.items():
+            task = self.templates[n]
+            active = [item for item in items if not item.is_skipped]
+            if task.kind is not TaskKind.JOB or n in self.optional or len(active) <= 1:
+                continue
+            outputs = [*map(to_wildcards, list_outputs(task))]
+            paths = [
+                ItemPath(text, self.known or {})
+                for text in task.spec.get("inputs", ())
+                if list_variables(text) and has_overlap(outputs, [to_wildcards(text)])
+            ]
+            writers = {path: item for item in active for path in item.outputs if "*" not in path} if paths else {}
+            for item, path in product(active, paths):
+                for name, _ in iter_input_paths(item, path):
+                    if name in writers and name not in item.outputs:
+                        writer = f"{task.name}[{writers[name].key}]"
+                        message = f"{task.name}[{item.key}] reads {name}, which {writer} writes, {ITEM_CHAIN_ADVICE}"
+                        yield ValidationProblem((*task.spec_path, "inputs"), message)
 
     def _find_conflicts(self) -> Iterator[ValidationProblem]:
         """Yield a problem for each output of a row that another task may write at the same time."""

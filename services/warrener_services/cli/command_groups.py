@@ -23,18 +23,21 @@ _built_commands: dict[str, Any] = {}
 """The commands that no plug-in can change, by their paths. The command server builds them once for all its children."""
 
 
-def command(epilog: str | None = None) -> Callable[[Callable[..., None]], typer.Typer]:
+def command(
+    epilog: str | None = None, cls: type[TyperCommand] | None = None
+) -> Callable[[Callable[..., None]], typer.Typer]:
     """Return a decorator that turns a function into a command for an entry point.
 
     The function's parameters are the command's arguments and options, and its docstring is the help.
 
     Args:
         epilog: The text after the options in the help, usually examples. It may contain Rich markup.
+        cls: The class of the command, if it parses its arguments or formats its help in its own way.
     """
 
     def create_command(function: Callable[..., None]) -> typer.Typer:
         app = typer.Typer(add_completion=False, rich_markup_mode="rich")
-        app.command(epilog=epilog)(function)
+        app.command(epilog=epilog, cls=cls)(function)
         return app
 
     return create_command

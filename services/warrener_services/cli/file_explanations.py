@@ -173,7 +173,7 @@ def _check_workflow(client: Client, run: RunView, found: FileExplanation) -> Non
         found.unchecked.append("edits to the workflow itself, which `warrener run --dry-run` shows")
         return
     pairs = [f"{param.name}={param.value}" for param in stored.params if param.value is not None]
-    workflow = read_workflow(str(files[0]), None, definition.get("values_for"), pairs, None, is_remote=bool(run.target))
+    workflow = read_workflow(str(files[0]), None, definition.get("values_for"), pairs, (), is_remote=bool(run.target))
     current = client.upload_workflow(workflow, project=run.project, target=run.target or LOCAL_TARGET)
     options: dict[str, Any] = {
         "project": run.project,

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import difflib
+import re
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,9 +26,12 @@ from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, NotFoundError
 from warrener.core.json_utils import Json
 from warrener.core.timezones import to_utc
+from warrener.core.validation_messages import MAX_PROBLEMS, MAX_SUGGESTION_CANDIDATES, format_path
 from warrener.fs.safe_io import read_text_limited
-from warrener.workflows.loader import load_workflow, parse_param_text, parse_yaml
-from warrener.workflows.spec.params import ParamSpec
+from warrener.workflows.loader import ParamTextParser, load_workflow, parse_params_file, parse_yaml
+from warrener.workflows.param_layers import REPLACE_KEY, merge_params
+from warrener.workflows.spec.params import ParamSpec, fill_defaults
+from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
@@ -53,7 +59,7 @@ def read_workflow(
     code_dir: Path | None,
     env: str | None,
     pairs: Sequence[str],
-    params_file: Path | None,
+    params_files: Sequence[Path],
     *,
     is_sweep: bool = False,
     is_remote: bool = False,
@@ -67,13 +73,13 @@ def read_workflow(
         code_dir: A directory to upload as the jobs' code.
         env: The name of the set of `values` to use.
         pairs: Parameters as `name=value`.
-        params_file: A file with further parameters.
+        params_files: Files with further parameters.
         is_sweep: Whether the workflow is for several runs, which will set further parameters.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
         checks_inputs: Whether the inputs of a sweep must exist. Those of a linked run may be in the earlier upload.
         select: Reduces the workflow of a YAML file to what the run needs.
     """
-    read = partial(read_params, pairs=pairs, file=params_file)
+    read = partial(read_params, pairs=pairs, files=params_files)
     with prepare_attachments(code_dir, env) as attachments:
         uploaded = attachments.package.paths if attachments.package else ()
 
@@ -151,28 +157,53 @@ def _add_duration(moment: datetime, duration: str, option: str) -> datetime:
         raise InvalidRequestError(f"{option}: {error}") from None
 
 
-def read_params(declared: Mapping[str, ParamSpec], pairs: Sequence[str], file: Path | None) -> dict[str, Json]:
-    """Read parameters from a file and from `name=value` pairs, which take precedence.
+def read_params(declared: Mapping[str, ParamSpec], pairs: Sequence[str], files: Sequence[Path] = ()) -> dict[str, Json]:
+    """Merge the parameters in some files and in `name=value` pairs, in that order. Warn about likely misspellings.
 
     Raises:
-        InvalidRequestError: If the file or a pair is invalid.
+        InvalidRequestError: If a file or a pair is invalid.
     """
-    params: dict[str, Json] = {} if file is None else read_mapping(str(file), f"--params {file}", is_params=True)
-    return params | _parse_declared_pairs(declared, pairs, "-p", "a parameter")
+    layers = [parse_params_file(_read_text(str(file), f"--params {file}"), str(file))[0] for file in files]
+    params = merge_params(*layers, _parse_declared_pairs(declared, pairs, "-p", "a parameter"))
+    for warning in _find_similar_keys(declared, fill_defaults(declared, {}), params, ("params",)):
+        print_stderr(f"warning: {warning}")
+    return params
+
+
+def _find_similar_keys(
+    fields: Mapping[str, ParamSpec] | None,
+    defaults: Mapping[str, Json],
+    given: Mapping[str, Json],
+    path: tuple[str, ...],
+) -> Iterator[str]:
+    """Describe each new key of a mapping without `fields` that resembles one of its default. It may be intended."""
+    for key, value in islice(given.items(), MAX_PROBLEMS):
+        if isinstance(value, dict) and isinstance(defaults.get(key), dict) and REPLACE_KEY not in value:
+            spec = (fields or {}).get(key) or ParamSpec()
+            yield from _find_similar_keys(spec.fields, defaults[key], value, (*path, key))
+        elif fields is None and key not in defaults:
+            # Keys that differ only in their numbers, such as those of samples, are not misspellings.
+            stem = re.sub(r"\d+", "", key)
+            known = [name for name in islice(defaults, MAX_SUGGESTION_CANDIDATES) if re.sub(r"\d+", "", name) != stem]
+            for similar in difflib.get_close_matches(key, known, n=1, cutoff=0.8):
+                yield f"{format_path((*path, key))} is a new key; did you mean '{similar}'?"
 
 
 def _parse_declared_pairs(
     declared: Mapping[str, ParamSpec], pairs: Sequence[str], option: str, label: str
 ) -> dict[str, Json]:
     values: dict[str, Json] = {}
+    names = set[str]()
+    parser = ParamTextParser(declared)
     for pair in pairs:
         name, equals, text = pair.partition("=")
         if not equals or not name:
             raise InvalidRequestError(f"{option} {pair!r}: write {label} as name=value")
-        if name in values:
+        if name in names:
             raise InvalidRequestError(f"{option} {pair!r}: {name} is set more than once")
+        names.add(name)
         try:
-            values[name] = parse_param_text(declared.get(name), text, f"{option} {name}={text!r}")
+            values = merge_params(values, parser.parse(name, text, f"{option} {name}={text!r}"))
         except InvalidWorkflowError as error:
             raise InvalidRequestError(error.problems[0]) from error
     return values
@@ -190,12 +221,16 @@ def read_answer(client: Client, run: str, task: str, pairs: Sequence[str], *, ma
     return ask_for_values(declared) if asks else _parse_declared_pairs(declared, pairs, "--answer", "a value")
 
 
-def read_run_params(client: Client, run: str, pairs: Sequence[str]) -> dict[str, Json]:
-    """Parse new values for the parameters of a run. A parameter whose value is text stays text, such as `1.10`."""
+def read_run_params(client: Client, run: str, pairs: Sequence[str], files: Sequence[Path] = ()) -> dict[str, Json]:
+    """Read new values for the parameters of a run. A value that is text stays text, such as `1.10`."""
     current = client.get_params(run) if pairs else {}
-    texts = [pair for pair in pairs if isinstance(current.get(pair.partition("=")[0]), str) and "=" in pair]
-    others = parse_pairs("-p", [pair for pair in pairs if pair not in texts])
-    return others | dict(pair.split("=", 1) for pair in texts)
+    return read_params({name: _declare_like(value) for name, value in current.items()}, pairs, files)
+
+
+def _declare_like(value: Json) -> ParamSpec:
+    if isinstance(value, dict):
+        return ParamSpec(default={}, fields={key: _declare_like(item) for key, item in value.items()})
+    return ParamSpec(type="string" if isinstance(value, str) else None, default=value)
 
 
 def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
@@ -209,24 +244,21 @@ def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
     return found
 
 
-def read_mapping(file: str, label: str | None = None, *, is_params: bool = False) -> dict[str, Json]:
-    """Read a mapping from a YAML or JSON file.
-
-    Args:
-        file: The path of the file, or `-` for stdin.
-        label: The name of the file in error messages. The default is its path.
-        is_params: Whether the file holds parameter values; see `parse_yaml`.
+def read_mapping(file: str) -> dict[str, Json]:
+    """Read a mapping from a YAML or JSON file, or from stdin if `file` is `-`.
 
     Raises:
         InvalidRequestError: If the file is unreadable or does not contain a mapping.
     """
-    label = label or file
+    value = parse_yaml(_read_text(file, file), file)[0]
+    if not isinstance(value, Mapping):
+        raise InvalidRequestError(f"{file}: expected a mapping of names to values")
+    return dict(value)
+
+
+def _read_text(file: str, label: str) -> str:
     try:
-        text = read_stdin() if file == "-" else read_text_limited(Path(file))
+        return read_stdin() if file == "-" else read_text_limited(Path(file))
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
         raise InvalidRequestError(f"{label}: cannot be read: {reason}") from error
-    value = parse_yaml(text, file, is_params=is_params)[0]
-    if not isinstance(value, Mapping):
-        raise InvalidRequestError(f"{label}: expected a mapping of names to values")
-    return dict(value)

@@ -59,7 +59,12 @@ KeyOption = Annotated[str | None, typer.Option(help="Idempotency key: repeating 
 WatchOption = Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")]
 PreviewChangesOption = Annotated[bool, typer.Option("--dry-run", help="Show the changes without applying them.")]
 ParamOption = Annotated[
-    list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter. Repeatable.")
+    list[str] | None,
+    typer.Option("--param", "-p", metavar="NAME=VALUE", help="Set a parameter, or a key as in a.b=1. Repeatable."),
+]
+ParamsFileOption = Annotated[
+    list[Path] | None,
+    typer.Option("--params", metavar="FILE", dir_okay=False, help="Merge a YAML file of parameters. Repeatable."),
 ]
 WorkflowArgument = Annotated[str, typer.Argument(metavar="WORKFLOW", help="The name of a deployed workflow.")]
 WorkflowProjectOption = Annotated[str | None, typer.Option(help="The project of the workflow.")]

@@ -30,9 +30,10 @@ from warrener.core.validation_messages import describe_value, format_name, sugge
 from warrener.messages.base import split_into_batches
 from warrener.packaging.uploads import Upload
 from warrener.workflows.loader import parse_plain_scalar, parse_yaml
+from warrener.workflows.param_layers import build_layer, merge_params
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec
+from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec, find_param
 from warrener_services.cli.formatting.terminal import OverloadRetryPrinter, format_json, print_line, print_stderr
 from warrener_services.cli.options import open_client
 
@@ -129,7 +130,7 @@ def _parse_csv_header(cells: list[str], location: str, specs: Mapping[str, Param
         f"{location}: the header must list parameters, "
         f"but the workflow has no {format_name(name)!r}{suggest_name(name, specs)}"
         for name in names
-        if name not in specs
+        if name.partition(".")[0] not in specs
     ]
     problems += [
         f"{location}: the column {name} appears twice" for name in dict.fromkeys(names) if names.count(name) > 1
@@ -146,7 +147,8 @@ def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping
     for name, cell in zip(names, cells, strict=True):
         if cell:
             try:
-                row.params[name] = _parse_cell(specs[name], cell)
+                value = _parse_cell(find_param(specs, name) or ParamSpec(), cell)
+                row.params.update(merge_params(row.params, build_layer(name, value)))
             except InvalidWorkflowError:
                 row.problems.append(f"params.{name}: {describe_value(cell)} is not a valid YAML value")
     return row
@@ -229,7 +231,7 @@ class ParameterSweep:
     def _read_rows(self) -> Iterator[SweepFileEntry]:
         """Yield each row merged with the shared parameters. The row's own values take precedence."""
         for row in read_param_rows(self.file, self.definition.params):
-            yield replace(row, params={**self.run.params, **row.params})
+            yield replace(row, params=merge_params(self.run.params, row.params))
 
     def _validate_params(self, params: Mapping[str, Json]) -> list[str]:
         facts = RunAttributes("0" * 16, self.owner or get_default_owner(), self.run.logical_time, self.run.priority)

@@ -49,6 +49,7 @@ from warrener.events.workflow_links import find_loops, find_misspelled_datasets,
 from warrener.scheduling.timetables.cron import SearchDirection
 from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflows.loader import load_workflow, parse_yaml
+from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row, get_owner_rejection
 from warrener.workflows.sources import find_uses_without_directory
@@ -181,7 +182,7 @@ async def _validate_run(
     return await validate_submission(
         gateway,
         deployed.project,
-        json.dumps({**run, "params": {**schedule_params, **params}, **extra}).encode(),
+        json.dumps({**run, "params": merge_params(schedule_params, params), **extra}).encode(),
         has_stored_owner=keeps_owner,
     )
 

@@ -27,6 +27,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.timetables.schedule import EPSILON
+from warrener.workflows.param_layers import update_params
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener_services.gateway.changed_inputs import check_definition, check_requested_files, describe_changed_inputs
 from warrener_services.gateway.context import GatewayContext
@@ -152,11 +153,9 @@ async def _validate_linked_run(
         raise NotFoundError(f"the definition of run {old.id} is missing from the database")
     earlier = await asyncio.to_thread(json.loads, text)
     definition = earlier if request.workflow is None else _merge_edited_definition(earlier, request.workflow)
-    declared = definition.get("params")
-    params = {
-        name: value for name, value in json.loads(old.params).items() if isinstance(declared, dict) and name in declared
-    }
-    params |= request.params
+    sections = (definition.get("params"), definition.get("config"))
+    declared = {name for section in sections if isinstance(section, dict) for name in section}
+    params = update_params(declared, json.loads(old.params), request.params)
     annotations = await gateway.read(lambda tx: tx.runs.list_annotations(old.id))
     tags = [annotation.text for annotation in annotations if annotation.n]
     fields: dict[str, Json] = {

@@ -34,9 +34,10 @@ from warrener.db.base import Transaction
 from warrener.db.rows.monitoring import RecentRun
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
-from warrener.workflows.loader import format_param_text, parse_param_text
+from warrener.workflows.loader import ParamTextParser, format_param_text
+from warrener.workflows.param_layers import build_layer, get_nested_value, merge_params
 from warrener.workflows.spec.notify import hide_webhook_paths
-from warrener.workflows.spec.params import ParamSpec, apply_env_values, parse_params
+from warrener.workflows.spec.params import ParamSpec, fill_defaults, flatten_params, parse_workflow_params
 from warrener.workflows.spec.schedule import render_schedule_params, try_load_schedule
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view, load_schedule_details, trigger_run
@@ -49,6 +50,7 @@ from warrener_services.gateway.submission_admission import accept_submission
 MAX_WORKFLOWS = 10_000
 """The maximum number of workflows with runs, and of deployed workflows, that can be listed."""
 _LISTED_RUNS = 20
+_MISSING = object()
 _EXAMINED_RUNS = 100
 """How many of a workflow's latest runs are listed with it, and how many are examined for its definitions."""
 _UPCOMING_OCCURRENCES = 5
@@ -173,7 +175,7 @@ async def start_run(
             f"{name} is not deployed, and has no recent run of its own to repeat; submit or deploy its file"
         )
     params = await asyncio.to_thread(_parse_params, request, (await _get_summary(gateway, digest)).params)
-    params = _get_copied_params(request, source.run) | params
+    params = merge_params(_get_copied_params(request, source.run), params)
     definition = await gateway.read(lambda tx: _get_definition(tx, digest))
     if attach_files:
         definition, params = await attach_files(source.run.project if source.run else project, definition, params)
@@ -225,8 +227,7 @@ async def _get_summary(gateway: GatewayContext, digest: str) -> _DefinitionSumma
 def _summarize_definition(text: str) -> _DefinitionSummary:
     """Read the top-level fields of a definition that was validated when it was stored. Its tasks are not parsed."""
     fields = parse_json_object(text)
-    declared = parse_params(fields.get("params") or {}, [])
-    params = apply_env_values(declared, fields.get("values") or {}, fields.get("values_for"), [])
+    params = parse_workflow_params(fields, [])
     redacted = hide_webhook_paths(fields) if len(text) <= _MAX_RETURNED_DEFINITION_CHARS else None
     return _DefinitionSummary(fields.get("description") or "", params, redacted, fields.get("code") or {})
 
@@ -251,22 +252,25 @@ def _render_scheduled_params(source: _WorkflowSource, now: datetime) -> Mapping[
 def _build_param_views(params: Mapping[str, ParamSpec], source: _WorkflowSource, now: datetime) -> list[ParamView]:
     given = {} if source.run is None else parse_json_object(source.run.params)
     scheduled = _render_scheduled_params(source, now)
+    defaults = fill_defaults(params, scheduled)
+    fields = flatten_params(params)
 
     def build(name: str) -> ParamView:
-        param = params[name]
-        default = scheduled.get(name, param.default)
-        value = given.get(name)
+        param = fields[name]
+        default = get_nested_value(defaults, name)
+        value = get_nested_value(given, name)
+        is_scheduled = get_nested_value(scheduled, name, _MISSING) is not _MISSING
         return ParamView.from_row(
             param,
             name=name,
-            required=param.required and name not in scheduled,
+            required=param.required and not is_scheduled,
             default=None if default is None else format_param_text(param, default),
-            is_scheduled=name in scheduled,
+            is_scheduled=is_scheduled,
             value=None if value is None else format_param_text(param, value),
             choices=param.choices and [format_param_text(param, choice) for choice in param.choices],
         )
 
-    return build_views(params, build)
+    return build_views(fields, build)
 
 
 def _list_run_definitions(recent: Sequence[RecentRun]) -> list[RunDefinitionView]:
@@ -288,23 +292,25 @@ def _list_run_definitions(recent: Sequence[RecentRun]) -> list[RunDefinitionView
 def _get_copied_params(request: StartRunRequest, source_run: RunRow | None) -> dict[str, Json]:
     """Return the source run's values of the request's `copied_params`."""
     given = parse_json_object(source_run.params) if source_run and request.copied_params else {}
-    if missing := [name for name in request.copied_params if name not in given]:
+    values = {name: get_nested_value(given, name, _MISSING) for name in request.copied_params}
+    if missing := [name for name, value in values.items() if value is _MISSING]:
         raise InvalidWorkflowError(
             [f"{format_path(('params', name))}: no source run has a value to copy; give it one" for name in missing]
         )
-    return {name: given[name] for name in request.copied_params}
+    return merge_params(*(build_layer(name, value) for name, value in values.items()))
 
 
 def _parse_params(request: StartRunRequest, declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
     """Return the request's `params` together with its parsed `param_texts`."""
     params = dict(request.params)
+    parser = ParamTextParser(declared)
     problems = list[str]()
     for name, text in request.param_texts.items():
         label = format_path(("params", name))
         if name in request.params:
             problems.append(f"{label}: is given in both `params` and `param_texts`; remove one")
         try:
-            params[name] = parse_param_text(declared.get(name), text, label)
+            params = merge_params(params, parser.parse(name, text, label))
         except InvalidWorkflowError as error:
             problems += error.problems
     if problems:

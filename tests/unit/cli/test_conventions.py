@@ -109,7 +109,7 @@ def _list_invalid_command_lines() -> Iterator[str]:
         for param in params:
             is_option = isinstance(param, TyperOption)
             arguments += "" if is_option else " x"
-            if param.type_descriptor.annotation not in (str, bool, Path, list[str]):
+            if param.type_descriptor.annotation not in (str, bool, Path, list[str], list[Path]):
                 yield f"{name} {param.opts[0]}=x" if is_option else arguments
 
 

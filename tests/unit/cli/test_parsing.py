@@ -39,17 +39,17 @@ def test_empty_run_or_task_name_is_rejected(text: str) -> None:
 
 def test_param_values_are_parsed_by_declared_type() -> None:
     pairs = ["day=2026-11-21", "n=5", "sizes=[1, 2]", "deep=false"]
-    assert read_params(DEFINITION.params, pairs, None) == {
+    assert read_params(DEFINITION.params, pairs) == {
         "day": "2026-11-21", "n": 5, "sizes": [1, 2], "deep": False,
     }  # fmt: skip
-    assert read_params(DEFINITION.params, ["day=5"], None) == {"day": "5"}
-    assert read_params(DEFINITION.params, ["day=a=b"], None) == {"day": "a=b"}
+    assert read_params(DEFINITION.params, ["day=5"]) == {"day": "5"}
+    assert read_params(DEFINITION.params, ["day=a=b"]) == {"day": "a=b"}
 
 
 def test_command_line_params_override_params_file(tmp_path: Path) -> None:
     file = tmp_path / "params.yaml"
     file.write_text("day: monday\nn: 1\n")
-    assert read_params(DEFINITION.params, ["n=2"], file) == {"day": "monday", "n": 2}
+    assert read_params(DEFINITION.params, ["n=2"], [file]) == {"day": "monday", "n": 2}
 
 
 def test_timestamp_must_have_offset_and_be_in_range() -> None:
@@ -61,16 +61,16 @@ def test_timestamp_must_have_offset_and_be_in_range() -> None:
 
 def test_param_without_value_is_rejected() -> None:
     with pytest.raises(InvalidRequestError, match="name=value"):
-        read_params(DEFINITION.params, ["day"], None)
+        read_params(DEFINITION.params, ["day"])
 
 
 def test_params_file_must_exist_and_contain_mapping(tmp_path: Path) -> None:
     with pytest.raises(InvalidRequestError, match="No such file"):
-        read_params(DEFINITION.params, [], tmp_path / "nope.yaml")
+        read_params(DEFINITION.params, [], [tmp_path / "nope.yaml"])
     listed = tmp_path / "list.yaml"
     listed.write_text("- 1\n")
     with pytest.raises(InvalidRequestError, match="mapping"):
-        read_params(DEFINITION.params, [], listed)
+        read_params(DEFINITION.params, [], [listed])
 
 
 def test_directory_is_rejected_as_workflow_file(tmp_path: Path) -> None:

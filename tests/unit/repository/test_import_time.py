@@ -43,9 +43,9 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 358),
+        ("gateway", 359),
         ("scheduler", 428),
-        ("gossip", 295),
+        ("gossip", 296),
         ("job_submission", 263),
         ("env_setup", 172),
         ("data_staging", 211),

@@ -297,7 +297,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             tasks: The names of the tasks. The default is all failed and cancelled tasks.
             skip_downstream: Whether to rerun only these tasks, and not the tasks that depend on them.
             workflow: An edited definition.
-            params: New values for some parameters. The others keep their values.
+            params: New values for some parameters. Mappings are merged, and all other values are kept.
             key: An idempotency key for the linked run.
             max_parallel: Replaces the `max_parallel` with which the earlier run was submitted.
             reason: The reason to record in the run's audit log.
@@ -305,18 +305,20 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         Raises:
             ConflictError: If the run has not finished, or there is nothing to rerun.
         """
+        from warrener.workflows.param_layers import merge_params, update_params
+
         if workflow is not None and is_python_workflow(workflow):
             current = await self.get_status(run, max_tasks=0)
             run = current.id
             given = as_dict("params", params)
             workflow, params = await self._prepare_python(
                 workflow,
-                lambda declared: {name: value for name, value in current.params.items() if name in declared} | given,
+                lambda declared: update_params(declared, current.params, given),
                 current.project,
             )
         elif isinstance(workflow, (str, Path)):
             current = await self.get_status(run, max_tasks=0)
-            param_sets = [{**current.params, **as_dict("params", params)}, None]
+            param_sets = [merge_params(current.params, as_dict("params", params)), None]
             run = current.id
             workflow = await self._prepare_file(workflow, param_sets, current.project)
         return await self._send_command(

@@ -37,6 +37,13 @@ def build_json_schema() -> JsonSchemaValue:
     schema = WorkflowFieldsSpec.model_json_schema(schema_generator=_WorkflowSchemaGenerator)
     definitions = schema.pop("$defs")
     _add_job_fields(definitions)
+    # Nested declarations have the short forms of the top-level ones.
+    nested = definitions["ParamSpec"]["properties"]
+    nested["fields"] = {
+        **schema["properties"]["params"],
+        "type": ["object", "null"],
+        "description": nested["fields"]["description"],
+    }
     return {"$schema": GenerateJsonSchema.schema_dialect, **schema, "title": "Warrener workflow", "$defs": definitions}
 
 

@@ -8,7 +8,9 @@ because some patterns make it backtrack indefinitely. Compiling a pattern also t
 expanded, and a Unicode `\w` is a large table. `\w`, `\d` and `\s` therefore match only ASCII, and the expanded length
 is limited.
 
-The top-level `values` field holds named sets of values, such as `prod`, which override the parameter defaults.
+A declaration with `fields` declares the keys of a mapping, in the same way. The value of a parameter is its default,
+merged with the workflow's `config`, with the chosen set of its `values`, and with what a run is given, in that order.
+`param_layers.py` has the rule for merging.
 """
 
 from __future__ import annotations
@@ -16,12 +18,12 @@ from __future__ import annotations
 import math
 import posixpath
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date
 from functools import lru_cache
 from itertools import islice
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 from urllib.parse import urlsplit
 
 from pydantic import Field, PlainValidator
@@ -40,9 +42,13 @@ from warrener.core.validation_messages import (
     format_name,
     format_problems,
     has_scheme,
+    suggest_name,
 )
 from warrener.files.transfers.base import validate_object_url
+from warrener.workflows.param_layers import REPLACE_KEY, as_replacement, drop_markers, merge_values
 from warrener.workflows.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import iter_strings
 
 MAX_MATCH_LENGTH = 10_000
 """The maximum length of a string that is matched against a pattern."""
@@ -117,6 +123,11 @@ _PARAM_NAME_RULE = NameSyntaxRule(
     re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}"),
     "a parameter name must have 1 to 64 letters, digits and _, and must not begin with a digit",
 )
+_FIELD_NAME_RULE = NameSyntaxRule(
+    re.compile(r"[\w-]{1,64}|\*"), 'a field name must have 1 to 64 letters, digits, - and _, or be "*" for all others'
+)
+OTHER_FIELDS: Final = "*"
+"""The entry of `fields` that declares all keys that have no entry of their own."""
 PARAMS_PATH: JsonPath = ("params",)
 ParamType = Literal["string", "integer", "number", "boolean", "list", "object", "date", "file", "url", "secret"]
 _PYTHON_TYPES: dict[ParamType, tuple[type, ...]] = {
@@ -174,6 +185,8 @@ class ParamSpec(SpecModel):
     """The maximum value."""
     pattern: str | None = Field(default=None, min_length=1, max_length=MAX_EXPANDED_PATTERN_LENGTH)
     """A regular expression that the whole value must match, such as `[a-z]+`."""
+    fields: dict[str, ParamSpec] | None = None
+    """The keys of a mapping, each declared like a parameter. Other keys are errors, unless `"*"` declares them."""
 
 
 ParamDeclarations = dict[str, ParamSpec | str | float | bool | list[Json] | None]
@@ -187,17 +200,117 @@ def parse_params(
 
     `base_path` is their location in the definition, for error messages.
     """
-    patterns = [spec.get("pattern") for spec in raw_params.values() if isinstance(spec, dict)]
-    if (
-        sum(estimate_expanded_length(pattern) for pattern in patterns if isinstance(pattern, str))
-        > MAX_EXPANDED_PATTERN_LENGTH
-    ):
+    if sum(map(estimate_expanded_length, _iter_patterns(raw_params))) > MAX_EXPANDED_PATTERN_LENGTH:
         message = (
             f"the patterns exceed {MAX_EXPANDED_PATTERN_LENGTH:,} characters in total after expanding their repetitions"
         )
         problems.append(ValidationProblem(base_path, f"{message}; use + or * instead of large counts"))
         return {name: ParamSpec() for name in raw_params}
-    return {name: _parse_param(name, spec, problems, base_path) for name, spec in raw_params.items()}
+    for name in raw_params:
+        validate_name(name, _PARAM_NAME_RULE, (*base_path, name), problems)
+    return {name: _parse_param(spec, (*base_path, name), problems) for name, spec in raw_params.items()}
+
+
+def _iter_patterns(declarations: Mapping[str, Json]) -> Iterator[str]:
+    for spec in (spec for spec in declarations.values() if isinstance(spec, dict)):
+        if isinstance(spec.get("pattern"), str):
+            yield spec["pattern"]
+        if isinstance(spec.get("fields"), dict):
+            yield from _iter_patterns(spec["fields"])
+
+
+def parse_workflow_params(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> dict[str, ParamSpec]:
+    """Return the parameters of a definition, with its `config` and the chosen set of its `values` in their defaults.
+
+    All sets are validated, so that a mistake in the production values already shows up on a laptop.
+    """
+    params = parse_params(definition.get("params") or {}, problems)
+    config = definition.get("config") or {}
+    for name, value in config.items():
+        params.setdefault(name, ParamSpec(type="object") if isinstance(value, dict) else ParamSpec())
+    problems.extend(validate_layer(params, config, ("config",)))
+    params = _replace_defaults(params, config)
+    values = definition.get("values") or {}
+    for env, given in values.items():
+        problems.extend(validate_layer(params, given, ("values", env)))
+    chosen = definition.get("values_for")
+    if chosen is not None and chosen not in values:
+        message = f"the workflow has no values for '{format_name(chosen)}'"
+        problems.append(ValidationProblem(("values",), message, chosen, values))
+    return _replace_defaults(params, values.get(chosen, {}))
+
+
+def _replace_defaults(specs: Mapping[str, ParamSpec], layer: Mapping[str, Json]) -> dict[str, ParamSpec]:
+    replaced = dict(specs)
+    for name in layer.keys() & specs.keys():
+        default = merge_values(specs[name].default, layer[name])
+        replaced[name] = specs[name].model_copy(update={"default": default, "required": False})
+    return replaced
+
+
+def find_param(specs: Mapping[str, ParamSpec], name: str) -> ParamSpec | None:
+    """Return the declaration of the value with a dotted name, such as `trim.quality`, if it has one."""
+    fields = specs
+    found = None
+    for key in name.split("."):
+        found = _get_field(fields, key)
+        if found is None:
+            return None
+        fields = found.fields or {}
+    return found
+
+
+def _get_field(fields: Mapping[str, ParamSpec], key: str) -> ParamSpec | None:
+    return fields.get(key) or fields.get(OTHER_FIELDS)
+
+
+def flatten_params(specs: Mapping[str, ParamSpec]) -> dict[str, ParamSpec]:
+    """Return the declarations by dotted name, each with its whole default, for a form or a list.
+
+    A mapping stays in one piece if its keys are not fixed, or if it may be absent.
+    """
+    return dict(_iter_leaves(specs, fill_defaults(specs, {}), ""))
+
+
+def _iter_leaves(
+    specs: Mapping[str, ParamSpec], defaults: Mapping[str, Json], prefix: str
+) -> Iterator[tuple[str, ParamSpec]]:
+    for name, spec in specs.items():
+        default = defaults.get(name)
+        if spec.fields and OTHER_FIELDS not in spec.fields and isinstance(default, dict):
+            yield from _iter_leaves(spec.fields, default, f"{prefix}{name}.")
+        else:
+            yield prefix + name, spec.model_copy(update={"default": default, "required": name not in defaults})
+
+
+def fill_defaults(specs: Mapping[str, ParamSpec], given: Mapping[str, Json]) -> dict[str, Json]:
+    """Merge values with the defaults, without validating them. A required value that is not given stays missing."""
+    values: dict[str, Json] = {}
+    names = dict.fromkeys([*(name for name in specs if name != OTHER_FIELDS), *given])
+    for name in names:
+        spec = _get_field(specs, name)
+        if spec is None:
+            values[name] = given[name]
+        elif name in given:
+            values[name] = _complete(spec, merge_values(spec.default, given[name]))
+        elif not spec.required:
+            values[name] = _complete(spec, spec.default)
+    return values
+
+
+def _complete(spec: ParamSpec, value: Json) -> Json:
+    if spec.fields is None or not isinstance(value, dict):
+        return drop_markers(value)
+    return fill_defaults(spec.fields, {key: item for key, item in value.items() if key != REPLACE_KEY})
+
+
+def to_exact_layer(specs: Mapping[str, ParamSpec], values: Mapping[str, Json]) -> dict[str, Json]:
+    """Return the layer that gives parameters exactly these values, to which the defaults must add no keys."""
+    merged = fill_defaults(specs, values)
+    return {
+        name: as_replacement(value) if isinstance(value, dict) and merged[name] != value else value
+        for name, value in values.items()
+    }
 
 
 def resolve_params(
@@ -216,65 +329,78 @@ def resolve_params(
     Raises:
         InvalidWorkflowError: If a value is unknown, invalid or missing. The error lists all problems.
     """
-    filled: dict[str, Json] = {}
-    problems = [
-        ValidationProblem(
-            (*base_path, str(name)),
-            "the workflow has no such parameter" if base_path is PARAMS_PATH else f"there is no such {label}",
-            str(name),
-            specs,
-        )
-        for name in [name for name in given if name not in specs][:MAX_PROBLEMS]
-    ]
-    for name, spec in specs.items():
-        if name in given:
-            problems.extend(find_non_json(given[name], (*base_path, name)))
-            problems.extend(validate_param_value(spec, given[name], (*base_path, name)))
-            filled[name] = given[name]
-        elif spec.required:
-            problems.append(ValidationProblem((*base_path, name), f"this {label} is required, and none was given"))
-        else:
-            filled[name] = spec.default
-        if (
-            spec.type == "file"
-            and isinstance(path := filled.get(name), str)
-            and not (path.startswith("/") or is_url(path))
-        ):
-            if directory is None:
-                message = (
-                    f"expected an absolute path, got {describe_value(path)}: "
-                    "there is no workflow directory that it could be relative to"
-                )
-                problems.append(ValidationProblem((*base_path, name), message))
-            filled[name] = posixpath.normpath(f"{directory}/{path}")
+    if problems := list(find_non_json(dict(given), base_path)):
+        raise InvalidWorkflowError(format_problems(problems))
+    values = fill_defaults(specs, given)
+    problems += _validate_fields(specs, values, base_path, label)
+    problems += find_missing_params(specs, values, base_path, label)
+
+    def to_absolute(path: str, location: JsonPath) -> str:
+        if path.startswith("/") or is_url(path):
+            return path
+        if directory is None:
+            message = (
+                f"expected an absolute path, got {describe_value(path)}: "
+                "there is no workflow directory that it could be relative to"
+            )
+            problems.append(ValidationProblem((*base_path, *location), message))
+        return posixpath.normpath(f"{directory}/{path}")
+
+    values |= _convert_files(specs, values, to_absolute, ())
     if problems:
         raise InvalidWorkflowError(format_problems(problems))
-    return filled
+    return values
+
+
+def find_missing_params(
+    specs: Mapping[str, ParamSpec], values: Mapping[str, Json], path: JsonPath = PARAMS_PATH, label: str = "parameter"
+) -> Iterator[ValidationProblem]:
+    """Yield a problem for each required value that the result of `fill_defaults` lacks."""
+    for name in specs:
+        if name not in values and name != OTHER_FIELDS:
+            yield ValidationProblem((*path, name), f"this {label} is required, and none was given")
+    for name, value in values.items():
+        spec = _get_field(specs, name)
+        if spec is not None and spec.fields and isinstance(value, dict):
+            yield from find_missing_params(spec.fields, value, (*path, name), label)
+
+
+def _convert_files(
+    specs: Mapping[str, ParamSpec], values: Mapping[str, Json], convert: Callable[[str, JsonPath], str], path: JsonPath
+) -> dict[str, Json]:
+    """Apply `convert` to each value of the type `file`, and return the entries of `values` that this changes."""
+    changed: dict[str, Json] = {}
+    for name, value in values.items():
+        spec = _get_field(specs, name) or ParamSpec()
+        if spec.type == "file" and isinstance(value, str):
+            changed[name] = convert(value, (*path, name))
+        elif spec.fields and isinstance(value, dict):
+            changed[name] = value | _convert_files(spec.fields, value, convert, (*path, name))
+    return {name: value for name, value in changed.items() if value != values[name]}
 
 
 def get_project_paths(
     specs: Mapping[str, ParamSpec], values: Mapping[str, Json], directory: str | None
-) -> dict[str, str]:
-    """Return the `file` parameters that are inside the workflow's directory, as paths relative to it.
+) -> dict[str, Json]:
+    """Return the parameters that have a `file` inside the workflow's directory, with paths relative to it.
 
     Commands get them in this form, which is valid on every target.
     """
     prefix = f"{directory}/"
-    files = {name: values[name] for name, spec in specs.items() if spec.type == "file"}
-    return {
-        name: "./" * path.startswith("-", len(prefix)) + path.removeprefix(prefix)
-        for name, path in files.items()
-        if directory is not None and isinstance(path, str) and path.startswith(prefix)
-    }
+
+    def to_relative(path: str, _: JsonPath) -> str:
+        if not path.startswith(prefix):
+            return path
+        return "./" * path.startswith("-", len(prefix)) + path.removeprefix(prefix)
+
+    return {} if directory is None else _convert_files(specs, values, to_relative, ())
 
 
-def _parse_param(name: str, spec: Json, problems: list[ValidationProblem], base_path: JsonPath) -> ParamSpec:
+def _parse_param(spec: Json, path: JsonPath, problems: list[ValidationProblem]) -> ParamSpec:
     """Parse one parameter. A mapping is a full declaration. Any other value is the default, and implies the type."""
-    path: JsonPath = (*base_path, name)
-    validate_name(name, _PARAM_NAME_RULE, path, problems)
     if not isinstance(spec, dict):
-        return ParamSpec(type=_infer_type(spec), default=spec)
-    param = validate_model(ParamSpec, spec, path, problems)
+        return ParamSpec(type=infer_type(spec), default=spec)
+    param = _parse_declaration(spec, path, problems)
     if param is None:
         return ParamSpec()
     param = param.model_copy(update={"type": param.type or _infer_type_from_rules(param)})
@@ -289,10 +415,34 @@ def _parse_param(name: str, spec: Json, problems: list[ValidationProblem], base_
         if spec["default"] is not None:
             problems.extend(validate_param_value(param, spec["default"], (*path, "default")))
         return param
-    return param if "required" in spec else param.model_copy(update={"required": True})
+    if "required" in spec:
+        return param
+    return param.model_copy(update={"required": True} if param.fields is None else {"default": {}})
+
+
+def _parse_declaration(spec: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> ParamSpec | None:
+    if spec and not any(suggest_name(name, ParamSpec.model_fields) for name in islice(spec, MAX_PROBLEMS)):
+        message = "a mapping here is a declaration; put the keys of a nested parameter under fields, or under default"
+        problems.append(ValidationProblem(path, message))
+        return None
+    if isinstance(spec.get("fields"), dict):
+        spec = {**spec, "fields": _parse_fields(spec["fields"], (*path, "fields"), problems)}
+    return validate_model(ParamSpec, spec, path, problems)
+
+
+def _parse_fields(raw: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> dict[str, ParamSpec]:
+    fields = {}
+    for name, spec in raw.items():
+        validate_name(name, _FIELD_NAME_RULE, (*path, name), problems)
+        fields[name] = _parse_param(spec, (*path, name), problems)
+        if fields[name].type == "secret":
+            problems.append(ValidationProblem((*path, name), "a secret cannot be nested; make it a parameter itself"))
+    return fields
 
 
 def _infer_type_from_rules(param: ParamSpec) -> ParamType | None:
+    if param.fields is not None:
+        return "object"
     if param.pattern is not None:
         return "string"
     return None if param.min is param.max is None else "number"
@@ -307,6 +457,9 @@ def _find_contradictions(param: ParamSpec, path: JsonPath) -> list[ValidationPro
             for name in ("min", "max")
             if getattr(param, name) is not None
         ]
+    if param.fields is not None and param.type != "object":
+        message = f"fields is for mappings, and this parameter is {_describe_type(param)}"
+        found.append(ValidationProblem((*path, "fields"), message))
     if not found and param.min is not None and param.max is not None and param.min > param.max:
         found.append(
             ValidationProblem(path, f"min ({param.min}) is larger than max ({param.max}), so no value is valid")
@@ -327,7 +480,8 @@ def _describe_type(param: ParamSpec) -> str:
     return _TYPE_DESCRIPTIONS[param.type] if param.type else "of any type"
 
 
-def _infer_type(value: Json) -> ParamType | None:
+def infer_type(value: Json) -> ParamType | None:
+    """Return the basic type of a value, or None for null."""
     for name, types in _PYTHON_TYPES.items():
         if _has_type(value, types):
             return name
@@ -338,8 +492,39 @@ def _has_type(value: Json, types: tuple[type, ...]) -> bool:
     return isinstance(value, types) and (bool in types or not isinstance(value, bool))
 
 
+def validate_layer(
+    specs: Mapping[str, ParamSpec], layer: Mapping[str, Json], path: JsonPath = PARAMS_PATH
+) -> list[ValidationProblem]:
+    """Return a problem for each unknown or invalid value among some of a workflow's parameters."""
+    return _validate_fields(specs, layer, path, "parameter")
+
+
+def validate_templated_layer(
+    specs: Mapping[str, ParamSpec], layer: Mapping[str, Json], path: JsonPath
+) -> Iterator[ValidationProblem]:
+    """Like `validate_layer`, but a value that contains a template is not checked against its type and constraints."""
+    templates = [location for location, text in iter_strings(layer, path) if TEMPLATE_OPEN in text]
+    for problem in validate_layer(specs, layer, path):
+        is_unknown_name = problem.unknown_name == problem.path[-1]
+        if is_unknown_name or not any(location[: len(problem.path)] == problem.path for location in templates):
+            yield problem
+
+
+def _validate_fields(
+    specs: Mapping[str, ParamSpec], values: Mapping[str, Json], path: JsonPath, label: str
+) -> list[ValidationProblem]:
+    message = "the workflow has no such parameter" if label == "parameter" else f"there is no such {label}"
+    unknown = [name for name in values if _get_field(specs, name) is None]
+    problems = [ValidationProblem((*path, name), message, name, specs) for name in unknown[:MAX_PROBLEMS]]
+    for name, value in values.items():
+        spec = _get_field(specs, name)
+        if spec is not None:
+            problems += validate_param_value(spec, value, (*path, name))
+    return problems
+
+
 def validate_param_value(spec: ParamSpec, value: Json, path: JsonPath) -> list[ValidationProblem]:
-    """Return the problems of a value for a parameter. None is valid unless the parameter is required."""
+    """Return the problems of a value. None is valid unless the parameter is required, and a mapping may lack keys."""
     if value is None and not spec.required:
         return []
     if spec.type is not None and not _has_type(value, _PYTHON_TYPES[spec.type]):
@@ -347,7 +532,10 @@ def validate_param_value(spec: ParamSpec, value: Json, path: JsonPath) -> list[V
         return [ValidationProblem(path, f"expected {_TYPE_DESCRIPTIONS[spec.type]}{got}")]
     if message := _find_violation(spec, value):
         return [ValidationProblem(path, message)]
-    return [] if spec.choices is None else _validate_choice(spec.choices, value, path)
+    problems = [] if spec.choices is None else _validate_choice(spec.choices, drop_markers(value), path)
+    if spec.fields is not None and isinstance(value, dict):
+        problems += _validate_fields(spec.fields, drop_markers(value), path, "key")
+    return problems
 
 
 def _find_violation(spec: ParamSpec, value: Json) -> str | None:
@@ -433,35 +621,3 @@ _VALUE_VALIDATORS: dict[ParamType | None, Callable[[str], str | None]] = {
     "url": _validate_url_value,
     "secret": _validate_secret_value,
 }
-
-
-def apply_env_values(
-    params: dict[str, ParamSpec],
-    values: Mapping[str, Mapping[str, Json]],
-    chosen: str | None,
-    problems: list[ValidationProblem],
-) -> dict[str, ParamSpec]:
-    """Return the parameter declarations with their defaults replaced by the entry `chosen` of the `values` field.
-
-    All sets are validated, so that a mistake in the production values already shows up on a laptop.
-    """
-    for env, given in values.items():
-        for name, value in given.items():
-            if name in params:
-                problems.extend(validate_param_value(params[name], value, ("values", env, name)))
-            else:
-                problems.append(
-                    ValidationProblem(("values", env, name), "the workflow has no such parameter", name, params)
-                )
-    if chosen is None:
-        return params
-    if chosen not in values:
-        problems.append(
-            ValidationProblem(("values",), f"the workflow has no values for '{format_name(chosen)}'", chosen, values)
-        )
-        return params
-    return params | {
-        name: params[name].model_copy(update={"default": value, "required": False})
-        for name, value in values[chosen].items()
-        if name in params
-    }

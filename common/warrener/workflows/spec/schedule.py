@@ -63,7 +63,7 @@ from warrener.scheduling.timetables.schedule import (
     Timetable,
 )
 from warrener.workflows.spec.base import SpecModel, validate_model
-from warrener.workflows.spec.params import ParamSpec, validate_param_value
+from warrener.workflows.spec.params import ParamSpec, fill_defaults, find_missing_params, validate_templated_layer
 from warrener.workflows.spec.secrets import validate_secret_params
 from warrener.workflows.spec.triggers import find_data_references
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -545,14 +545,10 @@ def validate_templated_params(
     A value that contains a template is not checked against the parameter's type and constraints.
     """
     yield from validate_secret_params(given, specs, path)
-    for name, spec in specs.items():
-        if spec.required and name not in given:
-            yield ValidationProblem(path, f"the parameter {name} is required; set it here as {name}: VALUE")
-    for name, value in given.items():
-        if name not in specs:
-            yield ValidationProblem((*path, name), "the workflow has no such parameter", name, specs)
-        elif not any(TEMPLATE_OPEN in text for _, text in iter_strings(value, ())):
-            yield from validate_param_value(specs[name], value, (*path, name))
+    for problem in find_missing_params(specs, fill_defaults(specs, given), ()):
+        name = format_path(problem.path)
+        yield ValidationProblem(path, f"the parameter {name} is required; set it here as {problem.path[-1]}: VALUE")
+    yield from validate_templated_layer(specs, given, path)
 
 
 def validate_schedule_params(schedule: Schedule, specs: Mapping[str, ParamSpec]) -> Iterator[ValidationProblem]:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field, ValidationError
+from pydantic import AfterValidator, BeforeValidator, Field, ValidationError
 from pydantic.json_schema import SkipJsonSchema
 
 from warrener.core.ids import NAME_REGEX, NAME_RULE
@@ -23,7 +23,7 @@ from warrener.core.task_kinds import PUBLISH_TASK_NAME, SITE_BOUND_KINDS, TaskKi
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import TaskRole
 from warrener.core.validation_messages import ValidationProblem, convert_validation_error, format_name
-from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ensure_list
+from warrener.core.yaml_shorthands import JsonSchemaTypeHint, ShortForm, ShortFormModel, ensure_list
 from warrener.files.local_access import NO_DIRECTORY_MESSAGE
 from warrener.messages.base import DigestText, NameText
 from warrener.scheduling.joins import JoinMode
@@ -45,7 +45,7 @@ from warrener.workflows.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, i
 from warrener.workflows.spec.environment_tasks import add_environment_tasks
 from warrener.workflows.spec.notify import NotifySpec
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, JobOverrideSpec, apply_overrides
-from warrener.workflows.spec.params import ParamDeclarations, ParamSpec, apply_env_values, parse_params
+from warrener.workflows.spec.params import ParamDeclarations, ParamSpec, flatten_params, parse_workflow_params
 from warrener.workflows.spec.schedule import Calendars, ScheduleSpec
 from warrener.workflows.spec.software import (
     PROJECT_ENVIRONMENT_FIELD,
@@ -171,6 +171,26 @@ def _reject_include(_: Json) -> Json:
     raise ValueError("only a workflow that is loaded from a file can include others; write the tasks here")
 
 
+def _reject_config_file(value: Json) -> Json:
+    """Reject a `config` that the loader has not replaced with the content of its files."""
+    if isinstance(value, (str, list)):
+        raise ValueError("only a workflow that is loaded from a file can name others; write the values here")  # noqa: TRY004
+    return value
+
+
+class IncludeSpec(ShortFormModel):
+    """A file whose tasks and parameters are added to a workflow."""
+
+    short_form = ShortForm("file", (str,), "a file, or a mapping such as {file: align.yaml, prefix: tumor_}")
+
+    file: str
+    """The path of the file, relative to the top-level workflow."""
+    prefix: str = Field(default="", pattern=r"^([A-Za-z0-9][A-Za-z0-9._-]{0,63})?$")
+    """The text to put before the names of its tasks, such as `tumor_`."""
+    params: dict[str, Any] = Field(default={})
+    """Values for its parameters. They may have templates, and are no longer parameters of the workflow."""
+
+
 class WorkflowFieldsSpec(SpecModel):
     """A set of tasks and the dependencies between them."""
 
@@ -182,6 +202,10 @@ class WorkflowFieldsSpec(SpecModel):
     """A description of the workflow."""
     params: Annotated[dict[str, Any], JsonSchemaTypeHint(ParamDeclarations)] = Field(default={})
     """The parameters by name. Each is a default value, or a mapping such as `{type: integer, min: 1}`."""
+    config: Annotated[
+        dict[str, Any], BeforeValidator(_reject_config_file), JsonSchemaTypeHint(str | list[str] | dict[str, Any])
+    ] = Field(default={})
+    """A YAML or JSON file of plain parameter defaults, or several to merge. They need no declarations."""
     values: dict[str, dict[str, Any]] = Field(default={}, max_length=20)
     """Named sets of parameter defaults, such as `prod`."""
     values_for: str | None = None
@@ -204,7 +228,7 @@ class WorkflowFieldsSpec(SpecModel):
     """The setting of the same name. The client sets this field."""
     project_environment: SkipJsonSchema[ProjectEnvironmentSpec | None] = None
     """The environment of the project's lock file. The client sets this field."""
-    include: Annotated[tuple[str, ...], AfterValidator(_reject_include)] = ()
+    include: Annotated[tuple[IncludeSpec, ...], AfterValidator(_reject_include)] = ()
     """Files in the workflow's directory whose tasks and parameters are added to this workflow."""
     publish: Annotated[Any, JsonSchemaTypeHint(PublishSpec | list[str] | str | None)] = None
     """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
@@ -267,10 +291,11 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
             ValidationProblem(("tasks",), f"{len(header.tasks)} tasks; a workflow can have at most {MAX_TASKS}")
         )
         return None
-    params = apply_env_values(parse_params(header.params, problems), header.values, header.values_for, problems)
+    params = parse_workflow_params(dict(header), problems)
+    has_directory = header.directory or (header.code and header.code.directory)
     problems.extend(
         ValidationProblem(("params", name, "default"), f"the path is relative, but {NO_DIRECTORY_MESSAGE}")
-        for name, param in (() if header.directory or (header.code and header.code.directory) else params.items())
+        for name, param in (() if has_directory else flatten_params(params).items())
         if param.type == "file"
         and isinstance(param.default, str)
         and not (param.default.startswith("/") or is_url(param.default))

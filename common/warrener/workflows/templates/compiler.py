@@ -67,6 +67,11 @@ def parse_template(text: str) -> list[nodes.Node]:
         raise TemplateError(f"the expression in {_format_excerpt(text)} is too deeply nested or too large") from error
 
 
+def split_tokens(text: str) -> list[tuple[str, str]]:
+    """Return the type and the text of each of Jinja's tokens in a string that `parse_template` accepts."""
+    return [(kind, value) for _, kind, value in _JINJA_ENVIRONMENT.lex(text)]
+
+
 def _skip_valid_templates(text: str) -> str:
     """Return the rest of the text, starting at the first `{{ … }}` template that has a syntax error."""
     start = text.find(TEMPLATE_OPEN)

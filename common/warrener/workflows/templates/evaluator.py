@@ -72,6 +72,8 @@ def _evaluate_lookup(node: Any, context: Mapping[str, Json], budget: TemplateOut
     key = node.attr if isinstance(node, nodes.Getattr) else evaluate(node.arg, context, budget)
     if isinstance(container, FileList) and isinstance(key, str):
         container = container.names
+    if isinstance(container, Mapping) and type(key) is int:
+        key = str(key)  # Keys are always text, also those that a file gives as numbers, such as years.
     if isinstance(container, Mapping) and isinstance(key, str):
         if key in container:
             return container[key]

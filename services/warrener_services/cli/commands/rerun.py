@@ -16,6 +16,7 @@ from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
     JsonOption,
+    ParamsFileOption,
     RunReasonOption,
     RunsArgument,
     WatchOption,
@@ -60,6 +61,7 @@ def rerun(
         list[str] | None,
         typer.Option("--param", "-p", metavar="NAME=VALUE", help="Continue with this value. Repeatable."),
     ] = None,
+    params_files: ParamsFileOption = None,
     code_dir: CodeDirOption = None,
     env: EnvOption = None,
     reason: RunReasonOption = "",
@@ -83,11 +85,14 @@ def rerun(
     if watch and len(set(runs)) > 1:
         raise InvalidRequestError("--watch follows one run; name only one, or use `warrener runs` to list them")
     pairs = param or []
-    edits = {} if workflow_file is None else _read_for_runs(workflow_file, code_dir, env, runs, pairs)
+    files = params_files or []
+    edits = (
+        {} if workflow_file is None else _read_for_runs(workflow_file, code_dir, env, runs, pairs=pairs, files=files)
+    )
 
     def send(client: Client, name: str) -> RunCommandResponse:
         run = _get_latest_run(client, name).id
-        workflow, params = edits.get(name) or (None, read_run_params(client, run, pairs))
+        workflow, params = edits.get(name) or (None, read_run_params(client, run, pairs, files))
         if workflow is None:
             _check_upload(client, run, params)
             _check_embedded_files(client, run, is_skipped=bool(only))
@@ -135,19 +140,26 @@ def _get_latest_run(client: Client, name: str) -> RunDetailView:
 
 
 def _read_for_runs(
-    file: str, code_dir: Path | None, env: str | None, runs: Sequence[str], pairs: Sequence[str]
+    file: str,
+    code_dir: Path | None,
+    env: str | None,
+    runs: Sequence[str],
+    *,
+    pairs: Sequence[str],
+    files: Sequence[Path],
 ) -> dict[str, _Edit]:
-    """Read an edited workflow and the parameters in `pairs`, and upload its code. The keys are the runs."""
+    """Read an edited workflow and the parameters in `pairs` and `files`, and upload its code. The keys are the runs."""
     from warrener.client.requests import is_python_workflow
     from warrener.client.workflow_files import load_workflow_file, split_workflow_name
+    from warrener.workflows.param_layers import update_params
     from warrener_services.cli.input_parsing import read_params, read_workflow
 
     def read(earlier: Mapping[str, Json], declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
-        return {name: value for name, value in earlier.items() if name in declared} | read_params(declared, pairs, None)
+        return update_params(declared, earlier, read_params(declared, pairs, files))
 
     edited = None  # A Python workflow is loaded for each run, with that run's parameters.
     if not is_python_workflow(file):
-        edited = read_workflow(file, code_dir, env, pairs, None, is_sweep=True, checks_inputs=False)
+        edited = read_workflow(file, code_dir, env, pairs, files, is_sweep=True, checks_inputs=False)
     elif code_dir or env:
         raise InvalidRequestError("--dir and --env do not apply to a Python workflow; omit them")
     (path, name) = split_workflow_name(file)
@@ -157,7 +169,7 @@ def _read_for_runs(
             current = _get_latest_run(client, run)
             read_own = partial(read, current.params)
             loaded = edited or load_workflow_file(path, name or current.workflow, read_params=read_own)
-            params = read_own(edited.definition.params) if edited else loaded.params
+            params = update_params(edited.definition.params, current.params, edited.params) if edited else loaded.params
             definition = client.upload_workflow(
                 loaded, [params], project=current.project, target=current.target or None, on_progress=print_stderr
             )
@@ -187,13 +199,14 @@ def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:
     if current.logical_time and own.deployment:
         return  # A deployment is meant to keep its files.
     from warrener.packaging.uploads import find_changed_source, list_needed_sources, update_fields
+    from warrener.workflows.param_layers import merge_params
     from warrener.workflows.planning.definition import WorkflowDefinition
 
     directory = own.code["directory"]
     needed = []
     if own.definition is not None:  # Of a very large workflow, only the files that were uploaded are compared.
         definition = WorkflowDefinition.parse(update_fields(own.definition, {"directory": directory}))
-        needed = list_needed_sources(definition, [{**current.params, **params}])
+        needed = list_needed_sources(definition, [merge_params(current.params, params)])
     uploaded = client.get_upload(own.code["digest"], project=current.project)
     if (path := find_changed_source(needed, uploaded, Path(directory))) is not None:
         raise ConflictError(

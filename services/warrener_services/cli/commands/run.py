@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from contextlib import chdir
-from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -19,7 +19,6 @@ from warrener_services.cli.commands.submit import (
     ClassOption,
     LogicalTimeOption,
     NoteOption,
-    ParamsFileOption,
     PriorityOption,
     RunProjectOption,
     TagOption,
@@ -34,15 +33,19 @@ from warrener_services.cli.options import (
     EnvOption,
     JsonOption,
     ParamOption,
+    ParamsFileOption,
     PilotsOption,
     ProfileOption,
     TargetOption,
 )
+from warrener_services.cli.workflow_command import WorkflowCommand, is_pair, suggest_param_option
 
 if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow, Selector
+    from warrener.core.json_utils import Json
     from warrener.local.run_summary import RunSummary
     from warrener.local.runner import FinishedRun
+    from warrener.workflows.planning.definition import WorkflowDefinition
 
 _EPILOG = """
 [bold]A first workflow, hello.yaml[/bold]
@@ -57,6 +60,8 @@ _EPILOG = """
   warrener run variants.yaml vcf/P1.vcf     # only what this file needs
   warrener run variants.yaml --touch plot   # keep its results after a harmless edit
   warrener run variants.yaml --jobs 4       # at most four tasks at once
+  warrener run variants.yaml --help         # with the workflow's parameters
+  warrener run variants.yaml --params lab.yaml -p trim.quality=20
   warrener run variants.yaml --target slurm+ssh://hpc
   warrener run etl.py:daily_sales -p day=2026-11-21
   warrener run variants.yaml --detach       # continue in the background
@@ -65,7 +70,7 @@ The exit code is 0 if the run succeeds, 1 if it fails, 2 if the workflow or an o
 """
 
 
-@command(_EPILOG)
+@command(_EPILOG, WorkflowCommand)
 def run(
     ctx: typer.Context,
     file: WorkflowFileArgument,
@@ -134,7 +139,7 @@ def run(
             raise InvalidRequestError(
                 "--in-process cannot be combined with --dry-run, --check-inputs, --detach, --json, --target or --dir"
             )
-        raise typer.Exit(_run_in_process(file, param or [], params))
+        raise typer.Exit(_run_in_process(file, param or [], params or []))
     # The server starts while this process loads the workflow. Importing a Python file can change the environment, and a
     # dry run would then replace that server.
     path = Path(file)
@@ -162,7 +167,7 @@ def run(
     }
     options |= {"check_inputs": check_inputs} if check_inputs or touch else {}  # Otherwise the setting decides.
     is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
-    workflow = read_workflow(file, code_dir, env, param or [], params, is_remote=is_remote, select=select)
+    workflow = read_workflow(file, code_dir, env, param or [], params or [], is_remote=is_remote, select=select)
     build_run_request(workflow.params, **options)  # This reports invalid options before the server is used.
     options |= {"target": target, "batch_options": batch_options, "pilots": pilots}
     if dry_run:
@@ -195,7 +200,7 @@ def _build_selector(file: str, outputs: list[str], *, force: bool, touch: bool) 
             "--touch needs a YAML file, because the calls of a Python workflow are known only when it runs"
         )
     if file == "-" or is_python_workflow(file):
-        advice = "to set a parameter, write -p NAME=VALUE"
+        advice = suggest_param_option(next(filter(is_pair, outputs), "NAME=VALUE"))
         raise InvalidRequestError(f"only a YAML file can be asked for an output such as {outputs[0]}; {advice}")
     directory = Path(file).absolute().parent.resolve()
     paths = [(Path(name).parent.resolve() / Path(name).name, name) for name in outputs]
@@ -206,10 +211,21 @@ def _build_selector(file: str, outputs: list[str], *, force: bool, touch: bool) 
         else name
         for path, name in paths
     ]
-    return partial(select_files, requests=names, force=force, touch=touch)
+
+    def select(definition: WorkflowDefinition, params: Mapping[str, Json]) -> WorkflowDefinition:
+        try:
+            return select_files(definition, params, names, force=force, touch=touch)
+        except InvalidRequestError as error:
+            # The path of an output can have this form too, as in day=2026-11-21/sales.csv.
+            for pair in filter(is_pair, names):
+                if "/" not in pair or pair.partition("=")[0].partition(".")[0] in definition.params:
+                    raise InvalidRequestError(f"no task writes {pair}; {suggest_param_option(pair)}") from error
+            raise
+
+    return select
 
 
-def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> int:
+def _run_in_process(file: str, pairs: list[str], params_files: list[Path]) -> int:
     """Call a Python workflow without a server, and return the exit code."""
     from warrener.client.workflow_files import PYTHON_SUFFIX, find_python_workflow, split_workflow_name
     from warrener.local.python_runs import run_in_process
@@ -222,7 +238,9 @@ def _run_in_process(file: str, pairs: list[str], params_file: Path | None) -> in
         raise InvalidRequestError(f"--in-process needs a Python workflow, but {file} is not one")
     workflow = find_python_workflow(path, name)
     builder = DefinitionBuilder(workflow)
-    arguments = builder.to_arguments(read_params(builder.declare_params(), pairs, params_file))
+    given = read_params(builder.declare_nested_params(), pairs, params_files)
+    builder.check_fields(given)
+    arguments = builder.to_arguments(given)
     try:
         with chdir(builder.directory):
             value = run_in_process(workflow, (), arguments)

@@ -26,12 +26,14 @@ from warrener_services.cli.options import (
     JsonOption,
     KeyOption,
     ParamOption,
+    ParamsFileOption,
     WatchOption,
     open_client,
 )
+from warrener_services.cli.workflow_command import WorkflowCommand
 
 if TYPE_CHECKING:
-    from warrener.client.workflow_files import LoadedWorkflow
+    from warrener.client.workflow_files import LoadedWorkflow, ParamsReader
     from warrener.core.validation_messages import ValidationProblem
     from warrener.workflows.planning.definition import WorkflowDefinition
 
@@ -48,7 +50,6 @@ _EPILOG = """
 With --watch, the exit code is 0 if the run succeeds and 1 otherwise. Ctrl-C stops watching but does not cancel the run.
 """
 
-ParamsFileOption = Annotated[Path | None, typer.Option(dir_okay=False, help="A YAML file of parameters.")]
 OwnerOption = Annotated[str | None, typer.Option(help="The owner of the run. Default: your user name.")]
 RunProjectOption = Annotated[str | None, typer.Option(help="The run's project.")]
 ClassOption = Annotated[str | None, typer.Option("--class", help="The class of all tasks, e.g. urgent or batch.")]
@@ -74,7 +75,7 @@ WorkflowFileArgument = Annotated[
 ]
 
 
-@command(_EPILOG)
+@command(_EPILOG, WorkflowCommand)
 def submit(
     file: WorkflowFileArgument,
     *,
@@ -111,7 +112,7 @@ def submit(
     )
 
     moment = None if logical_time is None else parse_datetime(logical_time)
-    workflow = read_workflow(file, code_dir, env, param or [], params, is_sweep=param_file is not None)
+    workflow = read_workflow(file, code_dir, env, param or [], params or [], is_sweep=param_file is not None)
     options: dict[str, Any] = {
         "key": key,
         "priority": priority,
@@ -186,6 +187,7 @@ def print_submitted_run(run: str, key: str, *, is_new: bool, note: str = "", as_
 _VALIDATE_EPILOG = """
 [bold]Examples[/bold]
   warrener validate plots.yaml
+  warrener validate plots.yaml --params july.yaml -p style.width=8
   warrener validate etl.py
   warrener validate --schema > workflow.schema.json      # for your editor
 
@@ -193,12 +195,13 @@ The exit code is 2 if the workflow is invalid.
 """
 
 
-@command(_VALIDATE_EPILOG)
+@command(_VALIDATE_EPILOG, WorkflowCommand)
 def validate(
     file: Annotated[str | None, typer.Argument(metavar="FILE", help="A workflow file, or - for stdin.")] = None,
     *,
     schema: Annotated[bool, typer.Option("--schema", help="Print the JSON schema of workflows.")] = False,
     param: ParamOption = None,
+    params: ParamsFileOption = None,
     env: EnvOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -217,11 +220,12 @@ def validate(
         raise typer.BadParameter("specify a workflow FILE, or --schema")
 
     from warrener.client.workflow_files import has_driver
+    from warrener.workflows.spec.params import flatten_params
     from warrener.workflows.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
 
     gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
     try:
-        definitions = _read_for_validation(file, env, param or [])
+        definitions = _read_for_validation(file, env, param or [], params or [])
     except InvalidWorkflowError as error:
         if not as_json:
             raise
@@ -234,7 +238,7 @@ def validate(
             print_stderr(f"warning: schedule: {warning}")
         is_python = has_driver(definition.definition)
         tasks = [] if is_python else definition.task_names
-        required = [name for name, declared in definition.params.items() if declared.required]
+        required = [name for name, declared in flatten_params(definition.params).items() if declared.required]
         summaries.append({"workflow": definition.name, "tasks": tasks, "required": required})
         if not as_json:
             size = "" if is_python else f", {len(tasks)} task{'' if len(tasks) == 1 else 's'}"
@@ -247,7 +251,7 @@ def validate(
         print_line("Only signatures and options were checked. To see the calls: warrener run --dry-run")
 
 
-def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[WorkflowDefinition]:
+def _read_for_validation(file: str, env: str | None, pairs: list[str], files: list[Path]) -> list[WorkflowDefinition]:
     """Return the valid workflows of a file, or raise `InvalidWorkflowError` with the problems of all of them."""
     from warrener.client.endpoints.uploads import SubmissionCodeAndValues
     from warrener.client.requests import is_python_workflow
@@ -256,11 +260,9 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
     from warrener_services.cli.input_parsing import read_definition, read_params
 
     attachments = SubmissionCodeAndValues(env=env)
+    read = partial(read_params, pairs=pairs, files=files) if pairs or files else None
     if not is_python_workflow(file):
-        definition = read_definition(file, partial(_find_problems, pairs=pairs), attachments)
-        if pairs:
-            definition.resolve_params(read_params(definition.params, pairs, None))
-        return [definition]
+        return [read_definition(file, partial(_find_problems, read_params=read), attachments)]
     definitions = []
     problems = list[str]()
     for workflow in find_python_workflows(*split_workflow_name(file)):
@@ -268,8 +270,8 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
             with redirect_stdout(sys.stderr):
                 loaded = load_python_workflow(
                     workflow,
-                    read_params=(lambda declared: read_params(declared, pairs, None)) if pairs else None,
-                    check=partial(_find_problems, pairs=[]),
+                    read_params=read,
+                    check=_find_problems,
                     overrides=attachments.workflow_fields,
                 )
             definitions.append(loaded.definition)
@@ -282,13 +284,15 @@ def _read_for_validation(file: str, env: str | None, pairs: list[str]) -> list[W
     return definitions
 
 
-def _find_problems(definition: WorkflowDefinition, pairs: list[str]) -> list[ValidationProblem]:
+def _find_problems(definition: WorkflowDefinition, read_params: ParamsReader | None = None) -> list[ValidationProblem]:
     from warrener.workflows.sources import find_missing_inputs
-    from warrener_services.cli.input_parsing import read_params
     from warrener_services.cli.target_and_limit_checks import find_unknown_references
 
+    params = {} if read_params is None else read_params(definition.params)
+    if read_params is not None:
+        definition.resolve_params(params)
     return [
         *definition.find_static_problems(),
         *find_unknown_references(definition),
-        *find_missing_inputs(definition, read_params(definition.params, pairs, None)),
+        *find_missing_inputs(definition, params),
     ]

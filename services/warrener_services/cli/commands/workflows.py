@@ -176,7 +176,7 @@ def trigger(
     with open_client() as client:
         definition = client.get_schedule(workflow, project=project).definition if param else None
         values = (
-            read_params(WorkflowDefinition.load_stored(dump_json(definition)).params, param, None)
+            read_params(WorkflowDefinition.load_stored(dump_json(definition)).params, param)
             if param and definition
             else {}
         )

@@ -24,7 +24,7 @@ from warrener.db.rows.schedules import build_schedule_name
 from warrener.events.journal import PENDING_OUTCOMES, EventJournal, build_dead_letter_alert
 from warrener.events.topics import format_topic, get_display_name
 from warrener.events.workflow_links import link_source
-from warrener.workflows.spec.params import parse_params
+from warrener.workflows.spec.params import parse_workflow_params
 from warrener.workflows.spec.schedule import validate_templated_params
 from warrener.workflows.spec.triggers import MAX_SOURCES
 from warrener_services.gateway.deployments import load_deployed_definition
@@ -149,7 +149,7 @@ def check_source_workflow(tx: Transaction, project: str, rule: Json) -> Sequence
         return []
     for row in tx.schedules.load([build_schedule_name(project, run)]).values():
         if (definition := load_deployed_definition(tx, row.deployed)) is not None:
-            specs = parse_params(definition.get("params") or {}, [])
+            specs = parse_workflow_params(definition, [])
             return format_problems(
                 [*islice(validate_templated_params(rule["map"]["params"], specs, ("map", "params")), 2)]
             )

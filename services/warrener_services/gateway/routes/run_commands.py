@@ -22,6 +22,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
+from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.unresolved_spec import get_approval_fields, list_switch_cases
 from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener_services.gateway.changed_inputs import describe_changed_inputs
@@ -83,7 +84,7 @@ async def change(run: RunIdParam, request: ChangeRunRequest, gateway: GatewayDep
     if request.params:
         await check_cluster_account(gateway, found.owner)
         text = await gateway.read(lambda tx: tx.runs.get_definition(found.digest)) or "{}"
-        params = {**json.loads(found.params), **request.params}
+        params = merge_params(json.loads(found.params), request.params)
         await enforce_policies(gateway, await validate_like_run(gateway, found, json.loads(text), params))
         detail["params"] = request.params
     return await submit_run_command(gateway, found.id, "change", request, detail)

@@ -38,7 +38,7 @@ from warrener.db.rows.run_commands import NewRunCommand, get_operator_cancel_det
 from warrener.db.rows.runs import RunFilter, RunRow
 from warrener.messages.base import MAX_TAGS, ProjectText, TagText
 from warrener.scheduling.joins import ON_SUCCEEDED, EdgeCondition
-from warrener.workflows.spec.params import parse_params
+from warrener.workflows.spec.params import fill_defaults, parse_workflow_params
 from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import add_wait_reasons, build_run_explanation
@@ -247,9 +247,8 @@ async def get_params(run: RunIdParam, gateway: GatewayDep) -> dict[str, Json]:
         return row.params, tx.runs.get_definition(row.digest)
 
     given, definition = await gateway.read(read)
-    declared = (await asyncio.to_thread(parse_json_object, definition or "{}")).get("params") or {}
-    defaults = {name: spec.default for name, spec in parse_params(declared, []).items()}
-    return defaults | parse_json_object(given)
+    fields = await asyncio.to_thread(parse_json_object, definition or "{}")
+    return await asyncio.to_thread(lambda: fill_defaults(parse_workflow_params(fields, []), parse_json_object(given)))
 
 
 @router.get("/runs/{run}/outputs", summary="Get the outputs of a run's tasks")

@@ -32,6 +32,7 @@ from warrener.db.rows.run_commands import (
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.submissions import CancelRunsMessage
+from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.run_admission import defer_if_slow, get_run_context
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.scheduling_policy import describe_max_priority
@@ -249,7 +250,7 @@ def _change_queued_run(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> No
     text = tick.runs.get_definition(run.digest)
     if text is None or detail.get("tasks"):
         raise InvalidStateError("it has no tasks yet" if text else "its definition is missing from the database")
-    params = {**json.loads(run.params), **detail.get("params", {})}
+    params = merge_params(json.loads(run.params), detail.get("params", {}))
     changed = replace(run, params=dump_json(params), priority=detail.get("priority", run.priority))
     try:
         with tick.cpu.step(run, MAX_LONG_STEP_S):

@@ -616,3 +616,18 @@ async def test_grid_has_a_row_for_each_call_of_a_mapped_workflow(ui_server: UiSe
     listed = await ui_server.fetch(get_link(page, ".grid tr:last-child a"))
     assert "study[north].fit[b]" in listed.text
     assert "study[south].fit[b]" not in listed.text
+
+
+async def test_form_and_api_merge_nested_values_with_their_defaults(ui_server: UiServer):
+    workflow = {**GATED, "params": {"trim": {"fields": {"length": 20, "quality": 30, "tag": "x"}}}, "config": {"n": 1}}
+    run = await ui_server.client.submit(workflow, {"trim": {"length": 5}})
+    assert await ui_server.client.get_params(run.id) == {"trim": {"length": 5, "quality": 30, "tag": "x"}, "n": 1}
+    form = await ui_server.fetch(f"/workflows/release/start?source_run={run.id}")
+    fields = [
+        (field["data-problem-key"], field["value"], field["placeholder"]) for field in form.select(".param input")
+    ]
+    assert fields[:2] == [("params.trim.length", "5", "20"), ("params.trim.quality", "", "30")]
+    body = {"source_run": run.id, "copied_params": ["trim.length"], "param_texts": {"trim.tag": "1.10"}}
+    response = await ui_server.http.post("/api/v1/workflows/release/runs", json=body)
+    started = await ui_server.client.get_params(response.raise_for_status().json()["id"])
+    assert started["trim"] == {"length": 5, "quality": 30, "tag": "1.10"}

@@ -33,10 +33,10 @@ def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
     file = tmp_path / "params.yaml"
     file.write_text("samples: [1.1, 1.10]")
     with pytest.raises(InvalidRequestError, match="put it in quotes"):
-        read_params(definition.params, ["samples=[1.1, 1.10]"], None)
+        read_params(definition.params, ["samples=[1.1, 1.10]"])
     with pytest.raises(InvalidWorkflowError, match="put it in quotes"):
-        read_params(definition.params, [], file)
-    assert read_params(definition.params, ["samples=['1.10']", "rate=0.10"], None) == {"samples": ["1.10"], "rate": 0.1}
+        read_params(definition.params, [], [file])
+    assert read_params(definition.params, ["samples=['1.10']", "rate=0.10"]) == {"samples": ["1.10"], "rate": 0.1}
 
 
 @pytest.mark.parametrize(("kind", "warns"), [("stage", True), ("job", False)])

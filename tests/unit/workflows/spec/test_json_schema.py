@@ -118,8 +118,8 @@ def load_examples():
     }
 
 
-# Only the loader resolves `include`, and these tests give the examples directly to the parser.
-EXAMPLES = {name: example for name, example in load_examples().items() if "include" not in example}
+# Only the loader resolves `include` and `config`, and these tests give the examples directly to the parser.
+EXAMPLES = {name: example for name, example in load_examples().items() if {"include", "config"}.isdisjoint(example)}
 
 
 def iter_paths(value, path=()):

@@ -309,7 +309,13 @@ async def _load_view(  # noqa: PLR0911 - one case for each view
             return {"log": await load_run_log(gateway, run, selection.level, (selection.start, selection.line))}
         case _:
             params = await runs.get_params(run, gateway)
-            return {"default_params": {name: value for name, value in params.items() if name not in detail.params}}
+            return {
+                "default_params": {
+                    name: value
+                    for name, value in params.items()
+                    if name not in detail.params or value != detail.params[name]
+                }
+            }
 
 
 def _is_timeline_deferred(request: Request, gateway: GatewayContext, graph: RunGraphView, group: str) -> bool:
