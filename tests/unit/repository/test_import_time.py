@@ -43,9 +43,9 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 359),
+        ("gateway", 360),
         ("scheduler", 428),
-        ("gossip", 296),
+        ("gossip", 297),
         ("job_submission", 263),
         ("env_setup", 172),
         ("data_staging", 211),

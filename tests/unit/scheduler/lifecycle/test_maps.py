@@ -111,7 +111,7 @@ def test_item_variable_cannot_be_named_attempt() -> None:
 @pytest.mark.parametrize(
     ("output", "description"),
     [
-        (7, "task 'each', for_each: expected a list, got the number 7"),
+        (7, "task 'each', for_each: expected a list or a mapping, got the number 7"),
         ([1, 2, 1], "task 'each', for_each: items 0 and 2 have the same key, the text '1'"),
         (list(range(11)), "task 'each', for_each: 11 items exceed max_items (10); raise max_items if this is intended"),
     ],
