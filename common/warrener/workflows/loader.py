@@ -395,13 +395,13 @@ def _read_config(
     for name in ensure_list(names):
         if not isinstance(name, str) or not name.isprintable():
             _fail(locate(("config",)), "expected a file, such as config.yaml, or a list of files")
-        shown = str(shown_dir / name)
+        label = str(shown_dir / name)
         try:
-            values, lines = parse_params_file(reader.read_definition(name), shown)
+            values, lines = parse_params_file(reader.read_definition(name), label)
         except UnreadableFileError as error:
             _fail(locate(("config",)), str(error))
         layers.append(values)
-        origins |= dict.fromkeys((("config", *path) for path in lines if path), build_locator(shown, lines))
+        origins |= dict.fromkeys((("config", *path) for path in lines if path), build_locator(label, lines))
     return merge_params(*layers), lambda path: origins[path](path[1:]) if path in origins else locate(path)
 
 

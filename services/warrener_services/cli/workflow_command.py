@@ -84,8 +84,8 @@ def _describe_unknown_option(name: str, value: str, options: Mapping[str, object
     known = [option.removeprefix("--") for option in options]
     similar = difflib.get_close_matches(word, known, n=1, cutoff=0.75)
     similar += (option for option in known if option.startswith(word))
-    question = f"; did you mean --{similar[0]}?" if similar else ""
-    return f"No such option: {name}{question}\nHint: {advice}"
+    suggestion = f"; did you mean --{similar[0]}?" if similar else ""
+    return f"No such option: {name}{suggestion}\nHint: {advice}"
 
 
 def _load_declarations(file: str) -> dict[str, Mapping[str, ParamSpec]]:

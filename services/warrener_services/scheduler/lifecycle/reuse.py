@@ -706,7 +706,7 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
         forecasts[n].inputs = answers[n].to_examined()
     for row in waiters:
         answer = answers.get(row.n)
-        if row.spec.reads_input_size and _asks_for_size(request, row):
+        if row.spec.reads_input_size and _is_size_query(request, row):
             _apply_size(tick, helper, row, answer, problem)
         elif answer is None or not (row.n in forecasts or answer.is_outdated):
             _apply_answer(tick, helper, row, answer, problem)
@@ -716,7 +716,7 @@ def apply_answers(tick: Tick, helper: TaskRow, waiters: Sequence[TaskRow]) -> No
         tick.state.maps.mark_pending(active_map.row.ref)
 
 
-def _asks_for_size(request: StoredSpec, row: TaskRow) -> bool:
+def _is_size_query(request: StoredSpec, row: TaskRow) -> bool:
     queries = request.fields.get(FILES_FIELD, {}).get("queries", ())
     return any(query["n"] == row.n and "needs_total_size" in query for query in queries)
 
