@@ -20,6 +20,7 @@ class FakeResponse:
     stalls: bool = False  # Stop in the middle of the body until the server shuts down.
     drips: bool = False  # Keep sending single bytes until the client disconnects or the server shuts down.
     sent_bytes: int | None = None  # Close the connection after this much of the body.
+    head_status: int | None = None  # The status for a HEAD request, if it differs.
     then: FakeResponse | None = None  # The response to the next request for the same path.
 
 
@@ -28,6 +29,7 @@ class WebServer:
 
     def __init__(self, context: ssl.SSLContext | None = None) -> None:
         self.pages: dict[str, FakeResponse] = {}
+        self.requests: list[tuple[str, str]] = []  # The method and the path of each request.
         self.hosts: list[str] = []
         self.ranges: list[str] = []
         self.posts: list[tuple[str, bytes]] = []
@@ -61,7 +63,16 @@ class WebServer:
                 web.posts.append((self.path, self.rfile.read(int(self.headers["Content-Length"]))))
                 self.do_GET()
 
+            def do_HEAD(self) -> None:
+                web.requests.append(("HEAD", self.path))
+                page = web.pages.get(self.path, FakeResponse(status=404))
+                self.send_response(page.head_status or page.status)
+                for name, value in {**page.headers, "Content-Length": str(len(page.body))}.items():
+                    self.send_header(name, value)
+                self.end_headers()
+
             def do_GET(self) -> None:
+                web.requests.append((self.command, self.path))
                 web.hosts.append(self.headers["Host"])
                 web.ranges.append(self.headers.get("Range", ""))
                 web.request_received.set()

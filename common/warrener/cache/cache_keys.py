@@ -59,6 +59,10 @@ _PART_BY_FIELD = {
     "python": "environment",
     "args": "arguments",
     "kwargs": "arguments",
+    "params": "script's params",
+    "config": "script's config",
+    "log": "declared outputs",
+    "file_groups": "names of the files",
     "outputs": "declared outputs",
     "temporary": "declared outputs",
     "optional": "declared outputs",
@@ -263,6 +267,8 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
         if name not in _IGNORED_FIELDS:
             part = parts.setdefault(_PART_BY_FIELD.get(name, "command"), {})
             part[name] = _get_relevant_value(name, value)
+    if "script" in body:  # It sees its inputs in their order, which a command has in its text.
+        parts["list of inputs"] = body.get("inputs")
     if "function" in body or ("items" in body and "code" in body):  # A stage task may copy any uploaded file.
         parts["code"] = body.get("fingerprint") or body.get("code")
     texts = {name: _dump_sorted(part) for name, part in parts.items() if part is not None}
@@ -277,6 +283,8 @@ def _get_relevant_value(field: str, value: Json) -> Json:
     """Return the value of a spec's field without the details that differ between hosts."""
     if field == "environment":
         return value["digest"]
+    if field in ("params", "config", "log", "wildcards"):  # A script sees the order of their keys.
+        return dump_json(value)
     return value.partition(":")[2] if field == "python" else value
 
 

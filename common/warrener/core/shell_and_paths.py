@@ -14,6 +14,7 @@ GIT_REPOSITORY_ENV_VARS = frozenset({
     "GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_OBJECT_DIRECTORY", "GIT_QUARANTINE_PATH",
 })  # fmt: skip
 """The variables that direct Git to a repository. A command has them if a Git hook has started it."""
+R_SUFFIXES = (".R", ".r")
 _MAX_VARIABLE_CHARS = 32_000
 """Linux allows 128 KiB for one variable, so a script that gathers thousands of files needs several."""
 _POSIX_SHELLS = frozenset({"sh", "ash", "bash", "dash", "ksh", "zsh"})
@@ -125,9 +126,29 @@ def is_url(path: str) -> bool:
     return "://" in path and path.partition("://")[0].replace("+", "").replace("-", "").isalnum()
 
 
+def is_web_url(path: str) -> bool:
+    """Return whether an input is an `http:` or `https:` URL."""
+    return path.startswith(("https://", "http://"))
+
+
 def get_input_path(name: str) -> str:
-    """Return the path at which a job finds one of its inputs. For `s3://bucket/key`, that is `s3/bucket/key`."""
-    return name.replace("://", "/", 1) if is_url(name) else name
+    """Return the path at which a job finds one of its inputs. For `s3://bucket/key`, that is `s3/bucket/key`.
+
+    A web address that is not a plain path, such as one with a query, gets a directory that is named by its digest.
+    The file thus keeps its extension.
+    """
+    if not is_url(name):
+        return name
+    path = name.replace("://", "/", 1)
+    plain = re.split(r"[?#]", path, maxsplit=1)[0]
+    if not is_web_url(name) or (path == normalize_path(plain) and path.count("/") > 1):
+        return path
+    import hashlib
+
+    scheme, host, *parts = plain.split("/")
+    file_name = normalize_path(parts[-1]) if parts else ""
+    digest = hashlib.sha256(name.encode(errors="replace")).hexdigest()[:16]
+    return f"{scheme}/{host}/{digest}/{file_name or 'download'}"
 
 
 def normalize_path(path: str) -> str:

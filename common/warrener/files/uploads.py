@@ -217,4 +217,4 @@ def list_scripts(files: Iterable[Entry], store: DirectoryStore) -> list[Entry]:
             return os.pread(descriptor, 200, 0).lstrip().startswith(b"#!")
         return True
 
-    return [entry for entry in files if entry.path.endswith((".py", ".sh")) or may_be_script(entry)]
+    return [entry for entry in files if entry.path.endswith((".py", ".sh", ".R", ".r")) or may_be_script(entry)]

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 import structlog
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.ids import AttemptRef
 from warrener.core.system import get_uptime_s
 from warrener.files.transfers.base import TransferOwner
 from warrener.fs.threads import run_in_thread
@@ -52,9 +53,9 @@ class TransferSuspension:
         return not self._assignment.is_suspendable or until_s is None or get_uptime_s() < until_s
 
 
-def get_owner_id(assignment: AssignedAttempt) -> str:
+def get_owner_id(ref: AttemptRef) -> str:
     """Return the ID of the `TransferOwner` that all attempts of a task share."""
-    return hashlib.sha256(f"{assignment.ref.run} {assignment.ref.n}".encode()).hexdigest()[:16]
+    return hashlib.sha256(f"{ref.run} {ref.n}".encode()).hexdigest()[:16]
 
 
 @asynccontextmanager

@@ -6,6 +6,7 @@ only the words that name an existing file.
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
@@ -24,6 +25,7 @@ _FRAGMENT_PATTERN = re.compile(r"""[^\s'"`()\[\]{}<>|&;,=:@]+""")
 _SHELL_PATTERN = re.compile(r"(?:.*/)?(?:ba|da|z|k)?sh")
 _PROGRAM_PATTERN = re.compile(r"[\w-]+")
 _MAX_WORD_LENGTH = 4096
+_R_FILE_PATTERN = re.compile(r"""["']([^"'\n*\0]{1,1000}\.[Rr])["']""")
 
 
 class CommandWord(NamedTuple):
@@ -89,6 +91,13 @@ def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
             redirects[name] = CommandWord(name, use="redirect")
         operator = token[0] if kind == "write" else ""
     return [word for command in commands for word in _split_command(command)] + [*redirects.values()]
+
+
+def list_sourced_words(code: str, path: str) -> list[CommandWord]:
+    """Return the possible paths of the files that the R script at `path` sources, from its directory or the job's."""
+    names = _R_FILE_PATTERN.findall(code)
+    beside = [posixpath.join(posixpath.dirname(path), name.lstrip("/")) for name in names]
+    return [CommandWord(posixpath.normpath(name), is_fragment=True) for name in dict.fromkeys((*names, *beside))]
 
 
 def list_argument_words(arguments: Iterable[str]) -> Iterator[CommandWord]:

@@ -28,7 +28,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
+from warrener.core.shell_and_paths import R_SUFFIXES, is_external_path, is_url, normalize_path
 from warrener.files.base import MAX_SCRIPT_BYTES, AbsoluteInputs, UploadedFiles
 from warrener.files.digests import DigestCache, is_settled
 from warrener.files.local_access import LocalAccess, OtherDirectoryError
@@ -50,12 +50,20 @@ from warrener.files.workspace import iter_project_files
 from warrener.fs.python_imports import find_local_imports
 from warrener.fs.safe_io import open_regular_fd, open_resolved_fd, read_regular_file
 from warrener.sdk.encoding import drop_hidden_arguments
-from warrener.workflows.command_words import CommandWord, list_argument_words, list_command_words, list_script_words
+from warrener.workflows.command_words import (
+    CommandWord,
+    list_argument_words,
+    list_command_words,
+    list_script_words,
+    list_sourced_words,
+)
 
 if TYPE_CHECKING:
     from warrener.workflows.spec.task_kinds import JobSpec
 
 _MISSING_MODULE_PATTERN = re.compile(r"No module named '([\w.]+)'")
+_MISSING_URL_PATTERN = re.compile(r"(s3://)|(https?://)(?=\S*: No such file)")
+"""A web address counts only as the name of the missing file, because error messages often link to a manual."""
 _QUOTED_PATTERN = re.compile(r"""['"‘]([^'"‘’\n]+)['"’]""")
 _STATE_NAMES = frozenset({".warrener"})
 """The only thing that is left out of a directory that a job gets, because it has keys and the jobs' own directories."""
@@ -394,8 +402,8 @@ class InputResolver:
 
         The paths in `error_text` must be relative to the job's directory.
         """
-        if "No such file" in error_text and "s3://" in error_text:
-            return "an s3:// URL is downloaded only if it is one of the job's inputs; add it to inputs"
+        if "No such file" in error_text and (url := _MISSING_URL_PATTERN.search(error_text)):
+            return f"an {url[1] or url[2]} URL is downloaded only if it is one of the job's inputs; add it to inputs"
         with suppress(TaskFailedError, OSError):
             self.resolve(missing_ok=True)
             text = _MISSING_MODULE_PATTERN.sub(lambda found: found[1].replace(".", "/") + ".py", error_text)
@@ -628,7 +636,7 @@ class InputResolver:
         return True
 
     def _list_script_words(self, script: Entry) -> list[CommandWord]:
-        """Return the possible paths in a shell script, or the local modules that a Python script imports."""
+        """Return the possible paths in a shell or R script, or the local modules that a Python script imports."""
         base = self._upload.scripts_dir if self._upload and not script.source else self._directory
         assert base is not None
         key = script, self._spec.directory, self._spec.code, *self._spec.env.items()
@@ -642,7 +650,7 @@ class InputResolver:
         return [CommandWord(module) for module in dict.fromkeys(modules)]
 
     def _scan_script(self, script: Entry, base: Path) -> list[CommandWord] | None:
-        """Return the possible paths in a shell script, nothing for any other file, or None for a Python script."""
+        """Return the possible paths in a shell or R script, nothing for other files, or None for a Python script."""
         path = script.source or _join(base, script.path)
         if script.kind != "file" or script.size_bytes > MAX_SCRIPT_BYTES:
             return []
@@ -650,9 +658,11 @@ class InputResolver:
             with open_regular_fd(path) as file:
                 first_line = os.read(file, 200).partition(b"\n")[0].decode(errors="replace").strip()
             first_line = first_line if first_line.startswith("#!") else ""
-            if script.path.endswith(".sh") or first_line.endswith("sh"):
+            if script.path.endswith((".sh", *R_SUFFIXES)) or first_line.endswith("sh"):
                 self._reader.add_digest(script)  # The job must not get a newer version than the one that is scanned.
                 text = read_regular_file(path, MAX_SCRIPT_BYTES).decode(errors="replace")
+                if script.path.endswith(R_SUFFIXES):
+                    return list_sourced_words(text, script.path)
                 return [*dict.fromkeys(list_script_words(text, self._spec.env))]
             if script.path.endswith(".py") or "python" in first_line:
                 return None

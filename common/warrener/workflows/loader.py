@@ -415,6 +415,8 @@ def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, 
     If the definition has a relative `directory`, that is resolved against `directory`. An absolute one is kept as it
     is, because it names a path on the workers, which need not exist here.
     """
+    from warrener.workflows.script_config import omit_unused_config
+
     written = definition.get("directory", ".")
     if not isinstance(written, str) or written.startswith("/") or "\0" in written:
         return dict(definition)
@@ -422,6 +424,7 @@ def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, 
     inode = {"directory_inode": directory.stat().st_ino} if directory.is_dir() else {}
     # With an upload, a file of the same name may come from there instead.
     sources = [] if definition.get("code") else find_source_paths(definition, directory)[:MAX_SOURCE_PATHS]
+    definition = omit_unused_config(definition, directory)
     return {**definition, "directory": str(directory), **inode, **({"source_paths": sources} if sources else {})}
 
 

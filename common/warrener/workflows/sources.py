@@ -59,7 +59,7 @@ _RUN_FIELD_PATTERN = re.compile(r"logical_time|\brun\W+owner")
 _OWN_FILES = LocalAccess(trusts_workflows=True)
 _MAX_ALWAYS_PLANNED_TASKS = 1_000
 _MAX_SAMPLED_ITEMS = 20
-_PATH_FIELDS = ("inputs", "shell", "argv", "args")
+_PATH_FIELDS = ("inputs", "shell", "argv", "script", "args")
 
 
 def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> list[Entry]:
@@ -544,6 +544,12 @@ class KnownRun:
         """Yield the location of each input in the definition, a path that it gives, and the line that names that."""
         if (source := self._get_source(task.n)) is not None:
             yield from ((("tasks", task.name, "for_each"), path, "") for path in _list_source_paths(source))
+        if (
+            (script := task.spec.get("script"))
+            and TEMPLATE_OPEN not in script
+            and script not in task.spec.get("files", ())
+        ):
+            yield (*task.spec_path, "script"), normalize_path(script), ""
         if task.kind is not TaskKind.JOB or not task.spec.get("inputs"):
             return
         written = flatten_files(self._definition.definition["tasks"][task.name])

@@ -49,6 +49,7 @@ from warrener.worker.targets import create_provider
 from warrener_services.cli.formatting.terminal import format_one_line, print_stderr
 from warrener_services.cli.launch.local_settings import load_worker_settings
 from warrener_services.job_submission.factory import open_executor
+from warrener_services.job_submission.scripts import LAUNCHER_VARIABLE
 
 _SHELL_SCRIPT = """\
 chmod +x .command*.sh
@@ -121,6 +122,8 @@ def _debug_command(client: Client, task: TaskDetailView, inputs: TaskInputsView)
     spec = inputs.spec
     steps = {".command-before.sh": spec.get("before"), ".command.sh": spec, ".command-after.sh": spec.get("after")}
     scripts = {name: _format_script(step["argv"]) for name, step in steps.items() if step}
+    if spec.get("script", "").endswith(".py"):
+        scripts[".command.sh"] = f'python3 "${LAUNCHER_VARIABLE}" {format_command(spec["argv"][1:])}\n'
     changes = {"argv": build_script_command(_SHELL_SCRIPT), "files": spec.get("files", {}) | scripts}
     # Through a link, or in the project, an edit would reach the store or the user's own files.
     isolated = inputs.model_copy(update={"spec": spec | {"workdir": "private", "input_mode": "copy"}})

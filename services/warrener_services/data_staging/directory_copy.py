@@ -18,6 +18,7 @@ from typing import Final
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import map_concurrently
 from warrener.files.transfers.base import (
+    MAX_RECONNECT_DELAY_S,
     DirectoryCapableTransfer,
     DirectoryManifest,
     DirectoryManifestEntry,
@@ -34,7 +35,6 @@ from warrener.ssh.connections import LoginRequiredError
 
 MAX_CONCURRENT_FILES: Final = 8
 """The maximum number of files of one directory that are transferred concurrently."""
-MAX_RECONNECT_DELAY_S: Final = 15.0
 """The longest delay between two tries to reach a host that was lost during a transfer."""
 
 

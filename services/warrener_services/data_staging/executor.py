@@ -27,7 +27,7 @@ from urllib.parse import unquote, urlsplit
 from weakref import WeakValueDictionary
 
 from warrener.config.settings import WorkerSettings
-from warrener.core.backoff import Backoff, retry_while_unavailable
+from warrener.core.backoff import retry_while_unavailable
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
 from warrener.core.json_utils import Json
@@ -51,7 +51,7 @@ from warrener.files.transfers.base import (
 )
 from warrener.files.transfers.directory_listing import NoMatchError, get_base_dir, join_location
 from warrener.files.transfers.http import RestrictedHttpClient
-from warrener.files.transfers.receiver import restart_if_needed
+from warrener.files.transfers.receiver import restart_if_needed, wait_out_outages
 from warrener.files.transfers.registry import TransferRegistry
 from warrener.fs.project_roots import current_project
 from warrener.fs.threads import run_in_thread
@@ -69,7 +69,7 @@ from warrener.workflows.published_outputs import PublishResult, describe_publica
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
-from warrener_services.data_staging.directory_copy import MAX_RECONNECT_DELAY_S, transfer_directory
+from warrener_services.data_staging.directory_copy import transfer_directory
 from warrener_services.data_staging.job_host import (
     copy_into_host_store,
     find_host_stores,
@@ -381,7 +381,7 @@ class StageExecutor:
                 progress.expect(0)
                 return TransferredFile(item.to, finished.size_bytes, finished.sha256)
             expected = replace(source, sha256=item.sha256 or source.sha256, owner=run.owner)
-            file = await writer.store(progress.observe_single_file(_wait_out_outages(expected)), item.to)
+            file = await writer.store(progress.observe_single_file(wait_out_outages(expected)), item.to)
             if source.version:
                 record = FinishedItem(version=source.version, size_bytes=file.size_bytes, sha256=file.sha256)
                 await run_in_thread(run.record_finished, item, record)
@@ -423,39 +423,6 @@ async def _is_still_there(
     if not item.is_incoming:
         return False
     return await run_in_thread(run.add_stored_output, normalize_path(item.to), finished.sha256, source)
-
-
-def _wait_out_outages(source: TransferSourceFile) -> TransferSourceFile:
-    """Wrap a source so that reading it waits while its host is unreachable, or its owner's lease is expired.
-
-    A source that is not seekable could not continue after a pause, so it waits for the lease only at its end.
-    """
-    owner = source.owner
-    assert owner is not None
-
-    async def read(start: int) -> AsyncIterator[bytes]:
-        offset = start
-        backoff = None
-        while True:
-            try:
-                async for chunk in source.read(offset):
-                    if backoff is not None:
-                        backoff = None
-                        owner.report_wait("")
-                    if source.seekable:
-                        await owner.wait_for_lease()
-                    offset += len(chunk)
-                    yield chunk
-                break
-            except TransferInterruptedError as error:
-                if not source.seekable:
-                    raise
-                owner.report_wait(f"waiting for the source: {error}")
-                backoff = backoff or Backoff(initial_s=0.1, max_s=MAX_RECONNECT_DELAY_S)
-                await backoff.wait()
-        await owner.wait_for_lease()
-
-    return replace(source, read=read)
 
 
 def _remove_partial_files(copies: Sequence[_StageItemTransfer], run: TaskDirectoryTransfer) -> None:
@@ -521,7 +488,7 @@ async def _copy_directory(
         item.to,
         owner=run.owner,
         expect=progress.expect,
-        observer=lambda source: progress.observe(_wait_out_outages(source)),
+        observer=lambda source: progress.observe(wait_out_outages(source)),
     )
 
 

@@ -59,7 +59,7 @@ class TaskDirectoryTransfer(DirectoryTransfer):
         super().__init__(
             site.runs_dir, site.get_run_dir(dispatch.run, dispatch.project) / STAGING_DIR / str(dispatch.n)
         )
-        self.owner = TransferOwner(get_owner_id(assignment), wait_for_lease, assignment.report_wait)
+        self.owner = TransferOwner(get_owner_id(assignment.ref), wait_for_lease, assignment.report_wait)
         self.outputs: dict[str, Entry] = {}
         """The incoming files that are in a store already."""
 

@@ -234,6 +234,10 @@ class JobExecutor:
         """Decide how an attempt's job runs."""
         dispatch = assignment.dispatch
         kind: JobKind = self._commands if spec.function is None else self._functions
+        if spec.script is not None:
+            from warrener_services.job_submission.scripts import ScriptJobs
+
+            kind = ScriptJobs(self._files)
         isolation: Isolation
         if dispatch.is_confined:
             isolation = ConfinedIsolation(self._files, kind)
@@ -472,7 +476,8 @@ class JobExecutor:
         assignment = launched.attempt.assignment
         spec = launched.attempt.spec
         await self._checkpoints.save(assignment)
-        failed = await self._files.keep_failed(assignment, [] if errors else list_stderr_targets(spec.argv, spec.env))
+        logs = spec.log_paths or ([] if errors else list_stderr_targets(spec.argv, spec.env))
+        failed = await self._files.keep_failed(assignment, logs)
         await self._files.share_exception(assignment, error, failed)
         tails = {name: launched.redactor.redact_text(text) for name, text in failed.tails.items()}
         for name, text in tails.items():
@@ -484,7 +489,9 @@ class JobExecutor:
         note = ""
         with contextlib.suppress(TaskFailedError):
             note, _ = await self._check_inputs(launched)
-        note = note or explain_earlier_directory("\n".join([error_text, *tails.values()]), assignment.ref)
+        logged = (text.replace(f"{launched.job.directory}/", "") for text in tails.values())
+        error_text = "\n".join(filter(None, [error_text, *logged]))
+        note = note or explain_earlier_directory(error_text, assignment.ref)
         note = note or await self._files.explain_failure(assignment.dispatch, spec, error_text)
         assignment.failure_note = note or spec.index_hint
 

@@ -145,6 +145,7 @@ class _Batch:
         self.reader = reader
         self.env = env
         self.manifests: dict[str, Manifest] = {}
+        self.web_versions: dict[str, str] = {}
         self.writes: dict[str, Writes] = {}
         """The journals that have been read, by the first run of their chains."""
         self.uploads: dict[str | None, UploadedFiles | Exception | None] = {}
@@ -607,7 +608,9 @@ class InputExaminer:
         entries = [*inputs.entries, *found]
         parts = software | ({_IMAGE_PART: self._files.default_image} if self._uses_default_image(spec) else {})
         parts |= {entry.path.removeprefix(f"{spec.directory}/"): entry.identity for entry in drop_volatile(entries)}
-        parts |= await self._files.url_inputs.list_versions(spec, report_wait)
+        parts |= await self._files.url_inputs.list_versions(
+            spec, batch.files.local, report_wait, batch.dispatch, batch.web_versions
+        )
         trace = self._record_trace(selected, found, software)
         return ResolvedInputs(selected, entries, parts, _hash(sorted(parts.items())), trace)
 

@@ -118,4 +118,5 @@ class ConfinedIsolation(ContainerIsolation):
         job = await super().wrap(dispatch, spec, job, mounts)
         assert job.container is not None
         roots = await run_in_thread(list_root_mounts, job.container.mounts, self._files.access)
-        return replace(job, container=job.container._replace(mounts=roots, is_confined=True))
+        mounts = [*roots, *self._kind.list_mounts(dispatch, spec)]
+        return replace(job, container=job.container._replace(mounts=mounts, is_confined=True))

@@ -1,4 +1,4 @@
-"""What differs between a job that runs a command and one that calls a Python function. See also `functions.py`."""
+"""What differs between jobs that run a command, a script (`scripts.py`) or a function (`functions.py`)."""
 
 # ruff: noqa: ARG002 - a command needs few of the arguments
 from __future__ import annotations

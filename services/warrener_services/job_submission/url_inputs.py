@@ -6,15 +6,18 @@ valid relative path, so that no command has to be rewritten.
 The cache key has the versions that the object store reports, so a cache hit downloads nothing. Otherwise the worker
 downloads the objects into the project's store, and remembers the digest of each version. An unchanged object is thus
 downloaded again only after the store has lost it. The next attempt of a task resumes an interrupted download.
+
+`https://host/path` likewise becomes `https/host/path`. See `web_inputs.py` for how those files are identified.
 """
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
@@ -24,7 +27,7 @@ from warrener.core.closeable import AsyncCloseable
 from warrener.core.concurrency import map_concurrently
 from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import get_input_path, is_url
+from warrener.core.shell_and_paths import get_input_path, is_url, is_web_url
 from warrener.core.sizes import format_size
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DirectoryStore
@@ -33,11 +36,13 @@ from warrener.files.transfers.base import DirectoryManifestEntry, ObjectStoreTra
 from warrener.files.transfers.confined_paths import ConfinedPath
 from warrener.files.transfers.receiver import receive_file, remove_partial_files, restart_if_needed
 from warrener.fs.threads import run_in_thread
+from warrener.messages.dispatches import Dispatch
 from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.spec.task_kinds import JobSpec
 
 if TYPE_CHECKING:
     from warrener.files.transfers.registry import TransferRegistry
+    from warrener_services.job_submission.web_inputs import WebFiles
 
 _CONCURRENT_FILES: Final = 8
 
@@ -55,20 +60,47 @@ class UrlInputFetcher(AsyncCloseable):
         self._downloads = asyncio.Semaphore(_CONCURRENT_FILES)
         """Limits the memory for downloads, because a worker may stage a thousand batch jobs at once."""
 
+    @cached_property
+    def _web(self) -> WebFiles:
+        from warrener_services.job_submission.web_inputs import WebFiles
+
+        return WebFiles(self._get_registry().get_for_url, self._downloads)
+
     async def close(self) -> None:
         if self._transfers is not None:
             await self._transfers.close()
 
-    def get_transfer(self, url: str) -> ObjectStoreTransfer:
-        """Return the transfer for a URL."""
+    def _get_registry(self) -> TransferRegistry:
         from warrener.files.transfers.registry import TransferRegistry
 
         self._transfers = self._transfers or TransferRegistry(self._settings)
-        return self._transfers.get_object_store(url)
+        return self._transfers
 
-    async def list_versions(self, spec: JobSpec, report_wait: WaitReporter) -> dict[str, str]:
-        """Return a text for each of a job's objects that changes with its content, by URL."""
-        return {file.path: f"{file.size_bytes} {file.version}" for file in await self._list(spec, report_wait)}
+    def get_transfer(self, url: str) -> ObjectStoreTransfer:
+        """Return the transfer for a URL in an object store."""
+        return self._get_registry().get_object_store(url)
+
+    async def list_versions(
+        self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter, dispatch: Dispatch,
+        predicted: dict[str, str],
+    ) -> dict[str, str]:  # fmt: skip
+        """Return a text for each of a job's URLs that changes with its content.
+
+        The `dispatch` of a dry run has no run. Its jobs share the texts for web addresses through `predicted` instead.
+        """
+
+        async def identify(url: str) -> str:
+            if "run" in dispatch.model_fields_set:
+                return (await self._web.identify(url, store, dispatch.run, _get_owner(dispatch, report_wait))).digest
+            if url not in predicted:
+                content = await self._web.predict(url, store)
+                predicted[url] = "unknown" if content is None else content.digest
+            return predicted[url]
+
+        versions = {file.path: f"{file.size_bytes} {file.version}" for file in await self._list(spec, report_wait)}
+        if urls := _list_web_urls(spec):
+            versions.update(zip(urls, await map_concurrently(identify, urls, _CONCURRENT_FILES), strict=True))
+        return versions
 
     async def list_sizes(self, spec: JobSpec, report_wait: WaitReporter) -> dict[str, int]:
         """Return the size in bytes of each of a job's objects, by the path under which the job gets it."""
@@ -77,31 +109,45 @@ class UrlInputFetcher(AsyncCloseable):
     async def download(
         self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter, assignment: AssignedAttempt
     ) -> list[Entry]:
-        """Download a job's objects into a store, and return their entries. This waits while a server is unavailable."""
+        """Download a job's URLs into a store, and return their entries. This waits while a bucket is unavailable."""
+        entries = await self._download_objects(spec, store, report_wait, assignment)
+        dispatch = assignment.dispatch
+        now_ns = time.time_ns()  # All files get the same time, so that no index seems older than its data.
 
+        async def fetch(url: str) -> Entry:
+            content = await self._web.fetch(url, store, dispatch.run, _get_owner(dispatch, report_wait))
+            return Entry(get_input_path(url), "file", 0o644, now_ns, content.size_bytes, content.digest)
+
+        if urls := _list_web_urls(spec):
+            entries += await map_concurrently(fetch, urls, _CONCURRENT_FILES)
+        roots = {tuple(entry.path.split("/")[:2]) for entry in entries}
+        return [
+            *entries,
+            *(Entry(f"{scheme}:/{name}", "link", target=f"../{scheme}/{name}") for scheme, name in roots),
+        ]
+
+    async def _download_objects(
+        self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter, assignment: AssignedAttempt
+    ) -> list[Entry]:
         async def fetch(url: str) -> Entry:
             request = partial(restart_if_needed, partial(self._download, store, url, owner))
             return await retry_while_unavailable(request, lambda reason: report_wait(reason or activity))
 
         if not (files := await self._list(spec, report_wait)):
             return []
-        from warrener.worker.transfers import get_owner_id, keep_partial_files_for_retry
+        from warrener.worker.transfers import keep_partial_files_for_retry
 
         activity = f"downloading inputs: {format_size(sum(file.size_bytes for file in files))}"
         report_wait(activity)
-        owner = TransferOwner(get_owner_id(assignment))
+        owner = _get_owner(assignment.dispatch, report_wait)
         remove = partial(remove_partial_files, ConfinedPath(store.incoming_dir, (owner.id,)), owner)
         async with keep_partial_files_for_retry(assignment, owner, remove):
             entries = await map_concurrently(fetch, [file.path for file in files], _CONCURRENT_FILES)
         report_wait("")
-        buckets = {tuple(entry.path.split("/")[:2]) for entry in entries}
-        return [
-            *entries,
-            *(Entry(f"{scheme}:/{name}", "link", target=f"../{scheme}/{name}") for scheme, name in buckets),
-        ]
+        return [*entries]
 
     async def _list(self, spec: JobSpec, report_wait: WaitReporter) -> list[DirectoryManifestEntry]:
-        urls = [*filter(is_url, spec.inputs)]
+        urls = [name for name in spec.inputs if is_url(name) and not is_web_url(name)]
         return await retry_while_unavailable(partial(self._list_urls, urls, spec), report_wait) if urls else []
 
     async def _list_urls(self, urls: Sequence[str], spec: JobSpec) -> list[DirectoryManifestEntry]:
@@ -143,6 +189,16 @@ class UrlInputFetcher(AsyncCloseable):
                 await run_in_thread(store.adopt, digest, path)
                 await run_in_thread(store.digests.remember_download, version, digest)
         return Entry(get_input_path(url), "file", 0o644, (source.mtime_s or 0) * 10**9, source.size_bytes or 0, digest)
+
+
+def _list_web_urls(spec: JobSpec) -> list[str]:
+    return [*dict.fromkeys(filter(is_web_url, spec.inputs))]
+
+
+def _get_owner(dispatch: Dispatch, report_wait: WaitReporter) -> TransferOwner:
+    from warrener.worker.transfers import get_owner_id
+
+    return TransferOwner(get_owner_id(dispatch.ref), report_wait=report_wait)
 
 
 def _find_download(store: DirectoryStore, version: str) -> str | None:

@@ -245,6 +245,15 @@ def test_functions_run_in_an_image_with_python(make_user, debian):
 
 
 @pytest.mark.samtools
+def test_script_runs_in_an_image_with_python(make_user, debian):
+    user = make_user("docker")
+    (user.home / "a.py").write_text("open(snakemake.output[0], 'w').write(snakemake.params.word)")
+    task = {"script": "a.py", "container": debian, "params": {"word": "inside"}, "outputs": ["out"]}
+    user.run_workflow(tasks={"a": task}, publish=["out"])
+    assert (user.home / "results/out").read_text() == "inside"
+
+
+@pytest.mark.samtools
 @pytest.mark.ssh
 def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian, docker, slurm):
     user, account = make_user("apptainer"), get_ordinary_account()
@@ -357,6 +366,14 @@ def test_confined_job_reaches_only_the_files_of_its_project(tenant, busybox, reg
     submit(tenant, defaults={"container": busybox}, publish=["seen"], tasks=tasks)
     expected = f"small {LARGE_BYTES} {LARGE_BYTES} hidden read-only offline 0"
     assert (own / "results/seen").read_text().split() == expected.split()
+
+
+@pytest.mark.samtools
+@pytest.mark.parametrize("engine", ["docker"])
+def test_confined_script_gets_its_object(tenant, debian):
+    (tenant.home / "a.py").write_text("open(snakemake.output[0], 'w').write(snakemake.rule)")
+    submit(tenant, publish=["out"], tasks={"a": {"script": "a.py", "container": debian, "outputs": ["out"]}})
+    assert (tenant.home / "results/out").read_text() == "a"
 
 
 @pytest.mark.parametrize("engine", ["docker"])

@@ -46,6 +46,7 @@ ALLOWED = {
     "drivers.py": {"create_pipes"},  # This opens pipes that it has just created, before their job starts.
     "sandbox_runner.py": {"main"},  # This opens an inherited pipe.
     "url_inputs.py": {"_download"},  # This opens a URL.
+    "web_inputs.py": {"predict", "_download", "receive"},  # These open URLs.
     "host_checks.py": {"_supports_hard_links"},  # This opens only files that it has created.
     "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
     # These open /proc and the cgroup file system, where nobody can create a symlink or a FIFO.

@@ -27,8 +27,10 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, ClassVar, Final, Self
+from urllib.parse import urlsplit
 
 from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.core.shell_and_paths import is_web_url
 from warrener.core.validation_messages import suggest_name
 from warrener.plugins import PluginError, PluginGroup
 
@@ -39,6 +41,7 @@ if TYPE_CHECKING:
 
 RETRY_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
 """The delays before resuming after consecutive interruptions with no progress between them."""
+MAX_RECONNECT_DELAY_S: Final = 15.0
 MAX_CLOCK_SKEW_S: Final = 60
 """How far a modification time must lie in the past before it counts as old, although another clock has set it."""
 PARTIAL_NAME_PATTERN: Final = re.compile(r"\.(?:[0-9a-f]{16}){1,2}\.part")
@@ -247,6 +250,13 @@ class Transfer(ABC):
         """
         return self.open(location)
 
+    async def find_version(self, location: str) -> tuple[int | None, str] | None:  # noqa: ARG002
+        """Return the `size_bytes` and the `version` that a file would have if it were opened, or None if unknown.
+
+        Override this only if opening a file already requests its content, as with HTTP.
+        """
+        return None
+
     async def stat(self, location: str) -> SensorFileStatus | None:
         """Return the status of a file or directory for a `file` sensor, or `None` if it does not exist yet.
 
@@ -388,8 +398,23 @@ def _is_object_scheme(scheme: str) -> bool:
         return False
 
 
+def validate_input_url(url: str) -> None:
+    """Raise `ValueError` unless a URL can be an input of a job."""
+    if not is_web_url(url):
+        validate_object_url(url)
+        return
+    parts = urlsplit(url)
+    if "@" in parts.netloc:
+        raise ValueError("the URL must not contain a user name or password, because workflows are stored and displayed")
+    if not parts.hostname or not url.isprintable() or "*" in url or url.endswith("/"):
+        raise ValueError(
+            f"expected the URL of one file, as in https://host/a.csv, got {url.partition('?')[0][:80]!r}; a web server "
+            "cannot list its files, so name each of them, for example in a table"
+        )
+
+
 def validate_object_url(url: str) -> None:
-    """Raise `ValueError` unless a URL can be used outside of stage tasks and sensors."""
+    """Raise `ValueError` unless a URL is in an object store, and can thus be listed and written."""
     if not is_object_url(url):
         scheme = url.partition(":")[0][:40]
         raise ValueError(f"expected a path or an s3:// URL; use a stage task for {scheme}: URLs")

@@ -25,20 +25,24 @@ import os
 import re
 import secrets
 import stat
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from typing import BinaryIO, Final, TypeVar
 
 import structlog
 from pydantic import BaseModel, ValidationError
 
+from warrener.core.backoff import Backoff
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.sizes import format_binary_size
 from warrener.core.system import try_reflink
 from warrener.files.transfers.base import (
+    MAX_RECONNECT_DELAY_S,
     CannotResumeError,
     ResumePoint,
+    TransferInterruptedError,
     TransferOwner,
     TransferredFile,
     TransferSourceFile,
@@ -339,6 +343,39 @@ async def restart_if_needed(copy: Callable[[], Awaitable[T]]) -> T:
         except CannotResumeError as error:
             log.info("starting a transfer again", reason=str(error))
     return await copy()
+
+
+def wait_out_outages(source: TransferSourceFile) -> TransferSourceFile:
+    """Wrap a source so that reading it waits while its host is unreachable, or its owner's lease is expired.
+
+    A source that is not seekable could not continue after a pause, so it waits for the lease only at its end.
+    """
+    owner = source.owner
+    assert owner is not None
+
+    async def read(start: int) -> AsyncIterator[bytes]:
+        offset = start
+        backoff = None
+        while True:
+            try:
+                async for chunk in source.read(offset):
+                    if backoff is not None:
+                        backoff = None
+                        owner.report_wait("")
+                    if source.seekable:
+                        await owner.wait_for_lease()
+                    offset += len(chunk)
+                    yield chunk
+                break
+            except TransferInterruptedError as error:
+                if not source.seekable:
+                    raise
+                owner.report_wait(f"waiting for the source: {error}")
+                backoff = backoff or Backoff(initial_s=0.1, max_s=MAX_RECONNECT_DELAY_S)
+                await backoff.wait()
+        await owner.wait_for_lease()
+
+    return replace(source, read=read)
 
 
 def verify_transfer(source: TransferSourceFile, to: object, size_bytes: int, sha256: str) -> None:

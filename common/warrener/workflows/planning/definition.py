@@ -575,6 +575,7 @@ def _parse_task(
     is_plain = not gather and task.when is None and task.for_each is None and not task.data
     is_constant = is_plain and references == NO_REFERENCES and not is_workerless and not task.environment
     is_constant = is_constant and not any(TEMPLATE_OPEN in text for _, text in list_spec_templates(task.kind, spec, ()))
+    is_constant = is_constant and "script" not in spec  # Rendering adds its `file_groups`.
     # A job's resources are known only when the settings of its target have been applied.
     is_rendered_late = references.is_deferred or references.attempt or "resources" in references.names
     is_rendered_late = is_rendered_late or (task.kind is TaskKind.JOB and reads_input_size(spec))

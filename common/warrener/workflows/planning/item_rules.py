@@ -8,9 +8,12 @@ because a task's templates cannot be validated until its variables are known.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
+
+from jinja2 import nodes
 
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskRole
@@ -40,7 +43,8 @@ from warrener.workflows.spec.declared_paths import DeclaredPath, list_declared_p
 from warrener.workflows.spec.globs import list_glob_variables, to_star_pattern, to_templates
 from warrener.workflows.spec.task import TaskSpec
 from warrener.workflows.spec.task_kinds import prefers_project_dir
-from warrener.workflows.templates.filters import check_cpu_limit
+from warrener.workflows.templates.compiler import compile_template
+from warrener.workflows.templates.filters import TemplateError, check_cpu_limit
 
 _NOT_INHERITED: Final = {"key": None, "max_parallel": None, "tolerate": 0, "on_failure": "wait", "group_by": ()}
 
@@ -55,7 +59,41 @@ def describe_unexplained_item(text: str) -> str:
 
 def infer_item_rules(tasks: Sequence[TaskSpec], problems: list[ValidationProblem]) -> tuple[TaskSpec, ...]:
     """Return the tasks with their `item_rule`, and with a `for_each` for each one that has items."""
-    return _RuleBuilder(tasks, problems).build()
+    return tuple(map(_add_script_wildcards, _RuleBuilder(tasks, problems).build()))
+
+
+def _add_script_wildcards(task: TaskSpec) -> TaskSpec:
+    """Return a task with the `rule` and the `wildcards` of its script, if it has one.
+
+    The wildcards are those of the item's variables that the outputs use, as in Snakemake, and otherwise all of them.
+    Other columns of a table would only make the script run again when they are edited.
+    """
+    if "script" not in task.spec:
+        return task
+    variables = () if task.for_each is None else task.item_rule.keys or task.for_each.variables
+    found = dict[str, str]()
+    for text in task.spec.get("outputs", ()):
+        with suppress(TemplateError):  # It is reported with the output.
+            expressions = [piece for piece in compile_template(text).pieces if not isinstance(piece, str)]
+            found.update(_iter_wildcards(nodes.Output(expressions), variables))
+    found = found or {name: name for name in variables}
+    wildcards = {name: f"{{{{ {expression} }}}}" for name, expression in found.items()}
+    return replace(task, spec={**task.spec, "rule": task.name, "wildcards": wildcards})
+
+
+def _iter_wildcards(node: nodes.Node, variables: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield the name and the expression of each wildcard. Both `sample` and `item.sample` have the name `sample`."""
+    match node:
+        case nodes.Name(name=variable) if variable in variables:
+            yield variable, variable
+        case (
+            nodes.Getattr(node=nodes.Name(name=variable), attr=field)
+            | nodes.Getitem(node=nodes.Name(name=variable), arg=nodes.Const(value=str(field)))
+        ) if variable in variables:
+            yield field, f"{variable}[{field!r}]"
+        case _:
+            for child in node.iter_child_nodes():
+                yield from _iter_wildcards(child, variables)
 
 
 def _list_path_variables(task: TaskSpec, field: str) -> dict[DeclaredPath, list[str]]:

@@ -201,10 +201,13 @@ class JobRenderer:
             rendered[name] = [file.text if isinstance(file, FilePattern) else file for file in files]
         resources = _to_resource_variables(self.context.get(GRANTED_KEY, rendered.get("resources")))
         self.context = {**self.context, **variables, "resources": resources}
-        return {
+        job = {
             name: rendered[name] if name in rendered else self._render_command_field(value, (name,))
             for name, value in self.job.items()
         }
+        if "script" in job:
+            job["file_groups"] = {name: _list_groups(files) for name, files in variables.items()}
+        return job
 
     def _render_request(self, name: str, value: Json) -> Json:
         context = self.context
@@ -367,6 +370,11 @@ def _to_local_paths(files: Json) -> Json:
     if isinstance(files, FilePattern):
         return FilePattern((get_input_path(files.parts[0]), *files.parts[1:]), files.is_input)
     return get_input_path(files)
+
+
+def _list_groups(files: FileList) -> list[Json]:
+    """Return an entry of `JobSpec.file_groups`."""
+    return [[name, len(group) if isinstance(group, list) else None] for name, group in files.names.items()]
 
 
 def _flatten(entries: list[Json]) -> FileList:

@@ -28,7 +28,9 @@ _MISPLACED_FIELD_MESSAGES = {
         "index_hint": "cannot be set; use description",
         "produced": "cannot be set; Warrener finds the inputs that other tasks produce",
         "secrets": "declare secrets in env, as in env: {KEY: secret://NAME}",
-        "file_layout": "is set by Warrener; write the names in inputs and outputs",
+        **dict.fromkeys(("file_layout", "file_groups"), "is set by Warrener; write the names in inputs and outputs"),
+        "rule": "cannot be set; a script gets the name of its task",
+        "wildcards": "cannot be set; a script gets the variables in the task's outputs",
         **dict.fromkeys(
             ("directory", "directory_inode", "needs_directory", "results_dir", "published", "awaited_files"),
             "cannot be set per job; a workflow has one directory, which is set at its top level",

@@ -28,7 +28,8 @@ _ALLOWED_FIELDS: Mapping[str, frozenset[str]] = {
     TaskKind.JOB: DIRECTORY_FIELDS | {
         "argv", "shell", "before", "after", "env", "secrets", "environment", "files", "resources", "inputs", "produced",
         "outputs", "temporary", "file_layout", "target", "setup", "code", "notice", "upstream_outputs", "workdir",
-        "input_mode", "companion_outputs", "index_hint", "optional", "timeout",
+        "input_mode", "companion_outputs", "index_hint", "optional", "script", "params", "log", "config", "rule",
+        "wildcards", "file_groups", "timeout",
     },
 }  # fmt: skip
 _ADVICE = {

@@ -56,7 +56,7 @@ def iter_mentioned_paths(job: Mapping[str, Json]) -> Iterator[CommandWord]:
     Args:
         job: The job's fields, as written or parsed. They need not be valid.
     """
-    words = [*map(CommandWord, _list_texts(list_paths(job.get("inputs"))))]
+    words = [*map(CommandWord, _list_texts([*list_paths(job.get("inputs")), job.get("script")]))]
     for command in (job, job.get("before"), job.get("after")):
         if isinstance(command, Mapping):
             words += (word for script in _list_texts([command.get("shell")]) for word in list_script_words(script, {}))

@@ -44,7 +44,7 @@ from warrener.core.validation_messages import (
     has_scheme,
     suggest_name,
 )
-from warrener.files.transfers.base import validate_object_url
+from warrener.files.transfers.base import validate_input_url
 from warrener.workflows.param_layers import REPLACE_KEY, as_replacement, drop_markers, merge_values
 from warrener.workflows.spec.base import NameSyntaxRule, SpecModel, validate_model, validate_name
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -585,7 +585,7 @@ def _validate_date_value(value: str) -> str | None:
 def _validate_file_value(value: str) -> str | None:
     if is_url(value) and not value.endswith("/"):
         with suppress(ValueError):
-            validate_object_url(value)
+            validate_input_url(value)
             return None
     parts = re.sub(r"^(?:\.\./)+", "", value).split("/")
     if ".." not in parts and parts[-1] not in ("", ".") and value.isprintable() and not has_scheme(value):

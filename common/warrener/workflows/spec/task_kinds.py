@@ -36,7 +36,7 @@ from pydantic.json_schema import SkipJsonSchema
 from warrener.core.field_types import SecretReference
 from warrener.core.ids import NAME_REGEX
 from warrener.core.json_utils import Json
-from warrener.core.shell_and_paths import build_script_command, is_url, normalize_path
+from warrener.core.shell_and_paths import R_SUFFIXES, build_script_command, is_url, normalize_path
 from warrener.core.sizes import SIZE_REGEX, parse_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import is_target_name
@@ -54,6 +54,7 @@ from warrener.files.transfers.base import (
     DirectoryCapableTransfer,
     WritableTransfer,
     load_transfer_class,
+    validate_input_url,
     validate_object_url,
 )
 from warrener.messages.base import DigestText
@@ -239,6 +240,8 @@ LITERAL_FIELDS = {
         "target",
         "application",
         "file_layout",
+        "file_groups",
+        "rule",
         "upstream_outputs",
         "companion_outputs",
         "index_hint",
@@ -263,8 +266,10 @@ _MAX_GLOB_PATTERNS = 20
 """The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
 _MAX_DECLARED_FILES = 10_000
-COMMAND_FIELDS: Final = ("argv", "shell", "application", "function")
+COMMAND_FIELDS: Final = ("argv", "shell", "script", "application", "function")
 """The fields that give the command of a job. A job has exactly one of them."""
+_SCRIPT_FIELDS: Final = ("params", "log", "config")
+"""The fields that only a job with `script` can have."""
 JOB_VARIABLES: Final = ("inputs", "outputs", "resources")
 """The fields of a job that the templates in its commands and environment variables can refer to."""
 
@@ -325,7 +330,7 @@ def check_declared_path(value: str, *, is_input: bool) -> str:
         return _check_relative_path(value.rstrip("/") or value)
     name = normalize_path(value)
     if is_url(value):
-        validate_object_url(value)
+        validate_input_url(value)
     rest = re.sub(r"^(?:/|(?:\.\./)+)", "", name)
     if not rest or ".." in rest.split("/") or "\0" in rest:
         raise ValueError(f"{value[:80]!r} must name a file or directory, with '..' only at its start")
@@ -398,6 +403,46 @@ _OutputList = Annotated[
     tuple[str, ...],
     PlainValidator(_validate_output_list, json_schema_input_type=bool | str | list[str]),
     PlainSerializer(list),
+]
+
+
+def _validate_script(value: str, info: ValidationInfo) -> str:
+    if not is_unrendered(info, value) and not value.endswith((".py", *R_SUFFIXES)):
+        raise ValueError(
+            f"expected the path of a Python or R script, which ends with .py or .R, got {describe_value(value)}; "
+            "to run any other command, write shell"
+        )
+    return validate_relative_path(value, info)
+
+
+def _validate_log(value: Any, info: ValidationInfo) -> Json:
+    paths = value.values() if isinstance(value, dict) else value if isinstance(value, (list, tuple)) else [value]
+    if not all(isinstance(path, str) and "*" not in path for path in paths):
+        raise ValueError(
+            f"expected a path, a list of paths, or a mapping of names to paths, got {describe_value(value)}"
+        )
+    checked = [validate_relative_path(path, info) for path in paths]
+    return dict(zip(value, checked, strict=True)) if isinstance(value, dict) else checked
+
+
+def _validate_script_params(value: Any) -> Json:
+    if not isinstance(value, (dict, list)):
+        raise ValueError(f"expected a mapping or a list, got {describe_value(value)}")  # noqa: TRY004
+    return value
+
+
+def _validate_script_config(value: Any) -> Json:
+    if not isinstance(value, dict) and value is not False:
+        raise ValueError(f"expected a mapping or false, got {describe_value(value)}")
+    return value
+
+
+_Log = Annotated[Any, PlainValidator(_validate_log, json_schema_input_type=str | list[str] | dict[str, str])]
+_ScriptParams = Annotated[
+    Any, PlainValidator(_validate_script_params, json_schema_input_type=dict[str, Any] | list[Any])
+]
+_ScriptConfig = Annotated[
+    Any, PlainValidator(_validate_script_config, json_schema_input_type=dict[str, Any] | Literal[False])
 ]
 
 
@@ -722,6 +767,18 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     `argv` and `setup`. Only a dispatch has `secrets`, `setup` and `code`.
     """
 
+    script: Annotated[str, AfterValidator(_validate_script)] | None = None
+    """A Python or R script, instead of a command. It finds its files and values in the object `snakemake`."""
+    params: _ScriptParams = Field(default=[])
+    """The values of `snakemake.params` for `script`, by name or as a list."""
+    log: _Log = Field(default=[])
+    """The paths of `snakemake.log` for `script`. They are kept even if the job fails, and need not exist."""
+    config: _ScriptConfig = False
+    """The value of `snakemake.config`. Unless it is given, a `script` that mentions it gets the workflow's `params`."""
+    rule: SkipJsonSchema[str] = ""
+    wildcards: SkipJsonSchema[dict[str, Json]] = Field(default={})
+    file_groups: SkipJsonSchema[dict[str, list[tuple[str, int | None]]]] = Field(default={})
+    """For a script's `inputs` and `outputs`, each name with its number of paths, which is None unless it is a list."""
     application: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
     """An application from the targets file, instead of a command. See `warrener admin get targets`."""
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
@@ -755,9 +812,9 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     resources: ResourcesSpec = ResourcesSpec()
     """The resources that one attempt may use."""
     inputs: DeclaredFiles = ()
-    """The files and directories that the job needs, from other tasks, the workflow's directory or `s3://` URLs.
+    """The files and directories that the job needs, from other tasks, the workflow's directory or URLs.
 
-    `*` matches any characters except `/`.
+    A URL starts with `s3://`, `https://` or `http://`. `*` matches any characters except `/`.
     """
     produced: SkipJsonSchema[tuple[Annotated[str, AfterValidator(normalize_path)], ...]] = ()
     """The inputs and named files that another task writes. They are never looked up in the workflow's directory."""
@@ -799,6 +856,9 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     @classmethod
     def _accept_shell(cls, value: Any) -> Any:
         if isinstance(value, dict) and not {"argv", "shell"} & value.keys():
+            if "script" in value:
+                script = normalize_path(str(value["script"]))
+                return {**value, "argv": ["Rscript" if script.endswith(R_SUFFIXES) else "python3", script]}
             for field in ("application", "function"):
                 if field in value:
                     return {**value, "argv": [value[field]]}
@@ -815,6 +875,10 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
 
     @model_validator(mode="after")
     def _validate_single_command(self) -> Self:
+        if self.script is None and (given := self.model_fields_set.intersection(_SCRIPT_FIELDS)):
+            raise ValueError(f"{min(given)} requires script; a command gets its values through templates")
+        if self.script is not None and self.argv[-1] != normalize_path(self.script):
+            raise ValueError("has both script and a command (argv or shell); keep one of them")
         if self.application is not None and self.argv != (self.application,):
             raise ValueError("has both application and a command (argv or shell); keep one of them")
         if self.function is not None and self.argv != (self.function,):
@@ -824,6 +888,11 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
         if self.application is None and self.args:
             raise ValueError("args requires application; otherwise put the arguments in argv")
         return self
+
+    @property
+    def log_paths(self) -> list[str]:
+        """The paths in `log`, without their names."""
+        return [*(self.log.values() if isinstance(self.log, dict) else self.log)]
 
     @property
     def is_in_container(self) -> bool:

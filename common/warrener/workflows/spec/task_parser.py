@@ -55,6 +55,7 @@ from warrener.workflows.spec.external_jobs import EXTERNAL_FIELD, convert_to_cal
 from warrener.workflows.spec.job_files import (
     OUTPUT_LIST_FIELDS,
     flatten_files,
+    list_paths,
     resolve_output_list,
 )
 from warrener.workflows.spec.params import parse_params
@@ -113,9 +114,12 @@ class TaskKindSpecParser:
             return None
         if not self._validate(kind, spec, path):
             return None
-        for name in OUTPUT_LIST_FIELDS if kind is TaskKind.JOB else ():
+        if kind is not TaskKind.JOB:
+            return spec
+        for name in OUTPUT_LIST_FIELDS:
             spec = resolve_output_list(spec, name, path, self.problems)
-        return flatten_files(spec) if kind is TaskKind.JOB else spec
+        spec = flatten_files(spec)
+        return _complete_script_job(spec, path, self.problems) if "script" in spec else spec
 
     def validate_retry_growth(
         self, task: TaskFieldsSpec, spec: Mapping[str, Json], retry: Json, path: JsonPath, *, has_auto_memory: bool
@@ -167,6 +171,23 @@ class TaskKindSpecParser:
             self.problems.extend(found)
             return not found
         return True
+
+
+def _complete_script_job(job: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> dict[str, Json]:
+    """Return a parsed job with the default for `config`, and with its logs as optional outputs.
+
+    A job that declares no outputs, or works in the project, keeps its logs anyway.
+    """
+    completed = {"config": "{{ params }}", **job}
+    logs = list_paths(job.get("log"))
+    outputs = job.get("outputs", ())
+    if shared := {*logs}.intersection(outputs):
+        message = f"{min(shared)[:200]} is also in outputs; remove it from there"
+        problems.append(ValidationProblem((*path, "log"), message))
+    if logs and outputs and job.get("workdir") != "project":
+        completed["outputs"] = [*outputs, *logs]
+        completed["optional"] = [*job.get("optional", ()), *logs]
+    return completed
 
 
 def _is_task_list(value: Json, raw_tasks: Mapping[str, Json]) -> bool:

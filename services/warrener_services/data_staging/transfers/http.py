@@ -106,14 +106,25 @@ class HttpTransfer(Transfer):
     def from_context(cls, context: TransferContext) -> Self:
         return cls(context.settings.stage_hosts, is_trusted=uses_own_credentials(context.settings))
 
+    def _create_client(self) -> httpx.AsyncClient:
+        timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
+        return create_http_client(ssl.create_default_context(), timeout)
+
+    async def find_version(self, location: str) -> tuple[int | None, str] | None:
+        with suppress(TaskFailedError):  # The server may allow only GET. Opening the file reports any real problem.
+            async with self._create_client() as client:
+                file = _describe_whole_file(*await self._follow_redirects(client, parse_url(location), {}, "HEAD"))
+                await file.response.aclose()
+                return (file.size_bytes, file.version) if file.version else None
+        return None
+
     def open(self, location: str) -> AbstractAsyncContextManager[TransferSourceFile]:
         return self.reopen(location, ResumePoint(0, ""))
 
     @asynccontextmanager
     async def reopen(self, location: str, point: ResumePoint) -> AsyncIterator[TransferSourceFile]:
         url = parse_url(location)
-        timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
-        async with create_http_client(ssl.create_default_context(), timeout) as client:
+        async with self._create_client() as client:
             # The last byte is requested again, because a range that starts at the end of a complete file is invalid.
             first = await self._request(client, url, max(0, point.size_bytes - 1), point.version)
             if (first.size_bytes or 0) > _CHUNK_BYTES and _was_just_written(first.response.headers):
@@ -179,7 +190,7 @@ class HttpTransfer(Transfer):
         return _describe_whole_file(*await self._follow_redirects(client, url, {}))
 
     async def _follow_redirects(
-        self, client: httpx.AsyncClient, url: httpx.URL, headers: dict[str, str]
+        self, client: httpx.AsyncClient, url: httpx.URL, headers: dict[str, str], method: str = "GET"
     ) -> tuple[httpx.Response, httpx.URL]:
         """Return the open response at the end of any redirects, and its URL."""
         statuses = {httpx.codes.OK}
@@ -188,7 +199,7 @@ class HttpTransfer(Transfer):
         current_url = url
         for _ in range(MAX_REDIRECTS + 1):
             request = send_checked(
-                client, "GET", current_url, self._allowed, self._resolve, headers=headers, is_trusted=self._is_trusted
+                client, method, current_url, self._allowed, self._resolve, headers=headers, is_trusted=self._is_trusted
             )
             try:
                 response = await self._await_with_timeout(request, url)

@@ -49,6 +49,7 @@ TASKS: dict[str, Any] = {
         "together": {"with": "job", "by": "host"},
         "needs": ["job"],
     },
+    "script": {"script": "a.py", "params": {"a": ["a"]}, "log": {"a": "a.log"}, "config": {"a": "a"}},
     "function": {"function": "m:f", "kwargs": {"a": ["a"]}, "outputs": ["t"], "temporary": ["t"]},
     "timed": call(
         timeout="1h",
@@ -136,7 +137,6 @@ def test_sample_workflow_covers_every_text_field() -> None:
     known = [*JobSpec.model_fields.items(), *WorkflowFieldsSpec.model_fields.items()]
     set_by_warrener = {name for name, field in known if SkipJsonSchema() in field.metadata}
     assert fields - used - without_text - set_by_warrener == {
-        "config",
         "description",
         "external",
         "include",

@@ -1,0 +1,1 @@
+"""The files that a job with `script` gets. They run on its host, where Warrener need not be installed."""

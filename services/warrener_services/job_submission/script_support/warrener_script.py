@@ -1,0 +1,206 @@
+"""Gives a Python script the `snakemake` object that Snakemake's documentation describes, and runs it.
+
+The job's own Python runs this module. It must work with Python 3.7, and may import only the standard library.
+"""
+
+# ruff: noqa: PTH100, PTH103, PTH109, PTH118, PTH120, PTH123, PTH207 - importing pathlib would slow down every job
+from __future__ import annotations
+
+import glob
+import json
+import os
+import shlex
+import string
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable, Iterator
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import find_spec
+from types import ModuleType
+from typing import Any
+
+_DIRECTORY_VARIABLE = "WARRENER_SCRIPT_DIRECTORY"
+"""Has the job's directory, for the processes that the script spawns after it has changed to another one."""
+_MAIN_MODULE = "warrener_main"
+
+
+class NamedList(list):  # type: ignore[type-arg]
+    """A list whose entries, or groups of them, are also available by name. As text, they are separated by spaces."""
+
+    def __init__(self, values: Iterable[Any] = (), names: dict[str, Any] | None = None) -> None:
+        super().__init__(values)
+        self._names = names or {}
+        vars(self).update(self._names)  # A name such as `index` must hide the list's method.
+
+    def __getattr__(self, name: str) -> Any:
+        known = ", ".join(vars(self).get("_names", ())) or "none"
+        raise AttributeError(f"the task has no entry named {name!r} here (names: {known})")
+
+    def __getitem__(self, key: Any) -> Any:
+        return getattr(self, key) if isinstance(key, str) else super().__getitem__(key)
+
+    def __str__(self) -> str:
+        return " ".join(map(str, self))
+
+    def get(self, name: str, default: Any = None) -> Any:
+        return vars(self).get(name, default)
+
+    def keys(self) -> Iterable[str]:
+        return self._names.keys()
+
+    def items(self) -> Iterable[tuple[str, Any]]:
+        return [(name, getattr(self, name)) for name in self._names]
+
+
+class Snakemake:
+    """What a script knows about its job."""
+
+    def __init__(self, values: dict[str, Any], directory: str) -> None:
+        self.input = _build_files([_expand_patterns(group, directory) for group in values["input"]])
+        self.output = _build_files(values["output"])
+        self.log = _build_files(values["log"])
+        self.params = _build_values(values["params"])
+        self.wildcards = _build_values(values["wildcards"])
+        self.resources = _build_values({**values["resources"], "tmpdir": tempfile.gettempdir()})
+        self.threads = values["threads"]
+        self.rule = values["rule"]
+        self.scriptdir = os.path.dirname(os.path.join(directory, values["script"]))
+        self.bench_iteration = None
+        if values["config"] is not False:
+            self.config = values["config"]
+
+    def __getattr__(self, name: str) -> Any:
+        if name == "config":  # `hasattr` and `getattr` would hide an AttributeError.
+            raise RuntimeError(
+                "snakemake.config is not available: the task has `config: false`, or its script did not mention the "
+                'configuration when the run started; add config: "{{ params }}" to the task, and run the workflow again'
+            )
+        raise AttributeError(f"the snakemake object has no attribute {name!r}")
+
+    def log_fmt_shell(self, stdout: bool = True, stderr: bool = True, append: bool = False) -> str:  # noqa: FBT001, FBT002
+        """Return the shell redirection that sends a command's output to the log, or nothing if there is no log."""
+        if not self.log or not (stdout or stderr):
+            return ""
+        redirection = f"{'>>' if append else '>'} {shlex.quote(str(self.log))}"
+        if not stdout:
+            return f" 2{redirection}"
+        return f" {redirection} 2>&1" if stderr else f" {redirection}"
+
+
+def _expand_patterns(group: dict[str, Any], directory: str) -> dict[str, Any]:
+    """Return a group of inputs with the matching files in place of each pattern."""
+    paths = []
+    for path in group["paths"]:
+        if "*" in path:
+            base = "" if path.startswith("/") else f"{directory}/"
+            pattern = glob.escape(base) + "*".join(map(glob.escape, path.split("*")))
+            paths += sorted(match[len(base) :] for match in glob.glob(pattern))
+        else:
+            paths.append(path)
+    return {**group, "paths": paths}
+
+
+def _build_files(groups: list[dict[str, Any]]) -> NamedList:
+    names = {
+        group["name"]: NamedList(group["paths"]) if group["is_list"] else group["paths"][0]
+        for group in groups
+        if group["name"]
+    }
+    return NamedList([path for group in groups for path in group["paths"]], names)
+
+
+def _build_values(values: dict[str, Any] | list[Any]) -> NamedList:
+    return NamedList(values.values(), values) if isinstance(values, dict) else NamedList(values)
+
+
+class _CommandFormatter(string.Formatter):
+    """Separates the entries of a list by spaces, and quotes each of them if the format is `q`."""
+
+    def format_field(self, value: Any, format_spec: str) -> str:
+        if isinstance(value, (list, tuple, set, frozenset)):
+            return " ".join(self.format_field(entry, format_spec) for entry in value)
+        if format_spec == "q":
+            return shlex.quote(str(value)) if value != "" else ""
+        return format(value, format_spec)
+
+
+def shell(command: str, *args: Any, iterable: bool = False, read: bool = False, **values: Any) -> Any:
+    """Run a command with bash in strict mode. Names in braces refer to `values`, or to the caller's variables.
+
+    Returns:
+        The command's output with `read`, an iterator over its lines with `iterable`, and otherwise None.
+
+    Raises:
+        subprocess.CalledProcessError: If the command fails.
+    """
+    caller = sys._getframe(1)  # noqa: SLF001 - this function is documented
+    variables = {**caller.f_globals, **caller.f_locals, **values}
+    argv = ["bash", "-euo", "pipefail", "-c", _CommandFormatter().vformat(command, args, variables)]
+    if iterable:
+        return _iter_output(argv)
+    return subprocess.run(argv, check=True, text=True, stdout=subprocess.PIPE if read else None).stdout  # noqa: S603
+
+
+def _iter_output(argv: list[str]) -> Iterator[str]:
+    with subprocess.Popen(argv, text=True, stdout=subprocess.PIPE) as process:  # noqa: S603
+        for line in process.stdout or ():
+            yield line.rstrip("\n")
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, argv)
+
+
+def _provide_modules(snakemake: Snakemake) -> None:
+    """Let a script import `snakemake.shell` and `snakemake.script`, unless Snakemake itself is installed."""
+    installed = find_spec("snakemake")
+    if installed is not None and installed.origin is not None:  # A directory of that name has no origin.
+        return
+    contents: dict[str, dict[str, Any]] = {"shell": {"shell": shell}, "script": {"snakemake": snakemake}}
+    package = ModuleType("snakemake")
+    vars(package).update(__path__=[], __spec__=ModuleSpec("snakemake", None), shell=shell)
+    sys.modules["snakemake"] = package
+    for name, attributes in contents.items():
+        module = ModuleType(f"snakemake.{name}")
+        vars(module).update(attributes)
+        vars(package).setdefault(name, module)
+        sys.modules[module.__name__] = module
+
+
+def run_script(namespace: dict[str, Any]) -> None:
+    """Run the job's script in the namespace of the main module, as `python3 SCRIPT` would."""
+    own_dir = os.path.dirname(os.path.abspath(__file__))
+    with open(os.path.join(own_dir, "values.json"), encoding="utf-8") as values_file:
+        values = json.load(values_file)
+    is_first_process = namespace["__name__"] == "__main__"
+    if is_first_process:
+        os.environ[_DIRECTORY_VARIABLE] = os.getcwd()
+    directory = os.environ[_DIRECTORY_VARIABLE]
+    snakemake = Snakemake(values, directory)
+    if is_first_process:
+        del sys.argv[0]
+        sys.path[:] = [snakemake.scriptdir, *(entry for entry in sys.path if entry != own_dir), own_dir]
+        for log in snakemake.log:
+            os.makedirs(os.path.dirname(log) or ".", exist_ok=True)
+    _provide_modules(snakemake)
+    path = os.path.join(directory, values["script"])
+    loader = SourceFileLoader(namespace["__name__"], path)
+    spec = ModuleSpec(_MAIN_MODULE, loader)
+    namespace.update(snakemake=snakemake, __file__=path, __doc__=None, __loader__=loader, __spec__=spec)
+    try:
+        exec(compile(loader.get_data(path), path, "exec", dont_inherit=True), namespace)  # noqa: S102
+    except Exception as error:
+        if not is_first_process:
+            raise
+        _report(error)
+        sys.exit(1)
+
+
+def _report(error: Exception) -> None:
+    """Print an exception of the script, without the frames of this module's callers."""
+    traceback = error.__traceback__.tb_next if error.__traceback__ else None
+    sys.excepthook(type(error), error.with_traceback(traceback), traceback)
+    if isinstance(error, ImportError) and (error.name or "").partition(".")[0] == "snakemake":
+        sys.stderr.write(
+            "Warrener provides only `from snakemake.shell import shell` and `from snakemake.script import snakemake`; "
+            "for other parts of Snakemake, install it in the task's environment\n"
+        )

@@ -1,0 +1,1 @@
+double <- function(number) 2 * number
