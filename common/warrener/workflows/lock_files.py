@@ -106,8 +106,8 @@ def _read_uv_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
     pip: dict[str, Json] = {"text": _PACKAGE_HEADER.join(entries)} if len(entries) > 1 else {}
     if len(pip.get("text", "")) > MAX_FILE_CHARS:
         raise UnreadableFileError(
-            f"{root / UV_LOCK} lists more than {MAX_FILE_CHARS // 1024} KiB of files; choose one version of Python with "
-            "`uv python pin`, or fewer platforms with the setting `tool.uv.environments`"
+            f"{root / UV_LOCK} lists more than {MAX_FILE_CHARS // 1024} KiB of files; choose one version of Python "
+            "with `uv python pin`, or fewer platforms with the setting `tool.uv.environments`"
         )
     pip |= {"python": python} if python else {}
     versions |= {"python": {python}} if python else {}
