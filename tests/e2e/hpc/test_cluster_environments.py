@@ -147,3 +147,16 @@ def test_pixi_project_needs_no_software_field(user: Project) -> None:
     manifest = user.directory / "pixi.toml"
     manifest.write_text(manifest.read_text().replace("3.12", "3.13"))
     assert "pixi.lock is out of date" in user.run("warrener", "run", "w.yaml", exit_code=2)
+
+
+def test_script_runs_with_the_locked_packages_of_its_project(user: Project) -> None:
+    uv = find_uv_bin()
+    user.env |= {"UV_SYSTEM_CERTS": "1", "UV_PYTHON_DOWNLOADS": "never"}
+    user.run(uv, "init", "--bare", "--name", "lab")
+    user.run(uv, "add", "six==1.16.0")
+    script = "import os, six\nprint(six.__version__, 'SLURM_JOB_ID' in os.environ, file=open(snakemake.output[0], 'w'))"
+    (user.directory / "a.py").write_text(script)
+    user.write("w.yaml", publish=["out"], tasks={"a": {"script": "a.py", "outputs": ["out"]}})
+    for target, expected in (("local", "1.16.0 False"), (CLUSTER, "1.16.0 True")):
+        user.run("warrener", "run", "w.yaml", "--target", target)
+        assert (user.directory / "results/out").read_text().strip() == expected
