@@ -79,6 +79,13 @@ def load_workflow_file(
     """
     if path.is_dir():
         raise InvalidWorkflowError([f"{path}: is a directory; specify a workflow file"])
+    if path.name.lower() == "snakefile" or path.suffix in (".smk", ".snakefile"):
+        message = (
+            f"{path}: is a Snakemake workflow, but Warrener reads YAML and Python. To run it unchanged, use "
+            "`snakemake --executor warrener --jobs 8` (see docs/how-to/run-snakemake.md). To move it to Warrener, "
+            "see docs/coming-from/snakemake.md"
+        )
+        raise InvalidWorkflowError([message])
     if path.suffix == PYTHON_SUFFIX:
         workflow = find_python_workflow(path, name)
         with redirect_stdout(sys.stderr):

@@ -11,7 +11,7 @@ from collections.abc import Awaitable
 from contextvars import ContextVar
 from functools import cache
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, overload
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
@@ -76,6 +76,14 @@ class Future(Awaitable[R_co], _Value, Generic[R_co]):  # type: ignore[misc]
 
     def __format__(self, _: str) -> str:
         raise TypeError("a future cannot be formatted; use its .result()")
+
+    def _reject_as_number(self, *_: object) -> NoReturn:
+        raise TypeError("a future is not a number; use its .result(), or call the task without .submit")
+
+    __add__ = __sub__ = __mul__ = __truediv__ = __floordiv__ = __mod__ = __pow__ = _reject_as_number
+    __radd__ = __rsub__ = __rmul__ = __rtruediv__ = __rfloordiv__ = __rmod__ = __rpow__ = _reject_as_number
+    __lt__ = __le__ = __gt__ = __ge__ = _reject_as_number
+    __neg__ = __abs__ = __round__ = __int__ = __float__ = _reject_as_number
 
     def __deepcopy__(self, _: object) -> Future[R_co]:
         return self

@@ -69,6 +69,7 @@ def inline_software_files(
 
 
 _UNQUOTED_TEMPLATE_PATTERN = re.compile(r"""(?:^|[\s,\[:])\{\{(?P<inside>[^{}]{1,200})\}\}""")
+_COLON_IN_VALUE_PATTERN = re.compile(r"""[ -]*(?P<key>[\w.-]{1,100}): +[^\s"'{\[].*:(?:\s|$)""")
 _FORBIDDEN_CHAR_PATTERN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """Matches the characters that YAML accepts only as escape sequences."""
 
@@ -89,6 +90,20 @@ def explain_unquoted_template(text: str, line: int) -> str | None:
         return None
     quote = "'" if '"' in found["inside"] else '"'
     return f"put the template in quotes: {quote}{{{{ {found['inside'].strip()} }}}}{quote}"
+
+
+def explain_colon_in_value(text: str, error: yaml.MarkedYAMLError) -> str | None:
+    """Return advice if a syntax error comes from a colon in an unquoted value, and otherwise None."""
+    source_line = next(islice(StringIO(text), get_mark_line(error.problem_mark) - 1, None), "")
+    found = _COLON_IN_VALUE_PATTERN.match(source_line)
+    if found is None or "mapping values" not in str(error.problem):
+        return None
+    if error.problem_mark is not None and error.problem_mark.column <= found.end("key"):
+        return None  # The parser has rejected the key's own colon, because the line is indented too far.
+    return (
+        "YAML takes a colon before a space or at the end of a line for the end of a key; "
+        f"write `{found['key']}: |` and put the text on the next line, indented, or quote the whole text"
+    )
 
 
 def find_control_character(text: str) -> tuple[int, str]:
@@ -492,9 +507,8 @@ def _parse_document(text: str, name: str, builder: _YamlTreeBuilder) -> tuple[Js
         raise InvalidWorkflowError([f"{name}:{unsupported.line}: {message}"]) from unsupported
     except yaml.MarkedYAMLError as error:
         line = get_mark_line(error.problem_mark)
-        raise InvalidWorkflowError(
-            [f"{name}:{line}: {explain_unquoted_template(text, line) or format_yaml_error(error)}"]
-        ) from error
+        message = explain_colon_in_value(text, error) or explain_unquoted_template(text, line)
+        raise InvalidWorkflowError([f"{name}:{line}: {message or format_yaml_error(error)}"]) from error
     except (yaml.YAMLError, ValueError) as error:
         line, message = find_control_character(text)
         raise InvalidWorkflowError([f"{name}:{line}: {message}"]) from error

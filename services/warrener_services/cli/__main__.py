@@ -18,7 +18,7 @@ from warrener_services.cli.core_commands import CORE_COMMANDS
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
 from warrener_services.cli.options import ProfileOption, ProjectOption, select_profile
 
-_EPILOG = "Start with `warrener workflows init` or `warrener run FILE`. See COMMAND --help."
+_EPILOG = "Start with `warrener workflows init pipeline`. See also COMMAND --help."
 
 _COMMON_COMMANDS = (
     "run",
