@@ -23,7 +23,8 @@ _MAX_REPORT_BYTES = 8_000
 """The size of each list of paths in the job's answer."""
 _LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
 _GLOB_EVENTS = frozenset({"glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
-_EVENTS = frozenset({"open", "os.rename", "sqlite3.connect", *_GLOB_EVENTS, *_LISTING_EVENTS})
+_PROCESS_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.fork"})
+_EVENTS = frozenset({"open", "os.rename", "sqlite3.connect", *_GLOB_EVENTS, *_LISTING_EVENTS, *_PROCESS_EVENTS})
 _CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info", "__pycache__")
 
 
@@ -92,6 +93,7 @@ class FileWatcher:
         self._missed = set[str]()
         self._written = set[str]()
         self._tested = set[str]()
+        self._unwatched = set[str]()
         self._phase = "import"
         self._started_s = time.time() - _CLOCK_SLACK_S
         self.on_use: Callable[..., None] | None = None
@@ -136,6 +138,10 @@ class FileWatcher:
 
     def _record(self, event: str, args: tuple[Any, ...]) -> None:
         if event not in _EVENTS or not (self._phase or self.on_use):
+            return
+        if event in _PROCESS_EVENTS:
+            if self._phase == "call":
+                self._unwatched.add(event)
             return
         with suppress(TypeError, ValueError, OSError):  # The argument may be a file descriptor, for example.
             path = os.fsdecode(args[0] or ".")
@@ -210,7 +216,8 @@ class FileWatcher:
         Returns:
             As `read`, what the function has used outside a private directory although it is not an input. As `missed`,
             the same for what it has looked for in its private directory. As `written`, what it has written elsewhere,
-            or the argument that contains that.
+            or the argument that contains that. As `unwatched`, the audit events by which it has started processes,
+            whose paths are unknown.
         """
         self._phase = ""
         self._missed.update(path for path in self._tested if not os.path.lexists(path))  # It has created the others.
@@ -230,6 +237,7 @@ class FileWatcher:
                 for path in written
                 if (name := self._shorten(path)) in self._inputs or path in self._arguments or self._is_data(path)
             ],
+            "unwatched": [*self._unwatched],
         }
         return {kind: _truncate(sorted(names)) for kind, names in found.items() if names}
 

@@ -271,7 +271,8 @@ class FunctionJobs:
         warnings = list[str]()
         is_private = job.directory == get_job_dir(self._files.host.site, dispatch.ref, spec.inputs)
         project_dir = None if is_private else Path(job.directory)
-        if lacks_project := _lacks_project(spec, project_dir):
+        lacks_project = _lacks_project(spec, project_dir)
+        if lacks_project and (used.missed or used.unwatched):
             warnings.append(PRIVATE_DIRECTORY_WARNING)
         if used.own_variables:
             warnings.append(format_own_variables(format_names(sorted(used.own_variables))))

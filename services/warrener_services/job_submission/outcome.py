@@ -126,6 +126,7 @@ class UsedFiles(BaseModel):
     read: list[str] = []
     missed: list[str] = []
     written: list[str] = []
+    unwatched: list[str] = []
     own_variables: list[str] = []
     """The variables for which it has not got its caller's value. See `warrener.sdk.caller_state`."""
 

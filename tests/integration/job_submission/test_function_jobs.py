@@ -383,6 +383,15 @@ async def test_remote_function_gets_the_files_that_its_arguments_name(remote_wor
     assert read_outputs(remote_worker.site, assignment.files) == {"out": "x"}
 
 
+@pytest.mark.parametrize(("code", "is_warned"), [("3 * 3", False), ("os.system('ls')", True)])
+async def test_remote_function_is_warned_only_if_it_may_have_missed_a_file(
+    remote_worker, project: Path, code: str, is_warned: bool
+) -> None:
+    assignment = make_evaluation(remote_worker, project, code)
+    await run(remote_worker, assignment)
+    assert (assignment.warning == PRIVATE_DIRECTORY_WARNING) == is_warned
+
+
 async def test_remote_function_fails_instead_of_missing_or_losing_a_file(remote_worker, project: Path) -> None:
     async def fail(code: str) -> str:
         error = await remote_worker.expect_failure(assignment := make_evaluation(remote_worker, project, code))
