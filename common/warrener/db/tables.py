@@ -78,7 +78,7 @@ from warrener.scheduling.alerts import Alert
 from warrener.scheduling.circuits import Circuit
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener.scheduling.limits import SchedulerLimitShare
-from warrener.scheduling.ordering import BOTTOM_LEVEL, NEVER, TaskSortKey
+from warrener.scheduling.ordering import BOTTOM_LEVEL, NEVER, HeldSortKey, TaskSortKey
 
 log = structlog.get_logger(__name__)
 
@@ -502,7 +502,7 @@ tasks = Table(
     _build_partial_index("tasks_due", text("due_at IS NOT NULL"), "due_at"),
     _build_partial_index("tasks_late", HAS_DEADLINE, "deadline_at"),
     _build_partial_index("tasks_in_flight", IS_IN_FLIGHT, "shard"),
-    _build_partial_index("tasks_held", IS_HELD, "run", "groups", "n"),
+    _build_partial_index("tasks_held", IS_HELD, "run", "groups", *HeldSortKey._fields),
     # The remaining indexes serve monitoring. A task that succeeds without a delay writes to none.
     _build_partial_index("tasks_unsuccessful", IS_UNSUCCESSFUL, "run", "state", "cause"),
     _build_partial_index("tasks_failed", IS_FAILED, "finished_at"),

@@ -3,6 +3,7 @@
 - `ordering.py`: the order of ready tasks, priority ageing, starvation protection and fair share.
 - `scheduling_key.py`: the key that groups ready tasks into ready queues.
 - `critical_paths.py`: critical paths and reachability in a task graph.
+- `item_chains.py`: the order of items that follow each other through several maps.
 - `dispatch_credit.py`: how many tasks a scheduler dispatches, and in what batch sizes.
 - `limits.py`: named concurrency limits and rate limits.
 - `run_throttle.py`: how many tasks of one run may be active at the same time.

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import cache
+from functools import cache, cached_property
 from graphlib import TopologicalSorter
 from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json
-from warrener.core.task_states import TaskRole, TaskState
+from warrener.core.task_states import TaskFlag, TaskRole, TaskState
 from warrener.messages.files import Layer, parse_task_files
+from warrener.scheduling.item_chains import ChainStep, GraphTask, find_chain_steps
 from warrener.scheduling.joins import ON_EACH, ON_FINISHED, EdgeCondition
 from warrener.workflows.planning.map_items import MapItem, list_links, parse_item_chunk
 
@@ -61,6 +62,7 @@ class DependencyGraph:
         """The tasks that start after all others."""
         self.publishers = set[int]()
         """The task that publishes, if the run has one."""
+        self._ordered_tasks: dict[int, GraphTask] = {}
         self.maps = {n for n, fields in tasks.items() if fields}
         order = sorted(TopologicalSorter(self.needs).static_order(), key=self.final_tasks.__contains__)
         self.positions = {n: position for position, n in enumerate(order)}
@@ -74,7 +76,14 @@ class DependencyGraph:
         graph = cls(tasks, edges, last)
         graph.numbers = {row.name: row.n for row in rows}
         graph.publishers = {row.n for row in rows if row.role is TaskRole.PUBLISH}
+        by_number = {row.n: row for row in rows}
+        graph._ordered_tasks = {n: _to_graph_task(by_number[n]) for n in graph.positions}
         return graph
+
+    @cached_property
+    def chain_steps(self) -> Mapping[int, ChainStep]:
+        """The maps that belong to a chain, if the graph was built from rows."""
+        return find_chain_steps(self._ordered_tasks, self.needs)
 
     def list_upstream(self, task: int) -> list[UpstreamTask]:
         """Return the tasks whose outputs a task gets. The outputs of later ones replace those of earlier ones."""
@@ -104,6 +113,16 @@ class DependencyGraph:
                 pending += ((n, new) for new in indexes if new not in found.get(n, ()))
                 found.setdefault(n, set()).update(indexes)
         return {n: sorted(indexes) for n, indexes in found.items()}
+
+
+def _to_graph_task(row: TaskRow) -> GraphTask:
+    policy = row.policy
+    return GraphTask(
+        path_s=-row.minus_path_s,
+        is_map=TaskFlag.MAP in row.flags,
+        has_temporary_outputs=policy.has_temporary_outputs,
+        reads_temporary_files=policy.reads_temporary_files,
+    )
 
 
 def list_run_layers(tx: Transaction, run: RunId, reader: TaskRow | None = None) -> list[Layer]:

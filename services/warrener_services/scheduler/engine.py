@@ -85,6 +85,7 @@ from warrener_services.scheduler.handlers.submissions import handle_submit, writ
 from warrener_services.scheduler.handlers.timers import expire_overdue
 from warrener_services.scheduler.lifecycle.admission import admit_next
 from warrener_services.scheduler.lifecycle.attempts import requeue_lost_dispatches
+from warrener_services.scheduler.lifecycle.commands import release_throttled_tasks
 from warrener_services.scheduler.lifecycle.completion import propagate_task_results
 from warrener_services.scheduler.lifecycle.reuse import send_input_queries
 from warrener_services.scheduler.lifecycle.sites import unpin_lost_runs
@@ -257,6 +258,7 @@ def _propagate(tick: Tick, *, poll: bool) -> None:
     if poll and not tick.is_idle and run_due_schedules(tick):
         _propagate_results(tick)
     admit_next(tick)
+    release_throttled_tasks(tick)
     send_input_queries(tick)
     unpin_lost_runs(tick)
 

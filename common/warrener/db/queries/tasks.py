@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import asdict
 from datetime import datetime, timedelta
 from functools import lru_cache
+from operator import attrgetter
 from typing import Any, Literal
 
 from pydantic import TypeAdapter
@@ -105,7 +106,7 @@ from warrener.db.tables import (
 )
 from warrener.db.tables import shards as all_shards
 from warrener.scheduling.joins import EdgeCondition
-from warrener.scheduling.ordering import TaskSortKey
+from warrener.scheduling.ordering import HeldSortKey, TaskSortKey
 from warrener.scheduling.resource_suggestions import (
     HISTORY_DAYS,
 )
@@ -136,9 +137,10 @@ _SELECT_HELD = (
     .where(
         tasks.c.run == bindparam("run"), IS_HELD, tasks.c.groups == _NEXT_HELD_GROUPS.correlate(None).scalar_subquery()
     )
-    .order_by(tasks.c.n)
+    .order_by(*(tasks.c[name] for name in HeldSortKey._fields))
     .limit(LIMIT_PARAMETER)
 )
+_get_held_sort_key = attrgetter(*HeldSortKey._fields)
 _SELECT_ATTEMPTS = (
     select(attempts)
     .where(attempts.c.run == bindparam("run"), attempts.c.n == bindparam("n"))
@@ -380,7 +382,7 @@ class TaskQueries(BaseQueries):
         return self._select(_SELECT_SMALL.where(_build_run_condition(run, numbers), IS_READY).limit(limit))
 
     def list_held(self, run: RunId, limit: int, full_groups: Sequence[str] = ()) -> Sequence[TaskRow]:
-        """Return a run's first tasks that are waiting only for a pause to end or for capacity in their groups.
+        """Return a run's most urgent tasks that are waiting only for a pause to end or for capacity in their groups.
 
         Tasks that belong to one of the `full_groups` are omitted. Each combination of groups costs at most one query.
         """
@@ -389,7 +391,7 @@ class TaskQueries(BaseQueries):
         while page := self._connection.execute(_SELECT_HELD, bound).all():
             found += (row for row in page if {*full_groups}.isdisjoint(_parse_names(row[0])))
             bound["after"] = page[0][0]
-        return _parse_rows(row[1:] for row in sorted(found, key=lambda row: row.n)[:limit])
+        return _parse_rows(row[1:] for row in sorted(found, key=_get_held_sort_key)[:limit])
 
     def list_open_items(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
         """Return a map's items that are neither finished nor being cancelled."""

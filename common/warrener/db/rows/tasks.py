@@ -23,7 +23,7 @@ from warrener.core.task_states import (
 )
 from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LimitUse
-from warrener.scheduling.ordering import TaskSortKey
+from warrener.scheduling.ordering import HeldSortKey, TaskSortKey
 from warrener.scheduling.retries import FailureNames, get_failure_names
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.stored_spec import StoredSpec
@@ -152,6 +152,11 @@ class TaskRow:
         assert self.queued_at is not None
         run = get_creation_key(self.run)
         return TaskSortKey(self.level, self.deadline_at, self.queued_at, self.minus_path_s, self.ready_at, run, self.n)
+
+    @property
+    def held_sort_key(self) -> HeldSortKey:
+        """The key by which the task is sorted while `max_parallel` holds it back."""
+        return HeldSortKey(self.level, self.deadline_at, self.minus_path_s, self.n)
 
     @property
     def has_failed(self) -> bool:

@@ -24,7 +24,7 @@ from warrener.core.ids import WorkerName
 from warrener.core.pools import DEFAULT_POOL, PoolQueue, get_pool_queue
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import TaskQueue
-from warrener.core.task_states import TaskTransition, WaitReason
+from warrener.core.task_states import TaskRole, TaskTransition, WaitReason
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
@@ -400,13 +400,18 @@ class _QueueDispatcher:
         """Return how many slots may be filled in this tick, including any prefetch that is allowed for this task.
 
         A task with a start timeout is never prefetched, because it can expire in a ready queue but not in a broker
-        queue.
+        queue. Nor is one that writes temporary files, because it would overtake the readers of those that exist.
         """
         credit = self._budget.credit
         if row.due_at is not None and row.policy.start_timeout_s is not None:
             return credit.free
-        is_long = seconds is not None and seconds >= _LONG_S
-        return max(credit.long if is_long else credit.total, self._budget.get_overtaking_credit(row.priority))
+        if row.policy.has_temporary_outputs or row.role is TaskRole.RECREATE:
+            slots = credit.free
+        elif seconds is not None and seconds >= _LONG_S:
+            slots = credit.long
+        else:
+            slots = credit.total
+        return max(slots, self._budget.get_overtaking_credit(row.priority))
 
     def _leaves_reserves_free(
         self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None, *, is_boosted: bool

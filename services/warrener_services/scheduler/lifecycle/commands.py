@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 from functools import partial
+from operator import attrgetter
 
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId, get_creation_key
@@ -27,13 +28,15 @@ _BATCH_SIZE = 2_000
 """The maximum number of a run's tasks that one tick pauses or resumes."""
 
 
-def release_throttled_tasks(tick: Tick) -> None:
-    """Make ready the tasks that `max_parallel` was holding back, in the runs that now have room for more tasks."""
+def release_throttled_tasks(tick: Tick) -> bool:
+    """Give free slots to the most urgent tasks that `max_parallel` holds back. Return whether any run was examined."""
+    has_freed_runs = bool(tick.throttles.freed_runs)
     while tick.throttles.freed_runs:
         freed = sorted(tick.throttles.freed_runs, key=get_creation_key)
         tick.throttles.freed_runs = set()
         for run in freed:
             _release_run(tick, run)
+    return has_freed_runs
 
 
 def _release_run(tick: Tick, run: RunId) -> None:
@@ -49,12 +52,11 @@ def _release_run(tick: Tick, run: RunId) -> None:
     stored = tick.tx.tasks.list_held(run, limit, throttle.full_groups)
     has_progressed = False
     throttle.may_hold_tasks = bool(stored or tick.throttles.held[run] or throttle.full_groups)
-    for row in map(tick.tasks.get_current, (*stored, *tick.throttles.held[run])):
-        if not _is_held(row):
-            continue
-        if tick.throttles.get_capacity(row) >= 1:
-            release_task(tick, row)
-        has_progressed |= not _is_held(row)
+    candidates = map(tick.tasks.get_current, (*stored, *tick.throttles.held[run]))
+    for row in sorted(candidates, key=attrgetter("held_sort_key")):
+        if _is_held(row) and tick.throttles.get_capacity(row) >= 1:
+            tick.enqueue(row, TaskTransition.NEEDS_MET)
+            has_progressed |= not _is_held(row)
     if has_progressed and len(stored) == limit:  # Other groups may have room for tasks beyond this page.
         tick.throttles.freed_runs.add(run)
 

@@ -82,14 +82,15 @@ def propagate_to_successors(tick: Tick) -> None:
     """Apply the result of each task that finished in this tick to its successors, until no more tasks change."""
     not_run: list[TaskRow] = []
     while True:
-        release_throttled_tasks(tick)
         advance_maps(tick)
         unstarted, tick.maps.unstarted_items = tick.maps.unstarted_items, []
         for row in unstarted:
             start_task(tick, row)
         _start_chained_maps(tick)
         frontier = tick.tasks.take_unpropagated()
-        if not frontier and not tick.maps.opened and not tick.results.freed_work_keys:
+        is_settled = not frontier and not tick.maps.opened and not tick.results.freed_work_keys
+        # Only then are all tasks known that compete for a run's free slots. What remains is left to its maps.
+        if is_settled and not release_throttled_tasks(tick):
             if not (builders := list_unfinished_builders(tick, not_run)):
                 send_input_queries(tick)
                 return
@@ -260,6 +261,8 @@ def apply_upstream_result(tick: Tick, need: TaskRow, condition: EdgeCondition | 
     row.join_verdicts = int(seen) or None
     if verdict in (DependencyVerdict.VOID, DependencyVerdict.NOT_PRODUCED, DependencyVerdict.BROKEN):
         _record_blocking_reason(row, need, condition, verdict)
+    if row.policy.reads_temporary_files and need.policy.has_temporary_outputs:
+        row.queued_at = need.queued_at  # Otherwise, it could queue up behind all other producers.
     if need.ref in tick.results.changed_outputs:
         tick.results.likely_misses.add(row.ref)
     _apply_join_decision(tick, row, decision)

@@ -31,7 +31,8 @@ from warrener.core.validation_messages import format_name
 from warrener.db.rows.map_tasks import MapItemChunkRow, MapTaskRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.joins import ON_EACH, DependencyVerdict, JoinMode, evaluate_edge
+from warrener.scheduling.item_chains import ChainStep, is_in_tail
+from warrener.scheduling.joins import ON_EACH, ON_FINISHED, DependencyVerdict, JoinMode, evaluate_edge
 from warrener.scheduling.maps import (
     MAX_ITEMS_PER_TICK,
     count_startable_items,
@@ -71,7 +72,7 @@ from warrener.workflows.templates.filters import TemplateError
 from warrener_services.scheduler.lifecycle.attempts import serialize_spec
 from warrener_services.scheduler.lifecycle.commands import cancel_task
 from warrener_services.scheduler.lifecycle.expansion import build_child_row
-from warrener_services.scheduler.lifecycle.files import load_linked_items
+from warrener_services.scheduler.lifecycle.files import get_dependency_graph, load_linked_items
 from warrener_services.scheduler.lifecycle.reuse import forecast_items, preload_forecasts, reuse_forecast
 from warrener_services.scheduler.lifecycle.waits import succeed_task
 from warrener_services.scheduler.state.maps import ActiveMap, MapItemTemplate
@@ -362,7 +363,7 @@ def _start_items(tick: Tick, active_map: ActiveMap, template: MapItemTemplate, r
     row = active_map.row
     is_short = is_ready_queue_short(tick.state, active_map.last_item or template.task)
     # Items beyond the throttle's capacity would only wait, and each would need a task row. A cache hit needs none.
-    capacity = tick.throttles.get_capacity(template.task)
+    capacity = tick.throttles.get_item_capacity(template.task, row.created - row.ended)
     if template.is_cached and row.created - row.ended <= _LOOKUP_WINDOW:
         capacity = max(capacity, _LOOKUP_WINDOW)
     number = min(count_startable_items(row, active_map.policy, is_queue_short=is_short), capacity)
@@ -476,6 +477,8 @@ def _start_linked_item(
 ) -> None:
     """Create the task for an item whose templates are rendered when it starts, with its edges from upstream items."""
     row = active_map.last_item = _build_item_row(active_map, template, item)
+    if _is_in_chain_tail(tick, active_map, template, upstream_items):
+        row.minus_path_s = template.task.minus_path_s
     spec = _build_linked_spec(template, item, upstream_items)
     _set_unresolved_spec(tick, row, spec)
     active_map.row.created += 1
@@ -496,10 +499,31 @@ def _start_linked_item(
             tick.tasks.replace_spec(upstream, upstream.spec, templated=upstream.templated)
 
 
+def _is_in_chain_tail(
+    tick: Tick, active_map: ActiveMap, template: MapItemTemplate, upstream_items: _UpstreamItems
+) -> bool:
+    """Return whether a map's next item and one of the items that it follows are among the last of their maps."""
+    if template.chain_step is None or not template.chain_step.depth:
+        return False
+    task = template.task
+    workers = tick.state.fleet.list_available_for(task.project, task.task_queue, tick.now)
+    slots = sum(worker.slots // task.slots for worker in workers)
+    max_parallel = tick.runs.read(task.run).group_limits.get("", slots)
+    slots = min(slots, max_parallel)
+    if not is_in_tail(active_map.row.created, active_map.row.size, slots):
+        return False
+    for link, _, upstream in upstream_items:
+        upstream_map = tick.maps.get_row(TaskRef(task.run, link.n))
+        if upstream_map is not None and is_in_tail(upstream.n - upstream_map.first, upstream_map.size, slots):
+            return True
+    return False
+
+
 def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapItem, offset: int = 0) -> TaskRow:
     """Build the task row for a map's next item, or for the one that comes `offset` items later."""
     map_task = template.task
-    n = active_map.row.first + active_map.row.created + offset
+    index = active_map.row.created + offset
+    n = active_map.row.first + index
     suffix = f"[{item.key}]"
     row = build_child_row(
         map_task, n, suffix, EMPTY_SPEC, template.policy, role=TaskRole.ITEM, key=map_task.scheduling_key
@@ -507,6 +531,8 @@ def _build_item_row(active_map: ActiveMap, template: MapItemTemplate, item: MapI
     row.kind = map_task.kind
     row.slots = map_task.slots
     row.fanout = template.followers
+    if template.chain_step is not None:
+        row.minus_path_s = -template.chain_step.get_item_path_s(index, active_map.row.size)
     return row
 
 
@@ -521,11 +547,24 @@ def _load_item_template(tick: Tick, active_map: ActiveMap) -> MapItemTemplate | 
     active_map.is_cancelling = task.cause == FailureCause.CANCELLED
     results = tick.get_upstream_results(task.run, unresolved_spec)
     successors = tick.tx.tasks.list_successors([task.ref]) if task.fanout else ()
-    followers = sum(condition == ON_EACH for _, condition, _ in successors)
+    conditions = [condition for _, condition, _ in successors]
+    is_linked = "links" in unresolved_spec["for_each"] or ON_EACH in conditions or ON_FINISHED in conditions
     active_map.template = MapItemTemplate(
-        task, get_item_policy(task), unresolved_spec, results, followers, may_read_tasks(unresolved_spec)
+        task,
+        get_item_policy(task),
+        unresolved_spec,
+        results,
+        conditions.count(ON_EACH),
+        may_read_tasks(unresolved_spec),
+        _find_chain_step(tick, task) if is_linked else None,
     )
     return active_map.template
+
+
+def _find_chain_step(tick: Tick, map_task: TaskRow) -> ChainStep | None:
+    if map_task.policy.queue_order != "path":
+        return None
+    return get_dependency_graph(tick, map_task.run).chain_steps.get(map_task.n)
 
 
 def get_item_policy(map_task: TaskRow) -> TaskPolicy:

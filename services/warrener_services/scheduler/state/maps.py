@@ -10,6 +10,7 @@ from warrener.core.ids import RunId, TaskRef
 from warrener.db.base import Transaction
 from warrener.db.rows.map_tasks import MapTaskRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.item_chains import ChainStep
 from warrener.scheduling.maps import MapPolicy
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.item_builder import Steps
@@ -29,6 +30,8 @@ class MapItemTemplate:
     """The number of maps that follow this map item by item."""
     may_read_tasks: bool = True
     """Whether a template or an expression of the map may use the results of tasks."""
+    chain_step: ChainStep | None = None
+    """The map's place in a chain of maps, which orders its items."""
 
     @property
     def is_cached(self) -> bool:

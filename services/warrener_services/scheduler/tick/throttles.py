@@ -1,4 +1,8 @@
-"""Enforces the `max_parallel` of runs and maps during one tick. A run's `RunThrottle` is kept between ticks."""
+"""Enforces the `max_parallel` of runs and maps during one tick. A run's `RunThrottle` is kept between ticks.
+
+A ready task counts against these limits, so the order of the ready queues cannot decide who gets a run's free slots.
+Tasks that compete for them are therefore *held*. When a tick has applied all results, it releases the most urgent ones.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +13,7 @@ from warrener.core.ids import RunId
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow, is_active
+from warrener.scheduling.maps import MIN_ACTIVE_ITEMS
 from warrener.scheduling.run_throttle import RunThrottle
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.runs import TickRuns
@@ -24,7 +29,7 @@ class TickThrottles:
         self._runs = runs
         self._tasks = tasks
         self.freed_runs: set[RunId] = set()
-        """The throttled runs whose number of active tasks has decreased."""
+        """The throttled runs that may have both a free slot and a held task."""
         self.held: dict[RunId, list[TaskRow]] = defaultdict(list)
         """The tasks that this tick has held back, which the database does not show as held yet."""
 
@@ -43,6 +48,27 @@ class TickThrottles:
         if not row.policy.groups:
             return math.inf
         return self.get(row.run).get_capacity(row.policy.groups)
+
+    def get_item_capacity(self, map_task: TaskRow, unfinished_items: int) -> float:
+        """Return how many items a map may add. If enough of them are waiting, it gets only what a release leaves."""
+        if map_task.run in self.freed_runs and unfinished_items > self.get(map_task.run).active[""] + MIN_ACTIVE_ITEMS:
+            return 0
+        return self.get_capacity(map_task)
+
+    def must_hold(self, row: TaskRow) -> bool:
+        """Return whether a task has no free slot, or may have to leave its run's free slots to more urgent tasks."""
+        if not row.policy.groups:
+            return False
+        throttle = self.get(row.run)
+        if throttle.get_capacity(row.policy.groups) < 1:
+            return True
+        return throttle.limits.get("", math.inf) < self._runs.read(row.run).unfinished
+
+    def hold(self, row: TaskRow) -> None:
+        """Make a waiting task a candidate for this tick's release, and for later ones."""
+        self.get(row.run).may_hold_tasks = True
+        self.held[row.run].append(row)
+        self.freed_runs.add(row.run)
 
     def add_active(self, row: TaskRow, throttle: RunThrottle, change: int) -> None:
         """Count a task that became active (1) or inactive (-1) in its run's throttle."""

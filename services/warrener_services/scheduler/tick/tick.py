@@ -175,10 +175,14 @@ class Tick:
 
     def make_ready(self, row: TaskRow, transition: TaskTransition) -> None:
         """Make a task ready after its dependencies are met, its retry delay has passed, or it was requeued."""
-        if transition is TaskTransition.NEEDS_MET and self.throttles.get_capacity(row) < 1:
-            self.set_timer(row, None)  # The task is held until another task of the run finishes.
-            self.throttles.held[row.run].append(row)
-            return
+        if transition is TaskTransition.NEEDS_MET and self.throttles.must_hold(row):
+            self.set_timer(row, None)
+            self.throttles.hold(row)
+        else:
+            self.enqueue(row, transition)
+
+    def enqueue(self, row: TaskRow, transition: TaskTransition) -> None:
+        """Put a task for which `max_parallel` has a slot into its ready queue."""
         # A task is requeued either immediately or after a backoff.
         is_requeued = transition is TaskTransition.REQUEUE or (row.requeues and row.due_at)
         if is_requeued and row.ready_at:
@@ -217,6 +221,8 @@ class Tick:
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
         if row.policy.is_driver and row.queued_at is not None:  # A turn must not wait behind the driver's own calls.
+            return row.queued_at
+        if row.policy.reads_temporary_files and row.queued_at is not None:  # It has the place of their producer.
             return row.queued_at
         if row.role in FILE_REQUEST_ROLES:
             # A request is short and may finish many tasks, so it precedes every queue time that its run's jobs can get.

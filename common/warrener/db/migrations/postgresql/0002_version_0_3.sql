@@ -290,6 +290,10 @@ ALTER TABLE tasks
     ADD CONSTRAINT tasks_flags_check CHECK (flags BETWEEN 0 AND 2147483647),
     ADD CONSTRAINT tasks_minus_path_s_check CHECK (minus_path_s <= 0);
 
+-- A run's `max_parallel` releases its most urgent tasks first.
+DROP INDEX tasks_held;
+CREATE INDEX tasks_held ON tasks (run, groups, level, deadline_at, minus_path_s, n) WHERE state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL;
+
 -- Version 0.2 restored the files that a cached function had returned in the project. Such a call now runs again.
 DELETE FROM results WHERE output LIKE '%s_shared"%';
 

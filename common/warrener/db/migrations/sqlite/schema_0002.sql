@@ -1127,7 +1127,7 @@ CREATE INDEX tasks_due ON tasks (due_at) WHERE due_at IS NOT NULL;
 
 CREATE INDEX tasks_failed ON tasks (finished_at) WHERE state = 'failed';
 
-CREATE INDEX tasks_held ON tasks (run, groups, n) WHERE state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL;
+CREATE INDEX tasks_held ON tasks (run, groups, level, deadline_at, minus_path_s, n) WHERE state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL;
 
 CREATE INDEX tasks_in_flight ON tasks (shard) WHERE state IN ('dispatched', 'queued', 'running', 'suspended', 'unreachable', 'cancelling');
 
