@@ -23,7 +23,7 @@ from warrener.api.descriptions.map_progress import format_map_progress
 from warrener.api.runs import MAX_OUTPUT_ITEMS, RunDetailView
 from warrener.api.tasks import MapItemsView, TaskView
 from warrener.client.sync_client import Client
-from warrener.core.control_characters import strip_control_characters
+from warrener.core.control_characters import shorten_reason, strip_control_characters
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import NotFoundError, UnavailableError
 from warrener.core.run_states import RunState
@@ -40,6 +40,7 @@ from warrener.core.task_states import (
     get_active_state,
 )
 from warrener.files.copy_notes import format_copy_note
+from warrener.local.time_left import TimeLeft, TimeLeftEstimator
 
 T = TypeVar("T")
 
@@ -53,6 +54,8 @@ MAX_RUN_LINES = 1_000
 MAX_LINE_CHARS = 1_000
 MAX_REPEATED_CALLS = 10
 """The number of calls of one function that get their own lines in plain output."""
+MAX_NAMED_FAILURES = 20
+"""The number of failed items that are named while a run goes on, and of failed tasks that its summary names."""
 STREAMS = ("stdout", "stderr")
 
 _POLL_S = 1.0
@@ -102,6 +105,8 @@ class RunProgress:
         needs: The names of each task's dependencies. It is empty for a large run.
         problem: What is currently wrong with the server, if anything.
         stuck: The names in `waits` of the tasks that no running worker could take, even if it were idle.
+        failures: A line for each item that has failed since the previous update.
+        time_left: When the run is expected to end, if that can be known.
     """
 
     run: RunDetailView | None = None
@@ -111,6 +116,8 @@ class RunProgress:
     needs: Mapping[str, Sequence[str]] = field(default_factory=dict)
     problem: str = ""
     stuck: Collection[str] = ()
+    failures: Sequence[OutputLine] = ()
+    time_left: TimeLeft | None = None
 
 
 ProgressCallback = Callable[[RunProgress], None]
@@ -157,6 +164,12 @@ def _combine_calls(name: str, calls: Sequence[TaskView], *, has_ended: bool) -> 
     fields = {"state": state, "finished_at": finished_at} if has_ended else {"state": TaskState.DEFERRED}
     blank = dict.fromkeys(("finished_at", "wait_type", "cache_miss")) | {"message": format_map_progress(items)}
     return calls[0].model_copy(update={**blank, **fields, "name": name, "items": items})
+
+
+def list_failed_tasks(run: RunDetailView) -> list[TaskView]:
+    """Return the listed tasks, items and calls that have failed for good, without maps and the tasks Warrener added."""
+    failed = (task for task in run.tasks if task.state in (TaskState.FAILED, TaskState.EXPIRED))
+    return [task for task in failed if task.items is None and not is_internal(task)]
 
 
 def count_progress(run: RunDetailView) -> tuple[int, int]:
@@ -258,6 +271,8 @@ class RunFollower:
         """
         output = _OutputReader(self.client, output_since)
         waits = _WaitExplainer(self.client)
+        failures = _FailureReporter()
+        estimator = TimeLeftEstimator()
         etag = ""
         pause_s = _MIN_PAUSE_S
         polled_s = time.monotonic()
@@ -279,7 +294,18 @@ class RunFollower:
                 lines, notices = output.take()
                 if lines:
                     changed_s = time.monotonic()
-                self._on_progress(RunProgress(detail, notices, lines, waits.reasons, waits.needs, problem, waits.stuck))
+                progress = RunProgress(
+                    detail,
+                    notices,
+                    lines,
+                    waits.reasons,
+                    waits.needs,
+                    problem,
+                    waits.stuck,
+                    failures=failures.list_new(detail),
+                    time_left=_estimate_time_left(estimator, detail),
+                )
+                self._on_progress(progress)
             return detail
 
         while not (detail := self.retry(poll)).is_finished:
@@ -292,6 +318,36 @@ class RunFollower:
             self.retry(partial(self.client.has_finished, run, wait_s=wait_s))
             polled_s = time.monotonic()
         return detail
+
+
+def _estimate_time_left(estimator: TimeLeftEstimator, run: RunDetailView) -> TimeLeft | None:
+    if run.omitted or run.state != RunState.RUNNING or run.paused_at is not None:
+        return None
+    time_left = estimator.update(list_top_level_tasks(run), datetime.now(UTC))
+    if time_left is not None and any(task.is_driver for task in run.tasks):
+        return time_left._replace(uncounted=["other calls"])  # Only the function knows what it will do next.
+    return time_left
+
+
+class _FailureReporter:
+    """Names each failed item once, up to `MAX_NAMED_FAILURES`. Other tasks have lines of their own."""
+
+    def __init__(self) -> None:
+        self._seen: set[int] = set()
+
+    def list_new(self, run: RunDetailView) -> list[OutputLine]:
+        lines = []
+        for task in list_failed_tasks(run):
+            if "[" not in task.name or task.n in self._seen or len(self._seen) > MAX_NAMED_FAILURES:
+                continue
+            self._seen.add(task.n)
+            if len(self._seen) > MAX_NAMED_FAILURES:
+                text = f"More items have failed. To list them: warrener tasks list {run.id} --state failed"
+            else:
+                reason = (task.message or task.cause or task.state).partition("\n")[0]
+                text = f"{task.name} failed: {shorten_reason(reason)}"
+            lines.append(OutputLine(task.name, clean_output_line(text)))
+        return lines
 
 
 # Output of tasks
@@ -623,6 +679,8 @@ class ProgressPrinter:
         output: dict[str, list[str]] = defaultdict(list)
         for line in progress.output:
             output[get_map_name(line.task)].append(f"{line.task} | {line.text}")
+        for failure in progress.failures if self._show_tasks else ():
+            output[get_map_name(failure.task)].append(failure.text)
         drivers = [task.name for task in run.tasks if task.is_driver] if run is not None else []
         # Several tasks may have run since the previous update, so each task's output goes between its own lines.
         for task in sorted(tasks, key=lambda task: (task.finished_at is None, task.finished_at or task.n, task.n)):

@@ -22,9 +22,11 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import BUILD_ROLES, TaskRole, TaskState
 from warrener.local.published_files import PublishedFiles, list_published_files
 from warrener.local.run_progress import (
+    MAX_NAMED_FAILURES,
     clean_output_line,
     format_logs_command,
     format_run_time,
+    list_failed_tasks,
     list_own_tasks,
     read_log_tail,
 )
@@ -140,6 +142,20 @@ class RunSummary:
         cancels = (entry for entry in run.audit_log if entry.action == "cancel" and run.state == RunState.CANCELLED)
         reason = next((f" Reason: {clean_output_line(entry.reason)}" for entry in cancels if entry.reason), "")
         return f"Run {run.id} {verb} {format_run_time(run)}: {counts}.{reason}"
+
+    def format_failed_tasks(self) -> list[str]:
+        """Return the lines that name the failed tasks and items, or none if `failure` is the only one."""
+        failed = list_failed_tasks(self.run)
+        # A workflow function that has gone on after a failed call has dealt with it.
+        names = [task.name for task in failed if not (task.is_call and task.excused)]
+        if not names or (self.failure is not None and names == [self.failure.task.name]):
+            return []
+        listed = names[:MAX_NAMED_FAILURES]
+        more = max(self.counts.get("failed", 0), len(names)) - len(listed)
+        return [
+            clean_output_line(f"Failed: {', '.join(listed)}") + (f" and {more:,} more" if more else ""),
+            f"To see the logs of failed tasks: warrener logs {self.run.id}",
+        ]
 
     def build_error(self, *, with_commands: bool = True) -> TaskFailedError:
         """Return the exception for a run that did not succeed, with the failed task and the end of its log."""

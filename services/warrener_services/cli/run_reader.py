@@ -93,6 +93,7 @@ class RunReader(BlockingWrapper[RunQueryApi]):
     get_status = blocking(RunQueryApi.get_status)
     list_dependencies = blocking(RunQueryApi.list_dependencies)
     explain_run = blocking(RunQueryApi.explain_run)
+    list_tasks = blocking(RunQueryApi.list_tasks)
     get_task = blocking(RunQueryApi.get_task)
     explain_task = blocking(RunQueryApi.explain_task)
     get_log_page = blocking(RunQueryApi.get_log_page)

@@ -510,3 +510,28 @@ def test_requests_above_the_own_machine_are_reduced_with_a_warning(tmp_path: Pat
     threads = {path.name: int(path.read_text()) for path in (tmp_path / "results/n").iterdir()}
     assert threads == {"plain": 3, "a": 3, "b": 3, "small": 2}
     assert "and 4 more: warning: reduced cpus from 64 to 3 and memory from" in output
+
+
+def test_failed_samples_are_named_and_logs_needs_no_task(tmp_path: Path) -> None:
+    check = "for_each: [a, bad1, b, bad2], shell: 'echo is {{ item }}; test {{ item }} = a -o {{ item }} = b'"
+    (tmp_path / "w.yaml").write_text(f"workflow: w\ntasks:\n  check: {{{check}}}\n")
+    (tmp_path / "ok.yaml").write_text("workflow: ok\ntasks: {one: {shell: echo 1}, two: {shell: echo 2}}\n")
+    terminal = Terminal.create(tmp_path)
+    with terminal.run_up():
+        lines = terminal.run("run", "w.yaml").stdout.splitlines()
+        assert "check[bad2] failed: the command ended with exit code 1" in lines
+        assert "Failed: check[bad1], check[bad2]" in lines
+        logs = terminal.run("logs", "last")
+        assert logs.stdout == "is bad1\nis bad2\n"
+        assert logs.stderr == "==> check[bad1] <==\n==> check[bad2] <==\n"
+        assert "need one task" in terminal.run("logs", "last", "--follow").stderr
+        terminal.check_output("run", "ok.yaml")
+        assert terminal.check_output("logs", "last") == "1\n2\n"
+
+
+@pytest.mark.parametrize("command", ["run", "validate"])
+def test_snakefile_gets_directions(tmp_path: Path, command: str) -> None:
+    (tmp_path / "Snakefile").write_text('rule all:\n    input: "a.txt"\n')
+    done = Terminal.create(tmp_path).run(command, "Snakefile")
+    assert done.returncode == 2
+    assert "snakemake --executor warrener" in done.stderr

@@ -24,6 +24,7 @@ from warrener.local.run_progress import (
     ProgressPrinter,
     RunFollower,
     RunProgress,
+    _FailureReporter,
     _WaitExplainer,
     clean_output_line,
     count_progress,
@@ -69,6 +70,17 @@ def test_each_change_is_printed_once_and_output_precedes_end_of_its_task() -> No
     assert print_updates(running, running, RunProgress(ended, output=[OutputLine("a", "hello")])) == [
         "a running", "a | hello", "a succeeded", "b cached",
     ]  # fmt: skip
+
+
+def test_failed_items_are_named_once_while_their_map_runs_and_only_up_to_a_limit() -> None:
+    each = make_task("m", "deferred", items=MapItemsView(size=99))
+    failed = [make_task(f"m[s{n}]", "failed", n, role="item", message="exit code 1\nmore") for n in range(1, 31)]
+    reporter = _FailureReporter()
+    runs = [make_run(each, *failed[:count]) for count in (1, 1, 30, 30)]
+    lines = [print_updates(RunProgress(run, failures=reporter.list_new(run))) for run in runs]
+    assert [len(printed) for printed in lines] == [1, 0, 20, 0]
+    assert lines[0] == ["m[s1] failed: exit code 1"]
+    assert lines[2][-1] == "More items have failed. To list them: warrener tasks list r --state failed"
 
 
 def test_wait_is_explained_once_and_only_if_nothing_else_is_running() -> None:

@@ -28,6 +28,8 @@ if TYPE_CHECKING:
         RunExplanationView,
         TaskDetailView,
         TaskExplanationView,
+        TaskPage,
+        TaskSortOrder,
     )
 
 
@@ -139,6 +141,53 @@ class RunQueryApi(ClientApiBase):
         """Explain what a run and its first `max_tasks` unfinished tasks (up to 100) are waiting for."""
         return await self._query(
             "tasks.RunExplanationView", build_path("runs", run, "explanation"), max_tasks=max_tasks
+        )
+
+    async def list_tasks(
+        self,
+        run: str,
+        *,
+        group: str = "",
+        state: Sequence[str] = (),
+        after: int | None = None,
+        since: str | None = None,
+        limit: int = 100,
+        search: str = "",
+        wait_reason: bool = False,
+        sort: TaskSortOrder | None = None,
+        offset: int = 0,
+    ) -> TaskPage:
+        """Return a page of a run's tasks, including map items.
+
+        Args:
+            run: The ID of the run.
+            group: List only the tasks of this group, or the items of this map.
+            state: The task states to list. The default is all states.
+            after: The `next` value of the previous page.
+            since: The `changed` value of an earlier first page, to list only the tasks that have changed since.
+            limit: The maximum number of tasks.
+            search: List only the tasks whose name contains this text, in any case.
+            wait_reason: Give the first 100 tasks that are waiting their `wait_reason`.
+            sort: `number`, `state` (failed tasks first, then those in flight) or `duration` (longest first). It cannot
+                be combined with `after` or `since`.
+            offset: With `sort`, the number of tasks to skip, which is the `next` value of the previous page.
+
+        Raises:
+            ConflictError: If `since` is no longer valid, so that all tasks must be read again.
+        """
+        path = build_path("runs", run, "tasks")
+        return await self._query(
+            "tasks.TaskPage",
+            path,
+            group=group,
+            state=as_list(state),
+            after=after,
+            since=since,
+            limit=limit,
+            search=search or None,
+            wait_reason=wait_reason or None,
+            sort=sort,
+            offset=offset or None,
         )
 
     async def get_task(self, run: str, task: str, *, attempt: int | None = None) -> TaskDetailView:

@@ -32,8 +32,6 @@ from warrener.api.tasks import (
     RunExplanationView,
     StatsView,
     TaskDependenciesView,
-    TaskPage,
-    TaskSortOrder,
     TimedTaskList,
 )
 from warrener.client.connection import GatewayConnection
@@ -464,53 +462,6 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
 
         request = HttpRequest("GET", "/usage", {"since": since.isoformat()}, timeout_s=6 * LARGE_TIMEOUT_S)
         return await self._send(UsageReportView, request)
-
-    async def list_tasks(
-        self,
-        run: str,
-        *,
-        group: str = "",
-        state: Sequence[str] = (),
-        after: int | None = None,
-        since: str | None = None,
-        limit: int = 100,
-        search: str = "",
-        wait_reason: bool = False,
-        sort: TaskSortOrder | None = None,
-        offset: int = 0,
-    ) -> TaskPage:
-        """Return a page of a run's tasks, including map items.
-
-        Args:
-            run: The ID of the run.
-            group: List only the tasks of this group, or the items of this map.
-            state: The task states to list. The default is all states.
-            after: The `next` value of the previous page.
-            since: The `changed` value of an earlier first page, to list only the tasks that have changed since.
-            limit: The maximum number of tasks.
-            search: List only the tasks whose name contains this text, in any case.
-            wait_reason: Give the first 100 tasks that are waiting their `wait_reason`.
-            sort: `number`, `state` (failed tasks first, then those in flight) or `duration` (longest first). It cannot
-                be combined with `after` or `since`.
-            offset: With `sort`, the number of tasks to skip, which is the `next` value of the previous page.
-
-        Raises:
-            ConflictError: If `since` is no longer valid, so that all tasks must be read again.
-        """
-        path = build_path("runs", run, "tasks")
-        return await self._get(
-            TaskPage,
-            path,
-            group=group,
-            state=as_list(state),
-            after=after,
-            since=since,
-            limit=limit,
-            search=search or None,
-            wait_reason=wait_reason or None,
-            sort=sort,
-            offset=offset or None,
-        )
 
     async def list_all_tasks(
         self, *, state: Sequence[str] = ("running",), workflow: str | None = None, limit: int = 100

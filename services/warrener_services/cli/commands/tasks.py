@@ -17,6 +17,7 @@ from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.commands.runs import send_run_command
 from warrener_services.cli.formatting.terminal import (
     format_age,
+    format_one_line,
     print_json,
     print_line,
     print_result,
@@ -34,6 +35,7 @@ from warrener_services.cli.options import (
     parse_json_argument,
     parse_past_time,
     require_run_and_task,
+    split_run_and_task,
     validate_states,
 )
 
@@ -312,6 +314,7 @@ def complete(
 
 _LOGS_EPILOG = """
 [bold]Examples[/bold]
+  warrener logs last                  # of the failed tasks, or else of all
   warrener logs last/plot
   warrener logs k7f2/plot --follow
   warrener logs k7f2/plot --attempt 1 --stderr
@@ -327,7 +330,7 @@ def logs(
     run: Annotated[
         str,
         typer.Argument(
-            metavar="RUN/TASK", help="A run ID, a unique prefix of one, or `last`, followed by the task's name."
+            metavar="RUN[/TASK]", help="A run ID, a unique prefix of one, or `last`, and optionally a task's name."
         ),
     ],
     task: TaskArgument = None,
@@ -341,17 +344,26 @@ def logs(
     attempt: Annotated[int | None, typer.Option(min=1, help="The attempt number. Default: the latest.")] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the log of a task."""
-    from warrener_services.cli.formatting.logs import Stream, print_full_log, print_logs
+    """Show the log of a task, or the logs of a run.
 
-    run, task = require_run_and_task(run, task)
+    Without TASK, the command shows the logs of the failed tasks. If none has failed, it shows those of all tasks.
+    """
+    from warrener_services.cli.formatting.logs import Stream, print_full_log, print_logs, select_tasks
 
+    run, task = split_run_and_task(run, task)
     streams: list[Stream] = ["stdout", "stderr"] if stdout == stderr else ["stdout" if stdout else "stderr"]
     with open_run_reader() as client:
         try:
-            if full:
-                print_full_log(client, run, task, streams=streams, attempt=attempt, as_json=as_json)
-                return
-            print_logs(client, run, task, streams=streams, attempt=attempt, follow=follow, as_json=as_json)
+            if task is None:
+                run, names = select_tasks(client, run, needs_one=follow or full or as_json or attempt is not None)
+            else:
+                names = [task]
+            for name in names:
+                if task is None:
+                    print_stderr(f"==> {format_one_line(name)} <==")
+                if full:
+                    print_full_log(client, run, name, streams=streams, attempt=attempt, as_json=as_json)
+                else:
+                    print_logs(client, run, name, streams=streams, attempt=attempt, follow=follow, as_json=as_json)
         except KeyboardInterrupt:
             raise typer.Exit(130) from None

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 
 from rich.console import Group, RenderableType
@@ -48,6 +48,7 @@ from warrener.local.run_progress import (
     list_top_level_tasks,
 )
 from warrener.local.run_summary import RunSummary, summarize_run
+from warrener.local.time_left import TimeLeft
 from warrener.sdk.encoding import to_readable
 from warrener_services.cli.formatting.runs import format_task_note
 from warrener_services.cli.formatting.terminal import (
@@ -171,6 +172,7 @@ class _LiveRunView:
         elif progress.notices:
             self.close()  # The run is about to start or to stop, and the table would be out of date.
         lines = [Text.assemble((f"{format_one_line(line.task)} | ", "dim"), line.text) for line in progress.output]
+        lines += [Text(failure.text, style="red") for failure in progress.failures]
         lines += [Text(strip_control_characters(notice), style="dim") for notice in progress.notices]
         if lines:
             self._console.print(Text("\n").join(lines), soft_wrap=True)
@@ -196,16 +198,20 @@ class _LiveRunView:
             return Group(*footer)
         footer_height = sum(len(text.wrap(self._console, self._console.width)) for text in footer)
         rows = min(_MAX_ROWS, max(1, self._console.height - footer_height - 3))
-        return Group(_render_headline(run), render_tasks(progress, rows), *footer)
+        return Group(_render_headline(run, progress.time_left), render_tasks(progress, rows), *footer)
 
 
-def _render_headline(run: RunDetailView) -> RenderableType:
+def _render_headline(run: RunDetailView, time_left: TimeLeft | None) -> RenderableType:
     done, total = count_progress(run)
+    estimate = "" if time_left is None else format_one_line(time_left.format(datetime.now(UTC)))
     grid = Table.grid(padding=(0, 2))
+    for _ in range(3):
+        grid.add_column(no_wrap=True)
     grid.add_row(
-        Text(run.workflow, style="bold", no_wrap=True),
+        Text(run.workflow, style="bold"),
         ProgressBar(total=max(total, 1), completed=done, width=_BAR_WIDTH, complete_style="blue"),
-        Text(f"{done:,}/{total:,}  {format_run_time(run)}", no_wrap=True),
+        Text(f"{done:,}/{total:,}  {format_run_time(run)}"),
+        Text(estimate, style="dim", no_wrap=True, overflow="ellipsis"),
     )
     return grid
 
@@ -289,6 +295,7 @@ def print_summary(
         print_line("\n".join(["", *failure.format_lines(), ""]))
     style = "bold green" if summary.has_succeeded else "bold red"
     create_console().print(Text(summary.format_headline(), style=style), soft_wrap=True)
+    _print_failed_tasks(summary)
     if summary.pilots:
         print_line(f"Pilots: {format_pilot_totals(summary.pilots)}")
     format_values = _format_result if any(task.is_driver for task in run.tasks) else _format_outputs
@@ -310,6 +317,11 @@ def print_summary(
     print_line(f"To see all tasks: warrener status {run.id}")
     print_line(retry_hint or _format_retry_hint(run))
     return EXIT_RUN_FAILED
+
+
+def _print_failed_tasks(summary: RunSummary) -> None:
+    for line in summary.format_failed_tasks():
+        print_line(line)
 
 
 def _format_retry_hint(run: RunDetailView) -> str:

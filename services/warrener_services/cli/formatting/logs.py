@@ -1,7 +1,8 @@
-"""Print a task's log, writing each chunk to its original stream (stdout or stderr) in the original order."""
+"""Print the logs of tasks, writing each chunk to its original stream (stdout or stderr) in the original order."""
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections.abc import Sequence
 from functools import partial
@@ -9,14 +10,18 @@ from typing import TYPE_CHECKING, Literal
 
 from warrener.client.requests import LONG_POLL_S
 from warrener.core.control_characters import strip_control_characters
+from warrener.core.errors import InvalidRequestError
 from warrener.core.ids import LAST_RUN_NAME
+from warrener.core.task_states import HIDDEN_ROLES, TaskRole, TaskState
 from warrener_services.cli.formatting.terminal import format_json, format_one_line, print_stderr
 from warrener_services.cli.run_reader import RunReader
 
 if TYPE_CHECKING:
-    from warrener.api.tasks import FullLogChunkView, LogChunkView, TaskDetailView
+    from warrener.api.tasks import FullLogChunkView, LogChunkView, TaskDetailView, TaskView
 
 Stream = Literal["stdout", "stderr"]
+MAX_SELECTED_TASKS = 20
+"""The number of tasks whose logs are shown for a whole run."""
 
 
 def _write_chunk(chunk: LogChunkView | FullLogChunkView, *, as_json: bool) -> None:
@@ -35,6 +40,48 @@ def _pin_run(client: RunReader, run: str) -> str:
     All pages of a log then come from the same run, even if another is submitted meanwhile.
     """
     return client.get_status(run, max_tasks=0).id if run == LAST_RUN_NAME else run
+
+
+def select_tasks(client: RunReader, run: str, *, needs_one: bool) -> tuple[str, list[str]]:
+    """Return a run's ID and the first of its failed tasks or, if there are none, of the tasks that have started.
+
+    Raises:
+        InvalidRequestError: If no task has started, or if `needs_one` is set and there are several candidates.
+    """
+    run = _pin_run(client, run)
+    names = _list_executed(client, run, [TaskState.FAILED])
+    label = "failed tasks"
+    if not names:
+        names = _list_executed(client, run, [])
+        label = "tasks"
+    if not names:
+        raise InvalidRequestError(f"no task of run {run} has started; `warrener status {run}` shows their states")
+    if needs_one and len(names) > 1:
+        raise InvalidRequestError(
+            f"--follow, --attempt, --full and --json need one task, as in {shlex.quote(f'{run}/{names[0]}')}; "
+            f"`warrener tasks list {run}` lists them"
+        )
+    if len(names) > MAX_SELECTED_TASKS:
+        print_stderr(f"These are the first {MAX_SELECTED_TASKS} {label}. For another one: warrener logs {run} TASK")
+    return run, names[:MAX_SELECTED_TASKS]
+
+
+def _list_executed(client: RunReader, run: str, states: Sequence[str]) -> list[str]:
+    """Return the names of some of a run's tasks that can have a log, more than are shown if there are that many."""
+    names = list[str]()
+    after = None
+    while len(names) <= MAX_SELECTED_TASKS:
+        page = client.list_tasks(run, state=states, after=after, limit=1_000)
+        names += (task.name for task in page.tasks if _can_have_log(task))
+        after = page.next
+        if after is None:
+            break
+    return names
+
+
+def _can_have_log(task: TaskView) -> bool:
+    is_added = task.role in HIDDEN_ROLES or task.role == TaskRole.PUBLISH
+    return bool(task.attempt or task.cache_hit) and task.items is None and not is_added
 
 
 def print_logs(
