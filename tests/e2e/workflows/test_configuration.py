@@ -181,6 +181,17 @@ def test_requests_follow_the_size_of_the_inputs(tmp_path: Path) -> None:
     assert read_results(terminal)["all"] == "two 131M"
 
 
+def test_job_fails_if_its_inputs_cannot_be_measured(tmp_path: Path) -> None:
+    flow = """
+workflow: w
+tasks:
+  first: {shell: "true"}
+  sized: {needs: [first], inputs: absent.txt, timeout: "{{ inputs.size_mib }}m", shell: "true"}
+"""
+    done = write_files(tmp_path, {"flow.yaml": flow}).run("run", "flow.yaml")
+    assert "its inputs cannot be measured: the job's input absent.txt" in done.stdout + done.stderr
+
+
 def test_item_is_stopped_at_its_own_timeout(tmp_path: Path) -> None:
     flow = "workflow: w\ntasks: {t: {for_each: [0.1, 60], timeout: '{{ item }}s', shell: 'sleep {{ 60 - item }}'}}"
     terminal = write_files(tmp_path, {"flow.yaml": flow})

@@ -230,7 +230,8 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         if row.role is TaskRole.INPUTS:
             apply_answers(tick, row, waiters)
         for waiter in waiters:
-            start_task(tick, waiter)
+            if waiter.state not in FINAL_TASK_STATES:  # A job fails if its inputs cannot be measured.
+                start_task(tick, waiter)
 
 
 def can_handle_failure(row: TaskRow, condition: EdgeCondition | None) -> bool:
