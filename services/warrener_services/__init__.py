@@ -1,7 +1,7 @@
 """The Warrener services and the command-line interface."""
 
 try:
-    from warrener.runtime.gc_tuning import set_gc_thresholds
+    from warrener.core.gc_tuning import set_gc_thresholds
 except ImportError as error:  # On Windows, the command prints the library's advice without a traceback.
     raise SystemExit(error.msg) from None
 

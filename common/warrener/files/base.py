@@ -22,7 +22,6 @@ MAX_SCRIPT_BYTES = 1024 * 1024
 if TYPE_CHECKING:
     from warrener.core.doctor_findings import DoctorFinding
     from warrener.messages.dispatches import RunSite
-    from warrener.targets.programs import Program
 
 WaitReporter = Callable[[str], None]
 """Receives a message for users about what an attempt is waiting for."""
@@ -146,6 +145,13 @@ class AbsoluteInputs(NamedTuple):
     declared: Sequence[str]
     named: Sequence[str]
     is_fast: bool = False
+
+
+class Program(NamedTuple):
+    """The digest of a program's file, and the environment in whose `bin` directory it was found, if any."""
+
+    digest: str
+    environment: str
 
 
 class JobHost(Protocol):

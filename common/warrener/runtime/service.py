@@ -23,8 +23,8 @@ import structlog
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, WarrenerError, flatten_exceptions
+from warrener.core.gc_tuning import end_service_imports, set_gc_thresholds
 from warrener.runtime.crash_points import arm_from_environment
-from warrener.runtime.gc_tuning import end_service_imports, set_gc_thresholds
 from warrener.runtime.logs import configure_logs
 
 EXIT_OK = 0

@@ -11,8 +11,8 @@ import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import NamedTuple
 
+from warrener.files.base import Program
 from warrener.files.digests import DigestCache, get_signature, is_settled
 from warrener.fs.safe_io import open_regular_fd
 from warrener.targets.host_checks import get_base_env
@@ -20,13 +20,6 @@ from warrener.targets.host_checks import get_base_env
 VENV_CONFIG = "pyvenv.cfg"
 CONDA_RECORDS = "conda-meta"
 _SETUP_TIMEOUT_S = 60.0
-
-
-class Program(NamedTuple):
-    """The digest of a program's file, and the environment in whose `bin` directory it was found, if any."""
-
-    digest: str
-    environment: str
 
 
 def hash_programs(

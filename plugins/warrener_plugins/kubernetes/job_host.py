@@ -25,7 +25,7 @@ from warrener.core.doctor_findings import DoctorFinding, fault, ok
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
 from warrener.core.json_utils import Json
-from warrener.files.base import AbsoluteInputs, ContentStore, ignore_wait, wait_reporter
+from warrener.files.base import AbsoluteInputs, ContentStore, Program, ignore_wait, wait_reporter
 from warrener.files.digests import DigestCache
 from warrener.files.directory_store import DirectoryStore
 from warrener.files.manifest import KEY_PATTERN, Entry, Manifest, parse_entry
@@ -34,7 +34,6 @@ from warrener.fs.safe_io import open_directory, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.targets.base import Job
-from warrener.targets.programs import Program
 from warrener_plugins.kubernetes.config import KubernetesConfig
 from warrener_plugins.kubernetes.pod_files import PodFilesReport, StagingConfig, select_smallest
 from warrener_plugins.s3.client import S3Error

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 import typer
 
 from warrener.core.errors import InvalidRequestError
-from warrener.runtime.gc_tuning import skip_collection_at_exit
+from warrener.core.gc_tuning import skip_collection_at_exit
 from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:

@@ -374,10 +374,8 @@ class _RunPredictor:
         for queue in dict.fromkeys(lookup.task.scheduling_key.task_queue for lookup in lookups):
             await self._look_up([lookup for lookup in lookups if lookup.task.scheduling_key.task_queue == queue], queue)
         touched, self._touched = self._touched, []
-        for queue in dict.fromkeys(job.queue for job in touched):
-            await self._check_touched(
-                [job for job in touched if job.queue == queue and not job.prediction.entry], queue
-            )
+        for name in dict.fromkeys(job.queue for job in touched):
+            await self._check_touched([job for job in touched if job.queue == name], name)
         for task in tasks.values():
             outcome = self._outcomes[task.n]
             for index, prediction in enumerate(outcome.predictions):

@@ -23,7 +23,7 @@ from warrener.core.shell_and_paths import get_input_path, is_url
 from warrener.core.system import get_host_name
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
-from warrener.files.base import JobHost, MissingContentError, UploadedFiles, WaitReporter
+from warrener.files.base import JobHost, MissingContentError, Program, UploadedFiles, WaitReporter
 from warrener.files.directory_store import DirectoryStore, can_clone
 from warrener.files.manifest import (
     NO_TASK,
@@ -54,7 +54,6 @@ from warrener.messages.files import (
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
 from warrener.sdk.journal import Writes
 from warrener.targets.host_checks import INHERITED_ENV_VARS
-from warrener.targets.programs import Program
 from warrener.targets.shell_setup import wrap_with_setup
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.results import KnownInputsError

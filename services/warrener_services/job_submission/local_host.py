@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
-from warrener.files.base import AbsoluteInputs
+from warrener.files.base import AbsoluteInputs, Program
 from warrener.files.digests import DigestCache
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry
@@ -17,7 +17,7 @@ from warrener.files.workspace import CollectedOutputs, FailedOutputs, Workspace,
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.targets.packages import list_packages
-from warrener.targets.programs import Program, hash_programs
+from warrener.targets.programs import hash_programs
 from warrener.workflows.job_inputs import SourceReader
 
 

@@ -13,8 +13,10 @@ A dry run downloads nothing. If it does not know the content of the current vers
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+import hashlib
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import NamedTuple
 from weakref import WeakValueDictionary
@@ -24,7 +26,10 @@ from warrener.files.directory_store import DirectoryStore
 from warrener.files.transfers.base import Transfer, TransferOwner
 from warrener.files.transfers.confined_paths import ConfinedPath
 from warrener.files.transfers.receiver import receive_file, restart_if_needed, wait_out_outages
+from warrener.fs.safe_io import close_on_fork, try_lock
 from warrener.fs.threads import run_in_thread
+
+_LOCK_POLL_S = 0.2
 
 
 class WebContent(NamedTuple):
@@ -59,20 +64,19 @@ class WebFiles:
         """Return the content that a run uses. It is downloaded unless it is known, but the store may have lost it."""
         if (content := await _find(store, url, run)) is not None:
             return content
-        async with self._locks.setdefault(url, asyncio.Lock()):
+        async with self._lock(url, store):
             if (content := await _find(store, url, run)) is not None:
                 return content
             version = await self._get_transfer(url).find_version(url)
             content = await _find(store, url, version) if version else None
             content = content or await self._download(url, store, owner, is_needed=False)
-            content = await _find(store, url, run) or content  # Another worker of the site may have been first.
             await _remember(store, url, run, content)
             return content
 
     async def fetch(self, url: str, store: DirectoryStore, run: str, owner: TransferOwner) -> WebContent:
         """Return the content that a run uses, and make sure that the store has it."""
         content = await self.identify(url, store, run, owner)
-        async with self._locks.setdefault(url, asyncio.Lock()):
+        async with self._lock(url, store):
             if await run_in_thread(_is_intact, store, content.digest):
                 return content
             if await self._download(url, store, owner, is_needed=True) == content:
@@ -82,6 +86,17 @@ class WebFiles:
             f"the input {url.partition('?')[0]} has changed since this run first used it, and the earlier content is "
             "no longer stored; run the workflow again to use the new version throughout",
         )
+
+    @asynccontextmanager
+    async def _lock(self, url: str, store: DirectoryStore) -> AsyncIterator[None]:
+        """Keep the other jobs of all workers that share a store from downloading a URL at the same time."""
+        name = f"{hashlib.sha256(url.encode()).hexdigest()[:32]}.lock"
+        async with self._locks.setdefault(url, asyncio.Lock()):
+            path = await run_in_thread(store.get_incoming_path, name)
+            with close_on_fork(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666)) as lock:
+                while not try_lock(lock):  # noqa: ASYNC110 - another process holds it
+                    await asyncio.sleep(_LOCK_POLL_S)
+                yield
 
     async def _download(self, url: str, store: DirectoryStore, owner: TransferOwner, *, is_needed: bool) -> WebContent:
         """Download a file into a store. Unless it `is_needed`, it is enough to know the content of its version."""

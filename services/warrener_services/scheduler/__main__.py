@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from warrener.runtime.gc_tuning import begin_service_imports
+from warrener.core.gc_tuning import begin_service_imports
 
 if __name__ == "__main__":
     begin_service_imports()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Iterator
 from dataclasses import replace
@@ -12,6 +13,12 @@ import pytest
 from tests.support.mail_server import CertificateAuthority
 from tests.support.terminal import Terminal
 from tests.support.web_server import FakeResponse, WebServer
+from warrener.config.settings import Settings
+from warrener.files.transfers.base import TransferOwner
+from warrener.files.transfers.registry import TransferRegistry
+from warrener.files.workspace import open_store
+from warrener.fs.site_layout import SiteLayout
+from warrener_services.job_submission.web_inputs import WebFiles
 
 pytestmark = pytest.mark.slow
 
@@ -170,3 +177,15 @@ def test_python_task_gets_the_path_of_the_download(terminal, web) -> None:
         f"@workflow\ndef main():\n    return read({url!r})\n"
     )
     assert "table!" in terminal.check_output("run", "flow.py")
+
+
+async def test_workers_that_share_a_store_download_a_file_once(tmp_path: Path) -> None:
+    store = open_store(SiteLayout("site", tmp_path), "default")
+    registry = TransferRegistry(Settings(stage_hosts="127.0.0.1"))
+    workers = {name: WebFiles(registry.get_for_url, asyncio.Semaphore(1)) for name in "abc"}
+    with WebServer().serve() as web:
+        web.pages["/shared"] = FakeResponse(b"one")
+        url = web.url("/shared")
+        await asyncio.gather(*(files.fetch(url, store, "run", TransferOwner(name)) for name, files in workers.items()))
+    await registry.close()
+    assert web.requests.count(("GET", "/shared")) == 1

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from warrener.runtime.gc_tuning import GC_THRESHOLDS
+from warrener.core.gc_tuning import GC_THRESHOLDS
 
 pytestmark = pytest.mark.expensive
 

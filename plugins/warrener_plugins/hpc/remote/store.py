@@ -26,7 +26,7 @@ from warrener.config.settings import Settings
 from warrener.core.doctor_findings import DoctorFinding, fault, ok
 from warrener.core.errors import FailureCause, TaskFailedError, UnavailableError, WarrenerError
 from warrener.core.ids import AttemptRef, is_run_id
-from warrener.files.base import AbsoluteInputs, OtherSites, ProgressReporter, wait_reporter
+from warrener.files.base import AbsoluteInputs, OtherSites, Program, ProgressReporter, wait_reporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore, StoredContent
 from warrener.files.manifest import KEY_PATTERN, Entry, parse_entry
 from warrener.files.workspace import CollectedOutputs, FailedOutputs, WorkspacePlan, open_store
@@ -37,7 +37,6 @@ from warrener.fs.threads import run_in_thread
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, SiteCleanupResult, SiteSurvey
 from warrener.messages.dispatches import RunSite
 from warrener.ssh.connections import SshConnectionPool
-from warrener.targets.programs import Program
 from warrener_plugins.hpc.remote import store_server
 from warrener_plugins.hpc.remote.rpc_channel import (
     ProtocolError,

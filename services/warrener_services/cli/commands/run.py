@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, WarrenerError
+from warrener.core.gc_tuning import pause_collection, skip_collection_at_exit
 from warrener.core.task_states import TaskRole
-from warrener.runtime.gc_tuning import pause_collection, skip_collection_at_exit
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.commands.submit import (
     ClassOption,

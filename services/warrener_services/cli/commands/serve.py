@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 import typer
 
 from warrener.core.errors import ConflictError, InvalidSettingsError
-from warrener.runtime.gc_tuning import begin_service_imports, end_service_imports
+from warrener.core.gc_tuning import begin_service_imports, end_service_imports
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import print_line
 from warrener_services.cli.options import BatchOptionsOption, PilotsOption, ProfileOption, TargetOption, select_profile

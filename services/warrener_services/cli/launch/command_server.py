@@ -31,8 +31,8 @@ from warrener.config.config_file import load_configuration
 from warrener.config.target_address import LOCAL_TYPE
 from warrener.core import system
 from warrener.core.errors import WarrenerError
+from warrener.core.gc_tuning import end_service_imports
 from warrener.packaging.python_files import find_import_root
-from warrener.runtime.gc_tuning import end_service_imports
 from warrener_services.cli.launch.entry_point import (
     NUMBER_BYTES,
     describe_process,

@@ -17,7 +17,7 @@ from importlib import import_module
 from pathlib import Path
 
 from warrener.client.state_directory import ServerClaim, read_record
-from warrener.runtime.gc_tuning import begin_service_imports, has_user_modules
+from warrener.core.gc_tuning import begin_service_imports, has_user_modules
 from warrener_services.cli.launch.control import ControlServer
 
 

@@ -41,6 +41,7 @@ from warrener.core.errors import (
     WarrenerError,
     describe_error,
 )
+from warrener.core.gc_tuning import end_service_imports, pause_collection
 from warrener.core.task_kinds import SERVICE_BY_KIND, TaskKind
 from warrener.core.users import is_api_token
 from warrener.db.base import Store, Transaction
@@ -53,7 +54,6 @@ from warrener.messages.events import StateChangeEventBatch
 from warrener.messages.signing import create_keys
 from warrener.plugins import PluginError
 from warrener.runtime.broker_watchdog import monitor_service
-from warrener.runtime.gc_tuning import end_service_imports, pause_collection
 from warrener.runtime.health import OFF
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.readiness import READY_CALLBACK
