@@ -421,7 +421,7 @@ class InputExaminer:
             absolute = inputs.absolute._replace(named=(), is_fast=True)
             entries += await self._files.host.inspect(batch.dispatch.project, absolute)
         sizes = {entry.path: entry.size_bytes for entry in entries if entry.kind == "file"}
-        sizes |= await self._files.url_inputs.list_sizes(spec, report_wait)
+        sizes |= await self._files.url_inputs.list_sizes(spec, batch.files.local, report_wait, batch.dispatch)
         declared = PathPatterns(map(get_input_path, spec.inputs))
         return sum(size_bytes for path, size_bytes in sizes.items() if path in declared)
 

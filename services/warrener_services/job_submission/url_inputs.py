@@ -102,9 +102,18 @@ class UrlInputFetcher(AsyncCloseable):
             versions.update(zip(urls, await map_concurrently(identify, urls, _CONCURRENT_FILES), strict=True))
         return versions
 
-    async def list_sizes(self, spec: JobSpec, report_wait: WaitReporter) -> dict[str, int]:
-        """Return the size in bytes of each of a job's objects, by the path under which the job gets it."""
-        return {get_input_path(file.path): file.size_bytes or 0 for file in await self._list(spec, report_wait)}
+    async def list_sizes(
+        self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter, dispatch: Dispatch
+    ) -> dict[str, int]:
+        """Return the size in bytes of each of a job's URLs, by the path under which the job gets it."""
+
+        async def measure(url: str) -> int:
+            return (await self._web.identify(url, store, dispatch.run, _get_owner(dispatch, report_wait))).size_bytes
+
+        sizes = {file.path: file.size_bytes or 0 for file in await self._list(spec, report_wait)}
+        if urls := _list_web_urls(spec):
+            sizes.update(zip(urls, await map_concurrently(measure, urls, _CONCURRENT_FILES), strict=True))
+        return {get_input_path(url): size_bytes for url, size_bytes in sizes.items()}
 
     async def download(
         self, spec: JobSpec, store: DirectoryStore, report_wait: WaitReporter, assignment: AssignedAttempt

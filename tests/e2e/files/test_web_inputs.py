@@ -189,3 +189,11 @@ async def test_workers_that_share_a_store_download_a_file_once(tmp_path: Path) -
         await asyncio.gather(*(files.fetch(url, store, "run", TransferOwner(name)) for name, files in workers.items()))
     await registry.close()
     assert web.requests.count(("GET", "/shared")) == 1
+
+
+def test_size_of_the_inputs_includes_a_download_without_repeating_it(terminal, web) -> None:
+    web.pages["/sized"] = FakeResponse(b"x" * 3 * 1024**2)
+    task = copy(web.url("/sized", scheme="https")) | {"shell": "echo {{ resources.memory }} > {{ outputs }}"}
+    write_workflow(terminal, {"a": task | {"resources": {"memory": "{{ 100 + inputs.size_mib }}MiB"}}})
+    assert run_and_list_requests(terminal, web) == ["HEAD /sized", "GET /sized"]
+    assert read_results(terminal) == {"a": "103M\n"}
