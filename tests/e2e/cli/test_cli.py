@@ -306,7 +306,7 @@ def test_second_up_in_same_directory_is_rejected(terminal: Terminal) -> None:
         (("submit", "hello.yaml", "--owner", "Not A Name"), 2, "owner"),
         (("status", "zzzzzz"), 2, "there is no run zzzzzz"),
         (("status", "abcdefgh"), 2, "there is no run abcdefgh"),
-        (("why", "/"), 2, "RUN or RUN/TASK"),
+        (("why", "/"), 2, "name one of its files"),
         (("admin", "get", "dead-letter/7"), 2, "no dead letter 7"),
         (("runs", "--state", "faild"), 2, "did you mean 'failed'?"),
     ],
