@@ -21,7 +21,7 @@ from typing import Final
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import R_SUFFIXES, get_input_path
 from warrener.files.base import WaitReporter
-from warrener.files.manifest import Entry
+from warrener.files.manifest import Entry, PathPatterns
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import ContainerMount
@@ -98,11 +98,21 @@ def _build_support_files(spec: JobSpec, timeout_s: float | None) -> dict[str, by
         "threads": _count_threads(spec),
         "rule": spec.rule,
         "config": spec.config,
+        "replaced": _list_replaced_outputs(spec),
     }
     if _is_r(spec):
         return {"profile.R": _read_code("profile.R"), "values.R": format_r_value(values).encode(errors="replace")}
     code = {name: _read_code(name) for name in ("warrener_main.py", "warrener_script.py")}
     return {**code, "values.json": dump_json(values).encode()}
+
+
+def _list_replaced_outputs(spec: JobSpec) -> list[str]:
+    """Return the outputs and logs whose old files the job deletes first, because Snakemake's scripts rely on that.
+
+    Only a job in the workflow's directory finds any. A directory or a pattern may hold other files, so those stay.
+    """
+    inputs = PathPatterns(spec.inputs)
+    return [path for path in (*spec.outputs, *spec.log_paths) if "*" not in path and path not in inputs]
 
 
 @cache

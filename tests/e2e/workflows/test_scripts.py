@@ -120,6 +120,22 @@ def test_python_script_runs_as_a_main_module_with_its_imports(terminal: Terminal
     assert read_result(terminal, "out") == "1\n2\n" + "n4b [1]/1.csv b [1]/2.csv\n" * 2
 
 
+APPENDING_SCRIPTS = {
+    "py": "for path in [*snakemake.output[:2], *snakemake.log]: open(path, 'a').write('new')",
+    "R": "for (path in c(snakemake@output[1:2], snakemake@log)) cat('new', file = path, append = TRUE)",
+}
+
+
+@pytest.mark.parametrize("suffix", LANGUAGES)
+def test_script_in_the_project_starts_without_its_old_output_files(terminal: Terminal, suffix: str) -> None:
+    old = dict.fromkeys(["out[1]", "log", "updated", "plots/mine", "out1"], "old")
+    task = {"script": f"a.{suffix}", "inputs": ["updated"], "outputs": ["out[1]", "updated", "plots"], "log": "log"}
+    files = old | {f"a.{suffix}": APPENDING_SCRIPTS[suffix]}
+    write_project(terminal, files, tasks={"a": task}, defaults={"workdir": "project"})
+    terminal.check_output("run", "w.yaml")
+    assert [(terminal.directory / name).read_text() for name in old] == ["new", "new", "oldnew", "old", "old"]
+
+
 FAILING_SCRIPTS = {
     "py": "import sys\nsys.stderr = open(snakemake.log[0], 'w')\nopen('table.csv')\n",
     "R": "sink(file(snakemake@log[[1]], open = 'wt'), type = 'message')\nread.csv('table.csv')\n",

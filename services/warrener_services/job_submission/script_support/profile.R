@@ -61,6 +61,7 @@ snakemake <- local({
   if (identical(values$config, FALSE)) {
     attr(object, "config") <- NULL # Reading the slot is then an error.
   }
+  unlink(values$replaced, expand = FALSE) # This leaves directories alone.
   for (log in object@log) {
     dir.create(dirname(unlist(log)[[1]]), showWarnings = FALSE, recursive = TRUE)
   }

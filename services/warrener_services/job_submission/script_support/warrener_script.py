@@ -3,7 +3,7 @@
 The job's own Python runs this module. It must work with Python 3.7, and may import only the standard library.
 """
 
-# ruff: noqa: PTH100, PTH103, PTH109, PTH118, PTH120, PTH123, PTH207 - importing pathlib would slow down every job
+# ruff: noqa: PTH100, PTH103, PTH107, PTH109, PTH113, PTH114, PTH118, PTH120, PTH123, PTH207 - pathlib is slow to import
 from __future__ import annotations
 
 import glob
@@ -179,6 +179,9 @@ def run_script(namespace: dict[str, Any]) -> None:
     if is_first_process:
         del sys.argv[0]
         sys.path[:] = [snakemake.scriptdir, *(entry for entry in sys.path if entry != own_dir), own_dir]
+        for output in values["replaced"]:
+            if os.path.islink(output) or os.path.isfile(output):
+                os.remove(output)
         for log in snakemake.log:
             os.makedirs(os.path.dirname(log) or ".", exist_ok=True)
     _provide_modules(snakemake)
