@@ -317,6 +317,13 @@ def _filter_length(value: Json) -> int:
     return len(value)
 
 
+def _filter_list(budget: TemplateOutputBudget, value: Json) -> Json:
+    if not isinstance(value, (list, tuple, Mapping)):
+        raise _build_type_error("list", "a list or an object", value)
+    budget.consume(len(value))
+    return [*value] if isinstance(value, Mapping) else value
+
+
 def _build_type_error(name: str, expected: str, value: Json) -> TemplateError:
     return TemplateError(f"the filter '{name}' needs {expected}, not {describe_value(value)}")
 
@@ -386,6 +393,7 @@ FILTERS: dict[str, TemplateFilter] = {
     "min": TemplateFilter("min, as in [a, b] | min", range(1), lambda _, v: _select_number(min, v)),
     "max": TemplateFilter("max, as in [a, b] | max", range(1), lambda _, v: _select_number(max, v)),
     "length": TemplateFilter("length", range(1), lambda _, v: _filter_length(v)),
+    "list": TemplateFilter("list, which gives the keys of an object", range(1), _filter_list),
     "first": TemplateFilter("first", range(1), lambda _, v: _get_list_end(v, "first", 0)),
     "last": TemplateFilter("last", range(1), lambda _, v: _get_list_end(v, "last", -1)),
     "join": TemplateFilter("join or join(', ')", range(2), _filter_join),

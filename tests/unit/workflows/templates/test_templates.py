@@ -76,6 +76,7 @@ def problem(text):
         ("{{ params.name | replace('a', 'e') | lower | trim }}", "ane"),
         ("{{ run.logical_time | date }}", "2026-11-21"),
         ("{{ run.logical_time | date('%H%M') }}", "0805"),
+        ("{{ {'b': 1, 'a': 2} | list + ['c'] | list }}", ["b", "a", "c"]),
         ("{{ '7' | int + params.list | first + params.list | last }}", 10),
         ("{{ '{{' }}", "{{"),
         ("{{ 2.345 | round(1) }}", 2.3),
