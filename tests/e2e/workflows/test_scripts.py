@@ -136,6 +136,16 @@ def test_script_in_the_project_starts_without_its_old_output_files(terminal: Ter
     assert [(terminal.directory / name).read_text() for name in old] == ["new", "new", "oldnew", "old", "old"]
 
 
+def test_one_script_gets_the_source_files_and_columns_of_a_whole_table(terminal: Terminal) -> None:
+    script = "print(snakemake.input, *snakemake.params, file=open(snakemake.output[0], 'w'))"
+    files = {"a.py": script, "s.csv": "sample,strand,kit\nb,+,x\na,-,x\n", "a.tab": "", "b.tab": ""}
+    task = {"for_each": {"table": "s.csv", "group_by": []}, "inputs": "{{ sample }}.tab", "outputs": ["out"]}
+    task |= {"params": ["{{ sample }}", "{{ strand }}", "{{ kit }}"], "script": "a.py"}
+    write_project(terminal, files, tasks={"a": task}, publish=["out"])
+    terminal.check_output("run", "w.yaml")
+    assert read_result(terminal, "out") == "b.tab a.tab ['b', 'a'] ['+', '-'] ['x', 'x']\n"
+
+
 FAILING_SCRIPTS = {
     "py": "import sys\nsys.stderr = open(snakemake.log[0], 'w')\nopen('table.csv')\n",
     "R": "sink(file(snakemake@log[[1]], open = 'wt'), type = 'message')\nread.csv('table.csv')\n",

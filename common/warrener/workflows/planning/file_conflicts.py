@@ -92,7 +92,10 @@ def _get_item_name(task: TaskSpec) -> str:
 
 
 def _format_item_conflict(task: TaskSpec, file: str) -> str:
-    return f"every item would write {file}; make the name unique, for example with {{{{ {_get_item_name(task)} }}}}"
+    message = f"every item would write {file}; make the name unique, for example with {{{{ {_get_item_name(task)} }}}}"
+    if task.for_each and task.for_each.table and not task.item_rule.keys and not task.inherits_items:
+        return f"{message}, or gather all rows in one job with group_by: [] in for_each"
+    return message
 
 
 def _iter_file_uses(n: int, task: TaskSpec) -> Iterator[_FileUse]:
@@ -219,7 +222,7 @@ class _TaskConcurrencyAnalyzer(NamedTuple):
 
     def has_concurrent_items(self, task: TaskSpec) -> bool:
         """Return whether a task has `for_each`, and several of its items may run at the same time."""
-        if task.for_each is None or self._are_serialized(task, task):
+        if task.for_each is None or task.for_each.group_by == () or self._are_serialized(task, task):
             return False
         over = task.for_each.over
         return not isinstance(over, (list, tuple)) or len(over) > 1

@@ -181,7 +181,7 @@ class _ItemBuilder:
         is_partial: bool,
     ) -> None:  # fmt: skip
         self._fields = get_item_fields(spec)
-        self._is_map = "for_each" in spec
+        self._runs_once = "for_each" not in spec or self._fields.get("group_by") == []
         self._context = {**spec["known"], **context}
         self._is_partial = is_partial
         self._links = list_links(self._fields)
@@ -406,6 +406,8 @@ class _ItemBuilder:
         check_item_count(self._fields, len(members))
         if gathered or is_grouped:  # Such a variable is a list even if each item happens to have only one value.
             gathered.update(name for path in self._inputs for name in path.names)
+        if self._runs_once:
+            gathered.update(columns)
         kept = columns - varying - gathered | keys | (set() if is_grouped else self._own_columns)
         groups = []
         for key, group in members.items():
@@ -495,7 +497,7 @@ class _ItemBuilder:
     def _add_source_columns(self, group: _Group) -> MapItem:
         """Return an item with the variables that it lacks and does not gather over. Each must have one value."""
         item = group.item
-        for name in self._fields.get("uses", ()) if self._is_map else ():
+        for name in () if self._runs_once else self._fields.get("uses", ()):
             if name in item.variables or any(name in path.names for path in self._inputs):
                 continue
             rows = self._list_rows(group, None, [name])
@@ -555,7 +557,7 @@ class _ItemBuilder:
         """Return the files of a gathered input, and add the items that the gather waits for to `all_writers`."""
         files: dict[Hashable, InputFile] = {}
         in_inputs = {name for other in self._inputs for name in other.names}
-        columns = set() if self._is_map else {*self._fields.get("uses", ())} - in_inputs
+        columns = {*self._fields.get("uses", ())} - in_inputs if self._runs_once else set()
         rows = self._select_rows(group, path, unbound)
         if self._inputs[1:] and not any(path.render({**row.variables, **group.item.variables}) for row in rows):
             return []  # The cell is empty in all rows, as the second read is for a single-end sample.

@@ -46,7 +46,7 @@ from warrener.workflows.spec.task_kinds import prefers_project_dir
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateError, check_cpu_limit
 
-_NOT_INHERITED: Final = {"key": None, "max_parallel": None, "tolerate": 0, "on_failure": "wait", "group_by": ()}
+_NOT_INHERITED: Final = {"key": None, "max_parallel": None, "tolerate": 0, "on_failure": "wait", "group_by": None}
 
 
 def describe_unexplained_item(text: str) -> str:
@@ -70,7 +70,9 @@ def _add_script_wildcards(task: TaskSpec) -> TaskSpec:
     """
     if "script" not in task.spec:
         return task
-    variables = () if task.for_each is None else task.item_rule.keys or task.for_each.variables
+    variables = task.item_rule.keys if task.for_each else ()
+    if task.for_each and not variables:
+        variables = task.for_each.variables if task.for_each.group_by is None else task.for_each.group_by
     found = dict[str, str]()
     for text in task.spec.get("outputs", ()):
         with suppress(TemplateError):  # It is reported with the output.
@@ -191,7 +193,7 @@ class _RuleBuilder:
         inputs = _list_path_variables(task, "inputs")
         outputs = _list_path_variables(task, "outputs")
         can_gather = task.kind is TaskKind.JOB and (
-            task.spec.get("outputs") or (task.for_each and task.for_each.group_by)
+            task.spec.get("outputs") or (task.for_each and task.for_each.group_by is not None)
         )
         paths = outputs if can_gather else outputs | inputs
         keys = tuple(dict.fromkeys(name for names in paths.values() for name in names))

@@ -64,8 +64,8 @@ class ForEachSpec(ShortFormModel):
     """Whether the listed items are data, in which `{{` is plain text. Items from a file are always data."""
     table: Annotated[tuple[str, ...], Field(max_length=10), OneOrMany()] = ()
     """A CSV or TSV file with a header, or several to join. Each row is an item, and each column a variable."""
-    group_by: Annotated[tuple[str, ...], Field(max_length=20), OneOrMany()] = ()
-    """Columns of `table`. The rows with equal values in them are one item, which gathers the inputs of all of them."""
+    group_by: Annotated[tuple[str, ...], Field(max_length=20), OneOrMany()] | None = None
+    """Columns of `table`. Rows with equal values in them are one item, which gathers their inputs. `[]` is all rows."""
     lines: str | None = None
     """A file with one item per line. Like a table, it is in the workflow's directory, or a task writes it."""
     json_lines: str | None = None
@@ -149,7 +149,7 @@ def validate_item_source(for_each: ForEachSpec, path: JsonPath) -> Iterator[Vali
     for field, file in for_each.files:
         if TEMPLATE_OPEN not in file and (message := get_item_file_error(file)):
             yield ValidationProblem((*path, field), message)
-    if (for_each.table and for_each.batch) or (for_each.group_by and not for_each.table):
+    if (for_each.table and for_each.batch) or (for_each.group_by is not None and not for_each.table):
         yield ValidationProblem(path, "group the rows of a table with group_by, and other items with batch")
     if for_each.glob is not None:
         yield from _validate_glob(for_each, for_each.glob, path)

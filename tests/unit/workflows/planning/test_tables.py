@@ -130,6 +130,8 @@ SHEET = b"sample,lane,fq,other\nB,2,a.fq,A\nB,1,b.fq,A\nA,1,a.fq,A\n"
     ({"inputs": ["none/{{ item }}", "bam/{{ sample }}"], "outputs": "x/{{ other }}"}, {"A": [[], ["bam/B", "bam/A"]]}),
     ({"for_each": {"table": "s.csv", "group_by": "sample"}, "when": "lane == '1'", "inputs": "{{ fq }}"},
      {"B": [["b.fq"]], "A": [["a.fq"]]}),
+    ({"for_each": {"table": "s.csv", "group_by": []}, "inputs": "{{ sample }}{{ lane }}.fq", "outputs": "x"},
+     {"0": [["B2.fq", "B1.fq", "A1.fq"]]}),
 ])  # fmt: skip
 def test_gathered_files(tmp_path: Path, task: dict[str, Any], expected: dict[str, Any]) -> None:
     others = {"p": {"for_each": {"table": "p.csv"}, "outputs": "p/{{ sample }}"}, "m": MERGE}
