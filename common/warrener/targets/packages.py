@@ -21,6 +21,8 @@ from warrener.fs.safe_io import read_regular_file
 from warrener.targets.programs import CONDA_RECORDS, VENV_CONFIG, hash_file, is_environment
 
 _PYTHON_VERSION_PATTERN = re.compile(r"^version(?:_info)? *= *(\d+(?:\.\d+){1,2})", re.MULTILINE)
+_HOME_PATTERN = re.compile(r"^home *= *(.+)$", re.MULTILINE)
+_SYSTEM_PACKAGES_PATTERN = re.compile(r"^include-system-site-packages *= *true", re.MULTILINE)
 _DIGEST_CHARS = 8
 _MAX_RECORD_BYTES = 1 << 26
 
@@ -46,10 +48,13 @@ def list_packages(prefix: str, digests: DigestCache, *, with_sources: bool) -> d
         return {}
     root = Path(prefix)
     packages = dict[str, str]()
+    config = ""
     with suppress(OSError):
-        if found := _PYTHON_VERSION_PATTERN.search(_read_text(root / VENV_CONFIG)):
-            packages["python"] = found[1]
-    for directory in (*sorted(root.glob("lib/python3*/site-packages")), root / CONDA_RECORDS):
+        config = _read_text(root / VENV_CONFIG)
+    if found := _PYTHON_VERSION_PATTERN.search(config):
+        packages["python"] = found[1]
+    own = sorted(root.glob("lib/python3*/site-packages"))
+    for directory in (*_list_system_directories(config), *own, root / CONDA_RECORDS):
         with suppress(OSError):
             stats = directory.stat()
             read = _read_records if is_settled(stats) else _read_records.__wrapped__
@@ -63,6 +68,15 @@ def list_packages(prefix: str, digests: DigestCache, *, with_sources: bool) -> d
 def normalize_name(name: str) -> str:
     """Return the name of a Python package in the form that PEP 503 defines."""
     return re.sub(r"[-_.]+", "-", name).lower()
+
+
+def _list_system_directories(config: str) -> list[Path]:
+    """Return the package directories that a virtual environment with `--system-site-packages` shares."""
+    home = _HOME_PATTERN.search(config)
+    if home is None or not _SYSTEM_PACKAGES_PATTERN.search(config):
+        return []
+    base = Path(home[1]).parent
+    return sorted([*base.glob("lib/python3*/site-packages"), *base.glob("lib/python3*/dist-packages")])
 
 
 @lru_cache(maxsize=32)
@@ -96,30 +110,51 @@ def _add_python_package(installed: _Installed, record: Path) -> None:
 
 
 def _find_sources(project: Path, module_name: str, record: Path) -> list[Path]:
-    """Return the directories and files with the modules of an editable package, in the two usual layouts."""
-    if (project / "src").is_dir():
-        return [project / "src"]
-    names = {module_name.lower()}
+    """Return the directories and files with the modules of an editable package."""
+    roots = _list_import_roots(record)
+    if inner := [root for root in roots if root.resolve() != project.resolve()]:
+        return inner
+    names = {module_name, module_name.lower()}
     with suppress(OSError):
         names.update(_read_text(record / "top_level.txt").split())
-    candidates = (project / f"{name}{suffix}" for name in sorted(names) for suffix in ("", ".py"))
-    return [path for path in candidates if path.exists()]
+    parents = (project, project / "src", project / "python")
+    candidates = (parent / f"{name}{suffix}" for parent in parents for name in sorted(names) for suffix in ("", ".py"))
+    if named := [path for path in candidates if path.exists()]:
+        return named
+    # The project's name says nothing about its packages.
+    markers = (marker for parent in parents for marker in sorted(parent.glob("*/__init__.py")))
+    return [marker.parent for marker in markers if marker.parent.name != "tests"]
+
+
+def _list_import_roots(record: Path) -> list[Path]:
+    """Return the directories that the `.pth` files of a package add to the module search path."""
+    names = (line.partition(",")[0] for line in _read_text(record / "RECORD").splitlines())
+    texts = (_read_text(record.parent / name) for name in names if name.endswith(".pth"))
+    return [Path(line) for text in texts for line in text.splitlines() if line.startswith("/")]
 
 
 def _hash_sources(sources: list[Path], digests: DigestCache) -> str:
     found = []
     for source in sources:
-        for path in _iter_modules(source):
+        for path in _iter_files(source):
             with suppress(OSError):
                 found.append(f"{path.relative_to(source.parent)} {hash_file(str(path), digests)}")
     return _hash(sorted(found))
 
 
-def _iter_modules(source: Path) -> Iterator[Path]:
+def _iter_files(source: Path) -> Iterator[Path]:
+    """Yield the modules in a directory, and the data files inside its packages."""
     if source.is_file():
         yield source
-    for parent, _, names in os.walk(source):
-        yield from (Path(parent, name) for name in names if name.endswith((".py", ".so")))
+    packages = set[str]()
+    for parent, directories, names in os.walk(source):
+        directories[:] = [name for name in directories if name != "__pycache__" and not name.startswith(".")]
+        if "__init__.py" in names or str(Path(parent).parent) in packages:
+            packages.add(parent)
+        for name in names:
+            is_data = parent in packages and not name.startswith(".") and not name.endswith("~")
+            if is_data or name.endswith((".py", ".so")):
+                yield Path(parent, name)
 
 
 def _read_text(path: Path) -> str:

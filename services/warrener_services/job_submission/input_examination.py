@@ -92,6 +92,9 @@ _MAX_NAMES_BYTES = 8_000
 _MAX_PROBLEM_LENGTH = 500
 _IMAGE_PART = "the target's image"
 _INTERPRETERS = ("Rscript", "python3")
+_INTERPRETER_WORDS = frozenset((*_INTERPRETERS, "python", "uv", "pixi"))
+"""A command with one of these, also inside a quoted argument, probably starts one of the interpreters."""
+_NESTED_PROGRAM_PATTERN = re.compile(r"\s*(\w[\w.-]*) ")
 _VARIABLE_PATTERN = re.compile(r"\$\{?(\w+)")
 
 
@@ -565,7 +568,11 @@ class InputExaminer:
         prefixes = {os.path.join(directory or "", root) for root in roots if directory or root.startswith("/")}  # noqa: PTH118
         # The words of a shell script are among the job's words.
         has_script = any(not name.endswith(".sh") for name in inputs.code)
-        return software._replace(interpreters=_INTERPRETERS if has_script else (), prefixes=sorted(prefixes))
+        is_interpreted = has_script or not _INTERPRETER_WORDS.isdisjoint(word.text for word in inputs.words)
+        # A quoted argument may be a command itself, as in `parallel "samtools index {}"`.
+        nested = {found[1] for word in words if (found := _NESTED_PROGRAM_PATTERN.match(word))}
+        interpreters = sorted(nested.union(_INTERPRETERS if is_interpreted else ()))
+        return software._replace(interpreters=interpreters, prefixes=sorted(prefixes))
 
     def _find_python_prefix(self, spec: JobSpec) -> str:
         """Return the directory above that of the interpreter which the client has chosen, if a function uses it."""

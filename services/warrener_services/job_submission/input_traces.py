@@ -32,7 +32,7 @@ class Software(NamedTuple):
         variables: The inherited variables that they expand.
         programs: The words that may be programs.
         path: The job's own `PATH`, if it sets one.
-        interpreters: The programs that its scripts may start. Only their environments count.
+        interpreters: The programs that its scripts and quoted arguments may start. Only their environments count.
         prefixes: The directories that may be environments, and in which it names a program by its path.
         built: The project's environment, if that was built for the job from a lock file.
         has_own_environment: Whether the job asks for packages, which are then a part of its work key.
