@@ -89,6 +89,10 @@ class WorkflowDetailView(ResponseModel):
         default=None, description="The definition without the paths of webhooks, unless it is very large."
     )
     code: dict[str, Json] = Field(default={}, description="The definition's field `code`, which names its upload.")
+    directory: LongString | None = Field(default=None, description="The workflow's directory, if its jobs read that.")
+    locked_versions: dict[str, str] = Field(
+        default={}, description="The packages of the project's lock file by name, if the definition embeds that."
+    )
     params: ResponseList[ParamView] = Field(default=[])
     run_definitions: ResponseList[RunDefinitionView] = Field(
         default=[], description="The definitions of its latest 100 runs, most recently used first."

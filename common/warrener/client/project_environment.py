@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from warrener.cache.package_changes import describe_package_change
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import format_path
 from warrener.fs.confined_reader import UnreadableFileError
@@ -63,3 +64,28 @@ def add_project_environment(
         {**fields, PROJECT_ENVIRONMENT_FIELD: environment}, locate=lambda path: f"{lock_file}: {format_path(path)}"
     )
     return replace(workflow, definition=definition)
+
+
+def describe_lock_change(earlier: Mapping[str, str], directory: Path) -> str:
+    """Say which packages of a run's lock file have been changed or removed since its submission, if any.
+
+    Args:
+        earlier: The `locked_versions` of the run's definition.
+        directory: The workflow's directory.
+
+    Raises:
+        InvalidWorkflowError: If the lock file is invalid or out of date.
+    """
+    if not earlier or (root := find_environment_root(directory)) is None:
+        return ""
+    from warrener.workflows.lock_files import find_lock_file, read_lock_file
+
+    if (lock_file := find_lock_file(root)) is None:
+        return ""
+    try:
+        versions = read_lock_file(lock_file, builds_local=False).versions
+        if not earlier.keys() <= versions.keys():  # The run may have got the project's own packages too.
+            versions = read_lock_file(lock_file, builds_local=True).versions
+    except UnreadableFileError as error:
+        raise InvalidWorkflowError([str(error)]) from None
+    return describe_package_change(earlier, versions)

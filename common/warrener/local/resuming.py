@@ -308,7 +308,7 @@ class RunStarter:
 
     def _find_obstacle(self, run: RunDetailView) -> str:
         """Return why continuing a run could give other results than a new run, or an empty string if it cannot."""
-        if changes := self._find_changed_uploads(run):
+        if changes := self._find_changed_uploads(run) or self._find_changed_packages(run):
             return changes
         # Forgetting the flag must not cancel jobs that may have been in a cluster's queue for days.
         is_new_target = self._options.get("target") not in (None, run.target or LOCAL_TARGET)
@@ -350,6 +350,13 @@ class RunStarter:
         manifests = (client.get_upload(code["digest"], project=run.project), upload.manifest if upload else ())
         before, after = ({entry.path: entry.identity for entry in drop_volatile(files)} for files in manifests)
         return describe_file_change(before, after)
+
+    def _find_changed_packages(self, run: RunDetailView) -> str:
+        """Name the packages that differ from those of the lock file with which a run was submitted."""
+        from warrener.client.project_environment import describe_lock_change
+
+        earlier = self._client.get_workflow(run.workflow, project=run.project, source_run=run.id)
+        return describe_lock_change(earlier.locked_versions, self._workflow.directory)
 
     def _stop_if_changed(self, run: RunDetailView) -> str:
         """Stop an abandoned run whose inputs have changed, so that it can be rerun. For any other run, name them."""

@@ -39,6 +39,7 @@ from warrener.workflows.param_layers import build_layer, get_nested_value, merge
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.spec.params import ParamSpec, fill_defaults, flatten_params, parse_workflow_params
 from warrener.workflows.spec.schedule import render_schedule_params, try_load_schedule
+from warrener.workflows.spec.software import PROJECT_ENVIRONMENT_FIELD
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.deployments import build_schedule_view, load_schedule_details, trigger_run
 from warrener_services.gateway.explain.explainer import WaitExplainer
@@ -66,6 +67,8 @@ class _DefinitionSummary(NamedTuple):
     params: Mapping[str, ParamSpec]
     redacted: Json
     code: dict[str, Json]
+    directory: str | None
+    locked_versions: dict[str, str]
 
 
 _summaries: LRUCache[str, _DefinitionSummary] = LRUCache(32)
@@ -150,6 +153,8 @@ async def describe_workflow(
         can_start=summary is not None,
         definition=summary and summary.redacted,
         code=summary.code if summary else {},
+        directory=summary.directory if summary else None,
+        locked_versions=summary.locked_versions if summary else {},
         params=await asyncio.to_thread(_build_param_views, summary.params, source, now) if summary else [],
         run_definitions=_list_run_definitions(source.recent),
     )
@@ -229,7 +234,14 @@ def _summarize_definition(text: str) -> _DefinitionSummary:
     fields = parse_json_object(text)
     params = parse_workflow_params(fields, [])
     redacted = hide_webhook_paths(fields) if len(text) <= _MAX_RETURNED_DEFINITION_CHARS else None
-    return _DefinitionSummary(fields.get("description") or "", params, redacted, fields.get("code") or {})
+    return _DefinitionSummary(
+        description=fields.get("description") or "",
+        params=params,
+        redacted=redacted,
+        code=fields.get("code") or {},
+        directory=fields.get("directory"),
+        locked_versions=(fields.get(PROJECT_ENVIRONMENT_FIELD) or {}).get("locked_versions", {}),
+    )
 
 
 async def _describe_deployment(gateway: GatewayContext, row: ScheduleRow, now: datetime) -> ScheduleDetailView:

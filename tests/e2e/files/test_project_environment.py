@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 import zipfile
@@ -30,6 +31,7 @@ publish: [script.txt, shebang.txt]
 tasks:
   script: {{outputs: script.txt, shell: python score.py > script.txt}}
   shebang: {{outputs: shebang.txt, shell: ./score.py > shebang.txt}}
+  quoted: {{outputs: quoted.txt, shell: "echo 1 | xargs sh -c 'cd . && python -V' > quoted.txt"}}
   plain: {{outputs: plain.txt, shell: seq 3 > plain.txt}}
 """
 FLOW = """
@@ -89,13 +91,13 @@ def test_upgrade_reruns_the_commands_that_use_the_environment(lab: Terminal, opt
     assert read_results(lab) == ["1\n", "1\n"]
 
     run_uv(lab, "add", "other", *options)
-    assert "0 to run, 3 cached" in lab.check_output("run", "w.yaml", "--dry-run")
-    assert "3 cached" in lab.check_output("run", "w.yaml")
+    assert "0 to run, 4 cached" in lab.check_output("run", "w.yaml", "--dry-run")
+    assert "4 cached" in lab.check_output("run", "w.yaml")
 
     run_uv(lab, "add", "scoring==2", *options)
     preview = lab.check_output("run", "w.yaml", "--dry-run")
-    assert preview.count("will run: the package scoring changed from 1 to 2\n") == 2
-    assert "2 ran, 1 cached" in lab.check_output("run", "w.yaml")
+    assert preview.count("will run: the package scoring changed from 1 to 2\n") == 3
+    assert "3 ran, 1 cached" in lab.check_output("run", "w.yaml")
     assert read_results(lab) == ["2\n", "2\n"]
 
 
@@ -106,6 +108,13 @@ def test_upgrade_reruns_a_cached_function(lab: Terminal) -> None:
     assert "1 cached" in lab.check_output("run", "flow.py")
     run_uv(lab, "add", "scoring==2")
     assert "version 2" in lab.check_output("run", "flow.py")
+
+
+def test_run_is_not_repeated_with_an_earlier_lock_file(lab: Terminal) -> None:
+    run_uv(lab, "add", "scoring==1", "--no-sync")
+    run = json.loads(lab.check_output("run", "w.yaml", "--json"))["id"]
+    run_uv(lab, "add", "scoring==2", "--no-sync")
+    assert "the package scoring changed from 1 to 2 since run" in lab.run("rerun", run, "--from", "script").stderr
 
 
 def test_outdated_lock_file_is_an_error(lab: Terminal) -> None:

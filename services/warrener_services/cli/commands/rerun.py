@@ -178,15 +178,21 @@ def _read_for_runs(
 
 
 def _check_embedded_files(client: Client, run: str, *, is_skipped: bool) -> None:
-    """Raise `ConflictError` if a file that a run's definition embeds has changed, which a remote gateway cannot see."""
-    from warrener.workflows.embedded_files import check_embedded_files
+    """Raise `ConflictError` if a file that a run's definition embeds has changed. A gateway sees only some."""
+    from warrener.client.project_environment import describe_lock_change
+    from warrener.workflows.embedded_files import check_embedded_files, suggest_linked_run
 
-    if is_skipped or client.is_embedded:
+    if is_skipped:
         return
     current = client.get_status(run, max_tasks=0)
     workflow = client.get_workflow(current.workflow, project=current.project, source_run=current.id)
-    if not (current.logical_time and workflow.deployment):  # A deployment is meant to keep its files.
+    if current.logical_time and workflow.deployment:
+        return  # A deployment is meant to keep its files.
+    if not client.is_embedded:
         check_embedded_files(workflow.definition or {}, current.id, missing_ok=True)  # It may be on another host.
+    directory = workflow.directory or workflow.code.get("directory")
+    if directory and (change := describe_lock_change(workflow.locked_versions, Path(directory))):
+        raise ConflictError(f"{change} since run {current.id} was submitted; {suggest_linked_run(current.id)}")
 
 
 def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:
