@@ -4949,6 +4949,20 @@ components:
           maxLength: 67108864
           title: Results Dir
           type: string
+        published:
+          default: []
+          items:
+            maxLength: 67108864
+            type: string
+          title: Published
+          type: array
+        rewritten:
+          default: []
+          items:
+            maxLength: 67108864
+            type: string
+          title: Rewritten
+          type: array
         time_s:
           anyOf:
           - maximum: 1000000000000.0

@@ -128,6 +128,10 @@ class TouchRequest(MessageModel):
     """Whether the user has allowed that for this job. Otherwise it fails."""
     results_dir: LongString
     """The directory into which the workflow publishes."""
+    published: tuple[LongString, ...] = ()
+    """The patterns of what it publishes there."""
+    rewritten: tuple[LongString, ...] = ()
+    """The patterns of the job's files that later tasks write again."""
     time_s: UnixTime | None = None
     """When the job's last result was stored, if it has one."""
     files: TaskFiles = TaskFiles()

@@ -31,6 +31,7 @@ from warrener.workflows.planning.plan import RunAttributes, TaskPlan
 from warrener.workflows.sources import KnownRun, list_outputs
 from warrener.workflows.spec.directory import iter_mentioned_paths
 from warrener.workflows.spec.globs import bind_wildcards, to_star_pattern
+from warrener.workflows.spec.job_files import list_paths
 from warrener.workflows.templates.compiler import compile_template
 
 
@@ -67,16 +68,13 @@ def select_files(
         requests = [task.name for task in run.planned if _is_cached_job(task) and not task.policy.is_finally]
     files = [path for request in requests for path in search.add_request(request)]
     requested = [run.planned[n] for n in search.wanted]
+    named = {task.name: search.describe_items(task) for task in requested}
     if touch:
         _check_cached(requested)
     kept = [task for task in search.follow_dependencies() if not (touch and task.policy.is_finally)]
     names = {task.name for task in kept}
     selection = {
-        "items": {
-            task.name: {"values": [*wanted.values.values()], "paths": sorted(wanted.paths)}
-            for task in kept
-            if not (wanted := search.wanted[task.n]).is_whole and "for_each" in task.spec
-        },
+        "items": {task.name: items for task in kept if (items := search.describe_items(task))},
         "forced": sorted(task.name for task in requested if force),
         "unordered_outputs": {
             task.name: found for task in kept if (found := _get_fields(task).get("unordered_outputs"))
@@ -95,7 +93,13 @@ def select_files(
         "publish": files and {**publish, "files": [path.replace("{{", "{{ '{{' }}") for path in dict.fromkeys(files)]},
     }
     if touch:
-        selection["touch"] = {"tasks": sorted(task.name for task in requested), "results_dir": results_dir}
+        texts = list_paths(publish.get("files") if publish else raw.get("publish"))
+        selection["touch"] = {
+            "tasks": named,
+            "results_dir": results_dir,
+            "published": [path for text in texts for path in ItemPath(text, run.known or {}).render({})],
+            "rewritten": search.find_rewritten(),
+        }
         changes |= {"publish": [], "notify": [], "on_failure": []}
     return WorkflowDefinition.parse({name: value for name, value in (raw | changes).items() if changes.get(name) != []})
 
@@ -169,6 +173,33 @@ class _Search:
         similar = [one for one in known if one.partition("/")[0] == name.partition("/")[0]] or known
         hint = suggest_name(name, similar[:5_000]) or "; give the path as it is in the outputs of a task"
         raise InvalidRequestError(f"no task writes {request}{hint}")
+
+    def describe_items(self, task: TaskPlan) -> Json:
+        """Return the `ItemSelection` of a task so far, or None if all of it is selected."""
+        wanted = self.wanted[task.n]
+        if wanted.is_whole or "for_each" not in task.spec:
+            return None
+        return {"values": [*wanted.values.values()], "paths": sorted(wanted.paths)}
+
+    def find_rewritten(self) -> dict[str, list[str]]:
+        """Return the `TouchSelection.rewritten`: the fixed outputs of later tasks, and those that are also inputs."""
+        tasks = self._run.planned
+        rewritten = defaultdict[str, list[str]](list)
+        patterns = [[path for output in outputs for path in output.render({})] for outputs in self._outputs]
+        for task in tasks:
+            inputs = self._run.templates[task.n].spec.get("inputs", ())
+            paths = [
+                path
+                for output in self._outputs[task.n]
+                for path in output.render({})
+                if "*" not in path or output.text in inputs
+            ]
+            needs = {*task.needs, *task.file_needs} if paths else ()
+            for n in find_downstream(needs, lambda m: {*tasks[m].needs, *tasks[m].file_needs}):
+                rewritten[tasks[n].name] += (
+                    path for path in paths if any(may_overlap(path, own) for own in patterns[n])
+                )
+        return {name: paths for name, paths in rewritten.items() if paths}
 
     def follow_dependencies(self) -> list[TaskPlan]:
         """Select whatever the selected items need, and return the tasks to keep."""

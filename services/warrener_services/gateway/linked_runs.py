@@ -213,6 +213,9 @@ def _check_can_continue(tx: Transaction, run: RunRow) -> TaskRow | None:
         raise ConflictError(f"{driver.name} decides which tasks run {run.id} has; start that program again instead")
     if not run.is_finished:
         raise ConflictError(f"run {run.id} has not finished; wait for it, or stop it with `warrener cancel {run.id}`")
+    if json.loads(tx.runs.get_definition(run.digest) or "{}").get("selection", {}).get("touch"):
+        # It would also accept whatever has changed since.
+        raise ConflictError(f"run {run.id} used --touch, and only a new `warrener run` can accept or compute results")
     return _load_driver(tx, run.id)
 
 

@@ -15,7 +15,8 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
-from warrener.files.manifest import Entry, Manifest, PathPatterns, is_selected
+from warrener.core.shell_and_paths import get_input_path
+from warrener.files.manifest import Entry, Manifest, PathPatterns, is_selected, may_overlap
 from warrener.files.workspace import compute_tag, format_names, iter_project_files
 from warrener.messages.files import TouchRequest
 from warrener.workflows.job_inputs import SourceReader
@@ -54,17 +55,20 @@ def select_touched_outputs(
     """
     if not request.is_named:
         raise TaskFailedError(FailureCause.REJECTED, "it is not up to date; run it first, or name it too")
-    if not spec.outputs and request.time_s is None:
-        raise TaskFailedError(FailureCause.REJECTED, "it has neither outputs nor an earlier result, so it has to run")
     if project_dir is not None:
         entries = [entry._replace(is_in_project=True) for entry in list_project_outputs(project_dir, spec, reader)]
     else:
         entries = [*_iter_private_outputs(spec, request, previous, reader)]
+    rewritten = PathPatterns(request.rewritten)
+    if later := [entry.path for entry in entries if entry.source and entry.path in rewritten]:
+        raise TaskFailedError(FailureCause.REJECTED, f"a later task rewrites {format_names(later)}, so it has to run")
     found = Manifest(entries)
     absent = [pattern for pattern in spec.outputs if pattern not in spec.optional and not found.select(pattern)]
     temporary = PathPatterns(spec.temporary)
     if missing := [pattern for pattern in absent if "*" in pattern or pattern not in temporary]:
         raise TaskFailedError(FailureCause.REJECTED, f"its output {format_names(missing)} is missing, so it has to run")
+    if not (entries or absent) and request.time_s is None:  # Nothing shows that the job has ever run.
+        raise TaskFailedError(FailureCause.REJECTED, "it has neither outputs nor an earlier result, so it has to run")
     entries = [_tag_if_temporary(entry, temporary) for entry in entries]
     entries += (Entry(path, "file", 0o644, digest=secrets.token_hex(32), tag=compute_tag(path)) for path in absent)
     # A directory that is an output replaces an earlier one as a whole.
@@ -79,15 +83,33 @@ def _iter_private_outputs(
     if spec.directory is not None:
         directory = reader.resolve_directory(spec.directory, spec.directory_inode)
         roots = [directory, directory / request.results_dir]
+    inputs = PathPatterns(map(get_input_path, spec.inputs))
+    rewritten = PathPatterns(request.rewritten)
     for pattern in spec.outputs:
         earlier = previous.select(pattern)
-        is_input = pattern in spec.inputs  # The file at its path is then the one before the job has changed it.
-        candidates = [_list_matches(root, pattern, reader) for root in roots[is_input:]]
+        candidates = []
+        for position, root in enumerate(roots):
+            matches = _list_matches(root, pattern, reader)
+            if position == 0 and (pattern in spec.inputs or "*" in pattern):
+                # A file at the path of an input is the one from before the job.
+                matches = [entry for entry in matches if entry.path not in inputs]
+            is_results_dir = root == roots[-1] and (position > 0 or bool(earlier))
+            if not (is_results_dir and _may_be_incomplete(pattern, matches, request.published)):
+                candidates.append(matches)
         newest = max(candidates, key=_get_latest_change_ns, default=[])
-        if earlier and _get_latest_change_ns(newest) <= (request.time_s or 0) * _NS_PER_S:
+        is_newer = _get_latest_change_ns(newest) > (request.time_s or 0) * _NS_PER_S
+        has_result = bool(earlier) or (request.time_s is not None and pattern in spec.optional)
+        if has_result and (not is_newer or any(entry.path in rewritten for entry in newest)):
             yield from earlier
         else:
             yield from (reader.add_digest(entry._replace(mode=entry.mode | 0o400)) for entry in newest)
+
+
+def _may_be_incomplete(pattern: str, matches: Collection[Entry], published: Collection[str]) -> bool:
+    """Return whether the workflow publishes only some of the files of an output, so that they cannot stand for it."""
+    is_single = all(entry.path == pattern for entry in matches)
+    is_whole = any(is_selected(pattern, other) for other in published)
+    return not (is_single or is_whole) and any(may_overlap(pattern, other) for other in published)
 
 
 def _list_matches(root: Path, pattern: str, reader: SourceReader) -> list[Entry]:

@@ -127,3 +127,37 @@ def test_task_is_not_accepted_after_one_that_is_out_of_date_and_not_named(lab: L
     lab.run()
     assert lab.take_jobs() == ["count", "mail", "report", "upper"]
     assert lab.bash("cat results/report/all.txt") == "2\n2\n"
+
+
+def test_item_is_accepted_only_if_it_is_named(lab: Lab) -> None:
+    lab.run()
+    lab.take_jobs()
+    lab.bash("echo 'wc -c' > count.sh")
+    done = lab.terminal.run("run", "w.yaml", "--touch", "count[a]", "report", "--json")
+    found = json.loads(done.stdout)
+    assert ([*found["accepted"]], [*found["rejected"]]) == (["count[a]"], ["count[b]"])
+    assert "used --touch" in lab.terminal.run("rerun", found["id"]).stderr
+    lab.run()
+    assert lab.bash("cat results/report/all.txt") == "2\n6\n"
+
+
+FOREIGN_FILES = """
+workflow: {name}
+publish: [parts/a, all.txt]
+tasks:
+  parts: {{outputs: parts/, shell: "mkdir -p parts; echo a > parts/a; echo b > parts/b"}}
+  first: {{outputs: notes, shell: echo first > notes}}
+  second: {{needs: [first], inputs: notes, outputs: notes, shell: echo second >> notes}}
+  glob: {{inputs: raw.csv, outputs: "*.csv", shell: echo glob > new.csv}}
+  maybe: {{outputs: maybe, optional: true, shell: echo maybe > maybe}}
+  all: {{inputs: [parts/, notes, new.csv, maybe], outputs: all.txt, shell: cat parts/* notes new.csv maybe > all.txt}}
+"""
+
+
+def test_file_that_cannot_be_the_output_of_a_job_is_not_adopted(lab: Lab, tmp_path: Path) -> None:
+    (lab.terminal.directory / "w.yaml").write_text(FOREIGN_FILES.format(name=tmp_path.name))
+    lab.bash("mkdir -p results/parts; echo a > results/parts/a; printf 'first\\nsecond\\n' > notes; echo raw > raw.csv")
+    done = lab.terminal.run("run", "w.yaml", "--touch", "--json")
+    assert json.loads(done.stdout)["accepted"] == {}
+    lab.run()
+    assert lab.bash("cat results/all.txt").split() == ["a", "b", "first", "second", "glob", "maybe"]

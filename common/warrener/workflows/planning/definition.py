@@ -608,7 +608,12 @@ def _parse_task(
         data["is_forced"] = True
     touch = graph.workflow.selection and graph.workflow.selection.touch
     if touch and "cache" in task.data and task.kind is TaskKind.JOB:
-        data["touch"] = {"is_named": task.name in touch.tasks, "results_dir": touch.results_dir}
+        data["touch"] = {
+            "is_named": task.name in touch.tasks,
+            "results_dir": touch.results_dir,
+            "published": [*touch.published],
+            "rewritten": touch.rewritten.get(task.name, []),
+        }
     return ParsedTask(plan, references, is_constant, task.when, task_numbers, for_each, data)
 
 
@@ -666,6 +671,9 @@ def _parse_for_each(n: int, graph: _DeclaredGraph) -> ParsedForEach | None:
     stored |= _build_item_fields(n, graph)
     if graph.workflow.selection and (selection := graph.workflow.selection.items.get(task.name)):
         stored["selection"] = selection.model_dump()
+    touch = graph.workflow.selection and graph.workflow.selection.touch
+    if touch and (named := touch.tasks.get(task.name)):
+        stored["touched"] = named.model_dump()
     condition = NO_REFERENCES if task.when is None else compile_expression(task.when).references
     is_when_per_item = (
         any(need.condition == ON_EACH for need in task.needs)

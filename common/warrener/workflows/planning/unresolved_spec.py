@@ -34,7 +34,7 @@ from warrener.core.validation_messages import (
     to_source_path,
 )
 from warrener.scheduling.retries import FailureNames, RetryPolicy
-from warrener.workflows.planning.item_paths import UNKNOWN
+from warrener.workflows.planning.item_paths import UNKNOWN, ItemSelector
 from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, INPUT_SIZE_KEY, JobRenderer
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
@@ -110,6 +110,9 @@ def build_item_spec(
         spec |= {"gather": {**gather, "files": item.files}, "attempt": True}
     if "when" in fields:
         spec["when"] = fields["when"]
+    if "touched" in fields:  # A run with `--touch` also has the items that the named ones need.
+        is_named = ItemSelector(**fields["touched"]).matches(item.variables, item.outputs)
+        spec["touch"] = {**spec["touch"], "is_named": is_named}
     # The templates stay unresolved, because the upstream item may be rerun with a different output.
     if upstream_items:
         spec |= {"task_numbers": {**unresolved_spec["task_numbers"], **upstream_items}, "attempt": True}

@@ -122,8 +122,13 @@ class ItemSelection(SpecModel):
 class TouchSelection(SpecModel):
     """The tasks whose existing outputs `--touch` accepts, and the directory into which the workflow publishes."""
 
-    tasks: tuple[str, ...]
+    tasks: dict[str, ItemSelection | None]
+    """The named items of each, or None if all of them were named."""
     results_dir: str = Field(max_length=4_000)
+    published: tuple[str, ...] = ()
+    """The patterns of what the workflow publishes there."""
+    rewritten: dict[str, list[str]] = Field(default={})
+    """For each task, the patterns of its files that later tasks write again."""
 
 
 class FileSelection(SpecModel):
