@@ -498,9 +498,10 @@ class InputExaminer:
             selected = await run_in_thread(self._select, batch, spec, query, upstream)
             now = await self._resolve(batch, selected, lambda _: None)
         old, new = await run_in_thread(changes.compare, before, changes.by_name(now.entries), now.parts)
-        if _hash(sorted(new.items())) == recorded.input_digest:
+        without_packages = [part for part in new.items() if not part[0].startswith(PACKAGES_PART)]  # As in version 0.2.
+        if recorded.input_digest in (_hash(sorted(new.items())), _hash(sorted(without_packages))):
             return ""
-        return describe_file_change(old, new) or "a program, a variable or an object that it uses changed"
+        return describe_file_change(old, new) or "a program, package, variable or object that it uses changed"
 
     def _select(
         self, batch: _Batch, spec: JobSpec, job: InputQuery | Dispatch, given: Manifest | None = None
