@@ -52,11 +52,12 @@ def add_project_environment(
         is_called = workflow.work is not None  # Its functions then use the Python of the calling program.
         own = find_local_environment(workflow.directory) or (sys.prefix if is_called else "")
     try:
-        if lock_file.name == UV_LOCK and own and Path(own).parent == root and not is_venv_synchronized(root):
+        has_venv = lock_file.name == UV_LOCK and own and Path(own).parent == root
+        if has_venv and not is_venv_synchronized(root, workflow.directory):
             warnings.warn(f"{own} does not have the packages of {UV_LOCK}; to get them, run `uv sync`", stacklevel=1)
         if own and session is not None and not session.get_target_address(target).has_own_files:
             return workflow
-        locked = read_lock_file(lock_file, builds_local=workflow.function is None)
+        locked = read_lock_file(lock_file, workflow.directory, builds_local=workflow.function is None)
     except UnreadableFileError as error:
         raise InvalidWorkflowError([str(error)]) from None
     environment = {**locked.fields, "locked_versions": locked.versions, "includes_local": not own}
@@ -83,9 +84,9 @@ def describe_lock_change(earlier: Mapping[str, str], directory: Path) -> str:
     if (lock_file := find_lock_file(root)) is None:
         return ""
     try:
-        versions = read_lock_file(lock_file, builds_local=False).versions
+        versions = read_lock_file(lock_file, directory, builds_local=False).versions
         if not earlier.keys() <= versions.keys():  # The run may have got the project's own packages too.
-            versions = read_lock_file(lock_file, builds_local=True).versions
+            versions = read_lock_file(lock_file, directory, builds_local=True).versions
     except UnreadableFileError as error:
         raise InvalidWorkflowError([str(error)]) from None
     return describe_package_change(earlier, versions)

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from warrener.core.json_utils import Json
 from warrener.fs.confined_reader import UnreadableFileError
 from warrener.fs.project_environment import PIXI_LOCK, UV_LOCK
+from warrener.targets.packages import normalize_name
 from warrener.workflows.spec.software import MAX_FILE_CHARS
 
 if TYPE_CHECKING:
@@ -57,36 +58,55 @@ def find_lock_file(root: Path) -> Path | None:
     return next((root / name for name in (UV_LOCK, PIXI_LOCK) if (root / name).is_file()), None)
 
 
-def read_lock_file(path: Path, *, builds_local: bool) -> LockedSoftware:
+def read_lock_file(path: Path, directory: Path, *, builds_local: bool) -> LockedSoftware:
     """Return the software of a `uv.lock` or a `pixi.lock`.
 
     Args:
         path: The file.
+        directory: The workflow's directory. In a workspace of uv, it selects the member.
         builds_local: Whether to include the project's own packages. Functions bring their code themselves.
 
     Raises:
         UnreadableFileError: If the file is invalid or out of date, or a local package cannot be built.
     """
-    read = _read_uv_lock if path.name == UV_LOCK else _read_pixi_lock
-    return read(path.parent, builds_local=builds_local)
+    if path.name == UV_LOCK:
+        return _read_uv_lock(path.parent, directory, builds_local=builds_local)
+    return _read_pixi_lock(path.parent, builds_local=builds_local)
 
 
 # ── uv ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def is_venv_synchronized(root: Path) -> bool:
+def is_venv_synchronized(root: Path, directory: Path) -> bool:
     """Return whether a project's `.venv` has the packages of its `uv.lock`, as far as uv can tell without a network.
 
     Raises:
         UnreadableFileError: If the lock file is out of date.
     """
     _check_uv_lock(root, _run_uv(root, "lock", "--check"))
-    result = _run_uv(root, "sync", "--frozen", "--check", "--inexact", "--offline")
+    result = _run_uv(root, "sync", "--frozen", "--check", "--inexact", "--offline", *_select_member(root, directory))
     return "environment is outdated" not in result.stderr
 
 
-def _read_uv_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
-    result = _run_uv(root, "export", "--locked", "--format", "pylock.toml", "--no-header")
+def _select_member(root: Path, directory: Path) -> list[str]:
+    """Return the options that select the member of a workspace which `uv run` would use in a directory."""
+    for parent in (directory, *directory.parents):
+        if parent == root:
+            break
+        with suppress(OSError, ValueError, KeyError):
+            name = normalize_name(_read_toml(parent / "pyproject.toml")["project"]["name"])
+            if name in _read_toml(root / UV_LOCK)["manifest"]["members"]:
+                return ["--package", name]
+    return []
+
+
+def _read_toml(path: Path) -> dict[str, Any]:
+    return tomllib.loads(path.read_text(encoding="utf-8"))
+
+
+def _read_uv_lock(root: Path, directory: Path, *, builds_local: bool) -> LockedSoftware:
+    member = _select_member(root, directory)
+    result = _run_uv(root, "export", "--locked", "--format", "pylock.toml", "--no-header", *member)
     _check_uv_lock(root, result)
     if result.returncode:
         raise UnreadableFileError(f"uv cannot read {root / UV_LOCK}: {result.stderr.strip()}")
@@ -237,8 +257,8 @@ def _read_pixi_manifest(root: Path) -> dict[str, Any]:
     """Return the tables of `pixi.toml`, or those of `tool.pixi` in `pyproject.toml`."""
     try:
         if (root / "pixi.toml").is_file():
-            return tomllib.loads((root / "pixi.toml").read_text(encoding="utf-8"))
-        project = tomllib.loads((root / "pyproject.toml").read_text(encoding="utf-8"))
+            return _read_toml(root / "pixi.toml")
+        project = _read_toml(root / "pyproject.toml")
     except (OSError, ValueError) as error:
         raise UnreadableFileError(f"cannot read the manifest beside {root / PIXI_LOCK}: {error}") from error
     return {
@@ -252,8 +272,6 @@ def _check_pixi_lock(
 ) -> None:
     """Raise `UnreadableFileError` unless the packages of one platform meet the requirements of the manifest."""
     import rattler
-
-    from warrener.targets.packages import normalize_name
 
     by_name = {normalize_name(package.name): package for package in packages}
     for name, version, is_conda in _iter_pixi_requirements(manifest, subdir):

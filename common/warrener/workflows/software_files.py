@@ -79,7 +79,7 @@ class SoftwareFileInliner:
 
         if not (path := self.directory.path / name).is_file():
             raise MissingFileError(f"{name} does not exist")
-        return dict(read_lock_file(path, builds_local=True).fields[field])
+        return dict(read_lock_file(path, self.directory.path, builds_local=True).fields[field])
 
     def _read_pip(self, value: Json) -> Json:
         fields = {"file": value} if isinstance(value, str) else value

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import posixpath
 import re
 import time
 from collections import defaultdict, deque
@@ -691,6 +692,8 @@ class InputExaminer:
             return {}
         # Each version of a lock file is built in another directory, and a project may be moved with its `.venv`.
         name = f"{directory}/lock file" if prefix == software.built else prefix
+        if self._project_root.startswith(f"{posixpath.dirname(name)}/"):  # It lies above the state directory.
+            name = posixpath.relpath(name, self._project_root)
         name = name.removeprefix(self._project_root)
         environment = [batch.dispatch.project, "" if host.is_local else host.name, name, str(software.is_function)]
         generation = self._history.get_latest(environment, packages)

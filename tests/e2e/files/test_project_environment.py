@@ -117,6 +117,16 @@ def test_run_is_not_repeated_with_an_earlier_lock_file(lab: Terminal) -> None:
     assert "the package scoring changed from 1 to 2 since run" in lab.run("rerun", run, "--from", "script").stderr
 
 
+def test_member_of_a_workspace_gets_its_own_packages(lab: Terminal) -> None:
+    run_uv(lab, "init", "--bare", "member")
+    run_uv(lab, "add", "--package", "member", "scoring==2", "--no-sync")
+    member = replace(lab, directory=lab.directory / "member")
+    for name in ("w.yaml", "score.py"):
+        (lab.directory / name).rename(member.directory / name)
+    member.check_output("run", "w.yaml")
+    assert read_results(member) == ["2\n", "2\n"]
+
+
 def test_outdated_lock_file_is_an_error(lab: Terminal) -> None:
     run_uv(lab, "add", "scoring==1")
     manifest = lab.directory / "pyproject.toml"
