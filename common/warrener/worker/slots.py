@@ -47,6 +47,8 @@ class JobResourcePool:
 
     def _get_required(self, dispatch: Dispatch) -> ResourceVector:
         """Return the resources that a job needs, capped at the worker's total."""
+        if dispatch.touch is not None:
+            return ResourceVector(0)
         try:
             return ResourceVector(*map(min, get_required_resources(0, dispatch.body), self._total))
         except (TypeError, ValueError, AttributeError):  # The executor reports the invalid spec later.

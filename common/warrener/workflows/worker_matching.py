@@ -20,7 +20,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.messages.heartbeats import merge_labels, merge_software
 from warrener.scheduling.placement.costs import AttributeValue, PlacementCandidate, PlacementNode, explain_mismatch
-from warrener.scheduling.placement.resources import MIB, ResourceVector, get_required_resources
+from warrener.scheduling.placement.resources import MIB, ONE_SLOT, ResourceVector, get_required_resources
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.plan import TaskPlan
 from warrener.workflows.templates.requirement_expressions import BUILT_IN_ATTRIBUTES, SIZE_ATTRIBUTES, parse_requirement
@@ -95,7 +95,7 @@ def get_planned_resources(task: TaskPlan) -> ResourceVector:
     spec: Mapping[str, Any] = task.spec
     requested = spec.get("template", spec).get("resources") or {}
     known = {name: amount for name, amount in requested.items() if not isinstance(amount, str)}
-    return get_required_resources(task.slots, {"resources": known})
+    return ONE_SLOT if "touch" in task.spec else get_required_resources(task.slots, {"resources": known})
 
 
 def build_planned_candidate(task: TaskPlan, run: RunRow) -> PlacementCandidate:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import posixpath
 import secrets
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -55,10 +56,11 @@ def select_touched_outputs(
     """
     if not request.is_named:
         raise TaskFailedError(FailureCause.REJECTED, "it is not up to date; run it first, or name it too")
+    directory = project_dir or _find_directory(spec, reader)
     if project_dir is not None:
         entries = [entry._replace(is_in_project=True) for entry in list_project_outputs(project_dir, spec, reader)]
     else:
-        entries = [*_iter_private_outputs(spec, request, previous, reader)]
+        entries = [*_iter_private_outputs(spec, request, previous, reader, directory)]
     rewritten = PathPatterns(request.rewritten)
     if later := [entry.path for entry in entries if entry.source and entry.path in rewritten]:
         raise TaskFailedError(FailureCause.REJECTED, f"a later task rewrites {format_names(later)}, so it has to run")
@@ -66,7 +68,8 @@ def select_touched_outputs(
     absent = [pattern for pattern in spec.outputs if pattern not in spec.optional and not found.select(pattern)]
     temporary = PathPatterns(spec.temporary)
     if missing := [pattern for pattern in absent if "*" in pattern or pattern not in temporary]:
-        raise TaskFailedError(FailureCause.REJECTED, f"its output {format_names(missing)} is missing, so it has to run")
+        problem = "is missing" if directory else "is not on the server, which cannot see the workflow's directory"
+        raise TaskFailedError(FailureCause.REJECTED, f"its output {format_names(missing)} {problem}, so it has to run")
     if not (entries or absent) and request.time_s is None:  # Nothing shows that the job has ever run.
         raise TaskFailedError(FailureCause.REJECTED, "it has neither outputs nor an earlier result, so it has to run")
     entries = [_tag_if_temporary(entry, temporary) for entry in entries]
@@ -76,13 +79,18 @@ def select_touched_outputs(
     return [*entries, *(Entry(name, "removed") for name in directories if posixpath.dirname(name) not in directories)]
 
 
-def _iter_private_outputs(
-    spec: JobSpec, request: TouchRequest, previous: Manifest, reader: SourceReader
-) -> Iterator[Entry]:
-    roots = []
+def _find_directory(spec: JobSpec, reader: SourceReader) -> Path | None:
+    """Return the workflow's directory, if this worker may read it."""
     if spec.directory is not None:
-        directory = reader.resolve_directory(spec.directory, spec.directory_inode)
-        roots = [directory, directory / request.results_dir]
+        with suppress(TaskFailedError):
+            return reader.resolve_directory(spec.directory, spec.directory_inode)
+    return None
+
+
+def _iter_private_outputs(
+    spec: JobSpec, request: TouchRequest, previous: Manifest, reader: SourceReader, directory: Path | None
+) -> Iterator[Entry]:
+    roots = [] if directory is None else [directory, directory / request.results_dir]
     inputs = PathPatterns(map(get_input_path, spec.inputs))
     rewritten = PathPatterns(request.rewritten)
     for pattern in spec.outputs:

@@ -161,3 +161,8 @@ def test_file_that_cannot_be_the_output_of_a_job_is_not_adopted(lab: Lab, tmp_pa
     assert json.loads(done.stdout)["accepted"] == {}
     lab.run()
     assert lab.bash("cat results/all.txt").split() == ["a", "b", "first", "second", "glob", "maybe"]
+
+
+def test_accepted_job_needs_no_resources(lab: Lab) -> None:
+    lab.bash(BY_HAND + "sed -i 's/^defaults: {/&resources: {gpus: 64}, /' w.yaml")
+    assert "5 accepted" in lab.run("--touch")

@@ -179,3 +179,13 @@ def test_deployment_keeps_its_files(installation: Installation, warrener: Warren
 
 def test_directory_with_a_token_is_not_uploaded(warrener: Warrener) -> None:
     assert "token.txt contains a Warrener token" in warrener("submit words.yaml --dir .", 2)
+
+
+def test_touch_keeps_results_but_cannot_adopt_files(warrener: Warrener, project: Path) -> None:
+    text = "workflow: touched\ntasks: {a: {outputs: a.txt, shell: echo a > a.txt}}"
+    (project / "w.yaml").write_text(text)
+    (project / "a.txt").write_text("a")
+    assert "cannot see the workflow's directory" in warrener("run w.yaml --touch", exit_code=1)
+    warrener("run w.yaml")
+    (project / "w.yaml").write_text(text.replace("echo a", "echo 'a'"))
+    assert "kept its last result" in warrener("run w.yaml --touch")

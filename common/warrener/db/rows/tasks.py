@@ -14,6 +14,7 @@ from warrener.core.task_kinds import TaskKind, get_function_name
 from warrener.core.task_queues import TaskQueue
 from warrener.core.task_states import (
     AWAITED_RUN_FAILED,
+    HELPER_ROLES,
     IN_FLIGHT_STATES,
     DeferredWaitType,
     TaskFlag,
@@ -122,6 +123,11 @@ class TaskRow:
     def site(self) -> str:
         """The site that the task itself requires, or an empty string."""
         return self.scheduling_key.site
+
+    @property
+    def is_touched(self) -> bool:
+        """Whether the task is a job that does not start, because its run has `--touch`."""
+        return bool(self.templated) and self.role not in HELPER_ROLES and "touch" in self.spec.fields
 
     @property
     def history_name(self) -> str:

@@ -61,7 +61,6 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import COUNTS_AS_FAILED
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import (
-    HELPER_ROLES,
     NO_RESULT_REASON,
     DeferredWaitType,
     TaskFlag,
@@ -513,8 +512,9 @@ def list_known_inputs(tick: Tick, row: TaskRow) -> list[str]:
 
 def get_touch_request(tick: Tick, row: TaskRow) -> TouchRequest | None:
     """Return the `Dispatch.touch` of a job."""
-    if row.spec.cache is None or row.role in HELPER_ROLES or "touch" not in (spec := get_unresolved_spec(row)):
+    if not row.is_touched:
         return None
+    spec = get_unresolved_spec(row)
     previous = tick.tx.events.get_latest_result(compute_task_id(spec, tick.runs.read(row.run)))
     return build_touch_request(spec["touch"], previous)
 

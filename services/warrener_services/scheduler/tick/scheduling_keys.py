@@ -11,7 +11,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.drivers import get_driver_memory_mib
 from warrener.scheduling.fleet.quarantine import SUSPECT_CRASH_COUNT
 from warrener.scheduling.ordering import NEVER
-from warrener.scheduling.placement.resources import ResourceVector, get_required_resources
+from warrener.scheduling.placement.resources import ONE_SLOT, ResourceVector, get_required_resources
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.stored_spec import StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
@@ -27,9 +27,8 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
     ):
         return key
     is_site_bound = key.task_queue in SITE_BOUND_QUEUES or key.allows_cross_site
-    stored = StoredSpec(spec) if spec else row.spec
     key = key._replace(
-        need=get_required_resources(row.slots, stored.fields) if row.kind == TaskKind.JOB else key.need,
+        need=_get_job_need(row, spec) if row.kind == TaskKind.JOB else key.need,
         run_location=state.runs.sites.get(row.run) if is_site_bound else None,
         run=key.run and row.run,
         owner=row.owner if "owner" in state.ready_queues.partition_keys or ("owner", row.owner) in pauses else "",
@@ -41,6 +40,13 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
         retained_limits=len(state.limits.retained.get(row.ref, ())) if key.limits else 0,
     )
     return _add_driver_fields(state, row, key) if row.policy.is_driver else key
+
+
+def _get_job_need(row: TaskRow, spec: str | None) -> ResourceVector:
+    if row.is_touched:
+        return ONE_SLOT
+    stored = StoredSpec(spec) if spec else row.spec
+    return get_required_resources(row.slots, stored.fields)
 
 
 def _add_driver_fields(state: SchedulerState, driver: TaskRow, key: SchedulingKey) -> SchedulingKey:
