@@ -4954,6 +4954,7 @@ components:
           items:
             maxLength: 67108864
             type: string
+          maxItems: 10000
           title: Published
           type: array
         rewritten:
@@ -4961,6 +4962,7 @@ components:
           items:
             maxLength: 67108864
             type: string
+          maxItems: 10000
           title: Rewritten
           type: array
         time_s:

@@ -22,6 +22,8 @@ from pydantic_core import PydanticCustomError
 from warrener.core.redaction import is_secret_reference
 from warrener.core.timezones import to_utc
 
+MAX_TOUCH_PATTERNS = 10_000
+"""How many paths of other tasks and of `publish` a job in a run with `--touch` can be told about."""
 MAX_INT32 = 2**31 - 1
 """The largest value of an integer column."""
 

@@ -11,7 +11,14 @@ from typing import Annotated, Final, Literal, NamedTuple
 
 from pydantic import Field, StringConstraints
 
-from warrener.core.field_types import MAX_INT32, LongString, MessageText, SanitizeForStorage, ShortString
+from warrener.core.field_types import (
+    MAX_INT32,
+    MAX_TOUCH_PATTERNS,
+    LongString,
+    MessageText,
+    SanitizeForStorage,
+    ShortString,
+)
 from warrener.core.json_utils import Json
 from warrener.messages.base import DigestText, MessageModel, RunIdText
 from warrener.scheduling.wait_state import ExaminedInputs
@@ -128,9 +135,9 @@ class TouchRequest(MessageModel):
     """Whether the user has allowed that for this job. Otherwise it fails."""
     results_dir: LongString
     """The directory into which the workflow publishes."""
-    published: tuple[LongString, ...] = ()
+    published: tuple[LongString, ...] = Field(default=(), max_length=MAX_TOUCH_PATTERNS)
     """The patterns of what it publishes there."""
-    rewritten: tuple[LongString, ...] = ()
+    rewritten: tuple[LongString, ...] = Field(default=(), max_length=MAX_TOUCH_PATTERNS)
     """The patterns of the job's files that later tasks write again."""
     time_s: UnixTime | None = None
     """When the job's last result was stored, if it has one."""

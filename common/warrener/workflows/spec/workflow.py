@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationError
 from pydantic.json_schema import SkipJsonSchema
 
+from warrener.core.field_types import MAX_TOUCH_PATTERNS
 from warrener.core.ids import NAME_REGEX, NAME_RULE
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
@@ -125,9 +126,9 @@ class TouchSelection(SpecModel):
     tasks: dict[str, ItemSelection | None]
     """The named items of each, or None if all of them were named."""
     results_dir: str = Field(max_length=4_000)
-    published: tuple[str, ...] = ()
+    published: tuple[str, ...] = Field(default=(), max_length=MAX_TOUCH_PATTERNS)
     """The patterns of what the workflow publishes there."""
-    rewritten: dict[str, list[str]] = Field(default={})
+    rewritten: dict[str, Annotated[list[str], Field(max_length=MAX_TOUCH_PATTERNS)]] = Field(default={})
     """For each task, the patterns of its files that later tasks write again."""
 
 
