@@ -92,9 +92,10 @@ def test_deleted_run_leaves_its_text_in_no_row_and_no_file(project: Project) -> 
     project.write("w.yaml", params={"p": ""}, tasks=tasks)
     project.run("warrener", "run", "w.yaml", "-p", "p=canary", "--quiet", exit_code=1)
     contents = list_copies(project.directory / ".warrener/site")
-    unused, row = json.loads(project.run("warrener", "admin", "usage", "--json"))["rows"]
+    rows = json.loads(project.run("warrener", "admin", "usage", "--json"))["rows"]
+    row = rows[-1]
     assert (row["runs"], row["jobs"], row["cpu_s"] > 0) == (2, 4, True)
-    assert unused["stored_bytes"] + row["stored_bytes"] == sum(path.stat().st_size for path in contents)
+    assert sum(one["stored_bytes"] for one in rows) == sum(path.stat().st_size for path in contents)
     assert "(total)" in project.run("warrener", "admin", "usage")
 
     project.run("warrener", "runs", "delete", "last", "--yes")

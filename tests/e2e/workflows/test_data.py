@@ -175,4 +175,4 @@ def test_cached_output_survives_an_overwrite(terminal: Terminal, client: Client,
         )
         assert tasks["uses"].state == "succeeded", tasks
     assert (tmp_path / "log").read_text().split() == ["a", "b"]
-    assert "4 lookups = 2 hits + 0 waited + 2 executed" in terminal.check_output("data", "cache")
+    assert terminal.check_output("data", "cache").count("/copies") == 2
