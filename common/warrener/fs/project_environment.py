@@ -33,16 +33,20 @@ def find_environment_root(directory: Path) -> Path | None:
     The search ends at the root of a repository, and below the user's home. Other users' files do not count.
     """
     home = os.path.expanduser("~")  # noqa: PTH111 - unlike `Path.home`, this works for a user without a home
-    for root in (directory, *directory.parents):
-        if root != directory and str(root) == home:
+    root = str(directory)
+    while not any(_is_own_file(f"{root}/{name}", directory) for name in (_VENV_MARKER, UV_LOCK, PIXI_LOCK)):
+        parent = os.path.dirname(root)  # noqa: PTH120 - this is done for every job
+        if parent in (root, home) or os.path.lexists(f"{root}/.git"):
             return None
-        for name in (_VENV_MARKER, UV_LOCK, PIXI_LOCK):
-            with suppress(OSError):
-                if (root / name).stat().st_uid in (os.geteuid(), directory.stat().st_uid):
-                    return root
-        if os.path.lexists(root / ".git"):
-            return None
-    return None
+        root = parent
+    return Path(root)
+
+
+def _is_own_file(path: str, directory: Path) -> bool:
+    """Return whether a file exists, and belongs to this user or to the owner of a directory."""
+    with suppress(OSError):
+        return os.access(path, os.F_OK) and Path(path).stat().st_uid in (os.geteuid(), directory.stat().st_uid)
+    return False
 
 
 def find_inactive_venv(directory: Path, variables: Mapping[str, str]) -> str:

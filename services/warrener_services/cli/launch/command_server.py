@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 _STREAMS = {"stdin": "rb", "stdout": "wb", "stderr": "wb"}
 _COMMANDS = ("run", "validate", "runs", "status", "logs", "why", "cancel")
 _MODULES = (
+    "warrener.client.project_environment",
     "warrener.local.runner",
     "warrener_services.cli.__main__",
     "warrener_services.cli.formatting.dry_runs",
