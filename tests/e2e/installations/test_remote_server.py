@@ -7,11 +7,14 @@ import json
 import os
 import re
 import signal
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
+from uv import find_uv_bin
 
 from tests.reference.files.installation import Installation, Options
 
@@ -189,3 +192,22 @@ def test_touch_keeps_results_but_cannot_adopt_files(warrener: Warrener, project:
     warrener("run w.yaml")
     (project / "w.yaml").write_text(text.replace("echo a", "echo 'a'"))
     assert "kept its last result" in warrener("run w.yaml --touch")
+
+
+@pytest.mark.slow
+def test_workers_build_the_environment_of_a_uv_project(warrener: Warrener, project: Path) -> None:
+    (project / "pyproject.toml").write_text('[project]\nname = "lab"\nversion = "1"\nrequires-python = ">=3.11"\n')
+    (project / "locked.yaml").write_text(
+        "workflow: locked\npublish: [version]\ntasks:\n"
+        "  a: {outputs: version, shell: python -c 'import six; print(six.__version__)' > version}\n"
+    )
+
+    def run_with(requirement: str) -> str:
+        command = [find_uv_bin(), "add", "--no-sync", "--system-certs", "--python", sys.executable, requirement]
+        subprocess.run(command, cwd=project, check=True)
+        return warrener("run locked.yaml --dry-run") + warrener("run locked.yaml")
+
+    run_with("six==1.15.0")
+    assert (project / "results/version").read_text() == "1.15.0\n"
+    assert "the package six changed from 1.15.0 to 1.16.0" in run_with("six==1.16.0")
+    assert (project / "results/version").read_text() == "1.16.0\n"
