@@ -13,9 +13,9 @@ from functools import lru_cache
 from importlib.metadata import version
 from typing import Any, NamedTuple
 
-from warrener.cache.package_changes import PACKAGES_PART
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.package_changes import PACKAGES_PART
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow

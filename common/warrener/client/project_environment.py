@@ -12,8 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.cache.package_changes import describe_package_change
 from warrener.core.errors import InvalidWorkflowError
+from warrener.core.package_changes import describe_package_change
 from warrener.core.validation_messages import format_path
 from warrener.fs.confined_reader import UnreadableFileError
 from warrener.fs.project_environment import UV_LOCK, find_environment_root, find_local_environment

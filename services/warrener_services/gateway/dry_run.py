@@ -34,7 +34,6 @@ from warrener.cache.cache_keys import (
     needs_input_digests,
     render_cached_spec,
 )
-from warrener.cache.package_changes import describe_package_change
 from warrener.cache.resolve import (
     FORCED_REASON,
     Execute,
@@ -52,6 +51,7 @@ from warrener.core.cpu_limit import MAX_LONG_STEP_S, CpuTimeLimit
 from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.json_utils import Json, dump_json
+from warrener.core.package_changes import describe_package_change
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import NO_RESULT_REASON, TaskRole, TaskState

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from pydantic import ValidationError
 
-from warrener.cache.package_changes import PACKAGES_PART
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
+from warrener.core.package_changes import PACKAGES_PART
 from warrener.core.shell_and_paths import get_input_path, is_url
 from warrener.core.system import get_host_name
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES

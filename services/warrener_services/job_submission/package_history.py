@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from pydantic import TypeAdapter
 
-from warrener.cache.package_changes import describe_package_change
+from warrener.core.package_changes import describe_package_change
 from warrener.fs.safe_io import open_directory, open_for_append, write_atomically
 from warrener.fs.site_layout import SiteLayout
 
