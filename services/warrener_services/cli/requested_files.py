@@ -71,17 +71,17 @@ def select_files(
     named = {task.name: search.describe_items(task) for task in requested}
     if touch:
         _check_cached(requested)
-    kept = [task for task in search.follow_dependencies() if not (touch and task.policy.is_finally)]
-    names = {task.name for task in kept}
+    selected = [task for task in search.follow_dependencies() if not (touch and task.policy.is_finally)]
+    names = {task.name for task in selected}
     selection = {
-        "items": {task.name: items for task in kept if (items := search.describe_items(task))},
+        "items": {task.name: items for task in selected if (items := search.describe_items(task))},
         "forced": sorted(task.name for task in requested if force),
         "unordered_outputs": {
-            task.name: found for task in kept if (found := _get_fields(task).get("unordered_outputs"))
+            task.name: found for task in selected if (found := _get_fields(task).get("unordered_outputs"))
         },
         "companion_outputs": {
             task.name: paths
-            for task in kept
+            for task in selected
             if (paths := task.spec.get("template", task.spec).get("companion_outputs"))
         },
         "digest": hashlib.sha256(dump_json(run.listings).encode()).hexdigest(),
@@ -89,7 +89,7 @@ def select_files(
     changes = {
         "selection": selection,
         "tasks": {name: task for name, task in raw["tasks"].items() if name in names},
-        "finally": [task.name for task in kept if task.policy.is_finally and task.name in raw["tasks"]],
+        "finally": [task.name for task in selected if task.policy.is_finally and task.name in raw["tasks"]],
         "publish": files and {**publish, "files": [path.replace("{{", "{{ '{{' }}") for path in dict.fromkeys(files)]},
     }
     if touch:

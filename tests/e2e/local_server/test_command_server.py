@@ -212,12 +212,12 @@ if "warrener_services.cli.__main__" in sys.modules:
     log.write(helper.WORD)
 
 @task
-def say() -> str:
+def greet() -> str:
     return helper.WORD
 
 @workflow
 def main() -> str:
-    return say()
+    return greet()
 """
 
 
