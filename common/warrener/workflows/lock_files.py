@@ -248,9 +248,23 @@ def _read_pixi_lock(root: Path, *, builds_local: bool) -> LockedSoftware:
     if builds_local:
         pip |= _build_wheels(directories, versions)
     conda |= {"pip": pip} if pip else {}
-    variables = manifest.get("activation", {}).get("env", {})
-    conda |= {"variables": {name: value for name, value in variables.items() if "$" not in value}} if variables else {}
+    variables = _get_pixi_variables(root, manifest)
+    conda |= {"variables": variables} if variables else {}
     return LockedSoftware({"conda": conda}, _join_versions(versions))
+
+
+def _get_pixi_variables(root: Path, manifest: Mapping[str, Any]) -> dict[str, Json]:
+    """Return the variables that a project sets, or raise `UnreadableFileError` if only pixi could compute them."""
+    activation = manifest.get("activation", {})
+    variables: dict[str, Json] = activation.get("env", {})
+    is_computed = activation.get("scripts") or any("$" in str(value) for value in variables.values())
+    by_platform = [table for name, table in manifest.get("target", {}).items() if not name.startswith("win")]
+    if is_computed or any("activation" in table for table in by_platform):
+        raise UnreadableFileError(
+            f"the pixi project in {root} has an `activation` with scripts, with `$`, or for one platform, which only "
+            "pixi can apply; use plain values in `activation.env`, or on this machine start with `pixi run warrener`"
+        )
+    return variables
 
 
 def _read_pixi_manifest(root: Path) -> dict[str, Any]:
