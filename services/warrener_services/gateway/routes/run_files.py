@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from base64 import b64decode
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import PurePosixPath
-from typing import Annotated, Any
+from typing import Annotated, Any, NamedTuple
 from urllib.parse import quote
 
-from fastapi import Path, Query
+from fastapi import Path, Query, Request, Response
 from fastapi.responses import StreamingResponse
 
 from warrener.api.run_files import FileOriginView, RunDirectoryView, RunFilePageView, TaskInputsView
@@ -19,7 +19,7 @@ from warrener.core.field_types import SanitizeForStorage
 from warrener.db.rows.runs import RunRow
 from warrener.files.manifest import is_inner_path
 from warrener.messages.files import Layer, parse_task_files
-from warrener.messages.run_files import MAX_PATH_LENGTH, RunFileResponse
+from warrener.messages.run_files import MAX_PATH_LENGTH, DirectoryEntry, RunFileResponse
 from warrener.workflows.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.current_files import list_current_layers
@@ -36,31 +36,18 @@ _PATH_DESCRIPTION = "The path among the run's files."
 
 @router.get("/files/{path:path}", summary="Download a file of a run", response_class=StreamingResponse)
 async def download_file(
+    request: Request,
     run: RunIdParam,
     path: Annotated[str, Path(max_length=MAX_PATH_LENGTH, description=_PATH_DESCRIPTION)],
     gateway: GatewayDep,
-) -> StreamingResponse:
+) -> Response:
     """Stream an output of one of the run's succeeded tasks.
 
     If its site stops responding, the response ends before its `Content-Length`.
     """
     reader = await open_run(gateway, run)
-    first = await reader.read(path, 0, wait=True)
-    if first.entries is not None:
-        raise InvalidRequestError(f"{path or 'the path'} is a directory; download the files in it one by one")
-
-    async def iter_content() -> AsyncIterator[bytes]:
-        page = first
-        yield b64decode(page.content)
-        while page.next is not None:
-            page = await reader.read(path, page.next, wait=True)
-            yield b64decode(page.content)
-
-    headers = {
-        "Content-Length": str(first.size_bytes),
-        "Content-Disposition": f"attachment; filename*=UTF-8''{quote(PurePosixPath(path).name, safe='')}",
-    }
-    return StreamingResponse(iter_content(), media_type="application/octet-stream", headers=headers)
+    headers = {"Content-Disposition": f"attachment; filename*=UTF-8''{quote(PurePosixPath(path).name, safe='')}"}
+    return await reader.respond(request, path, "application/octet-stream", headers)
 
 
 @router.get("/file-pages", summary="Read a page of a run's file or directory")
@@ -126,6 +113,24 @@ async def get_task_inputs(
     return await gateway.read(lambda tx: build_task_inputs(tx, find_task(tx, run, task)[1]))
 
 
+class FileStart(NamedTuple):
+    """The beginning of a file or of a directory.
+
+    Attributes:
+        size_bytes: The size of the whole file.
+        digest: The digest of the whole file.
+        content: Its first bytes. There are none if the file is large, and is not stored at the run's site.
+        entries: Some entries of a directory, or `None` for a file.
+        next_entry: The `first_entry` of the directory's next page, if there is one.
+    """
+
+    size_bytes: int
+    digest: str
+    content: bytes
+    entries: Sequence[DirectoryEntry] | None = None
+    next_entry: int | None = None
+
+
 class RunReader:
     """Reads the files that a run had at one moment."""
 
@@ -151,6 +156,34 @@ class RunReader:
         if page.error:
             raise NotFoundError(f"{path or 'the directory'} of run {self.run.id} cannot be read: {page.error}")
         return page
+
+    async def read_start(self, path: str, max_bytes: int, *, first_entry: int = 0) -> FileStart:
+        """Return up to `max_bytes` from the start of a file, or the entries of a directory from `first_entry` on."""
+        page = await self.read(path, first_entry, wait=True, is_preview=True)
+        if page.entries is not None:
+            return FileStart(0, "", b"", page.entries, page.next)
+        content = bytearray(b64decode(page.content))
+        while page.next is not None and len(content) < max_bytes:
+            page = await self.read(path, page.next, wait=True, is_preview=True)
+            content += b64decode(page.content)
+        return FileStart(page.size_bytes, page.digest, bytes(content[:max_bytes]))
+
+    async def respond(self, request: Request, path: str, media_type: str, headers: Mapping[str, str]) -> Response:
+        """Return a response that streams a whole file."""
+        del request
+        first = await self.read(path, 0, wait=True)
+        if first.entries is not None:
+            raise InvalidRequestError(f"{path or 'the path'} is a directory; download the files in it one by one")
+
+        async def iter_content() -> AsyncIterator[bytes]:
+            page = first
+            yield b64decode(page.content)
+            while page.next is not None:
+                page = await self.read(path, page.next, wait=True)
+                yield b64decode(page.content)
+
+        length = {"Content-Length": str(first.size_bytes)}
+        return StreamingResponse(iter_content(), media_type=media_type, headers={**headers, **length})
 
 
 async def _open_inputs(gateway: GatewayContext, run: str, name: str) -> RunReader:

@@ -10,7 +10,6 @@ import csv
 import io
 import re
 import zlib
-from base64 import b64decode
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -18,10 +17,13 @@ from itertools import islice
 
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
-from warrener.messages.run_files import MAX_PREVIEW_BYTES, RunFileResponse
+from warrener.messages.run_files import MAX_PREVIEW_BYTES
 from warrener.sdk.encoding import PREVIEW, VALUE, get_tag, to_plain, to_readable
+from warrener_services.gateway.routes.run_files import FileStart
 from warrener_services.gateway.web.formatting import format_json, format_value
 
+START_BYTES = 256 * 1024
+"""How much of a file `preview_file` needs."""
 _HEAD_BYTES = 16 * 1024
 _MAX_ROWS = 50
 _MAX_COLUMNS = 30
@@ -66,15 +68,15 @@ class Preview:
     is_partial: bool = False
 
 
-def preview_file(path: str, page: RunFileResponse) -> Preview:
-    """Return the preview of a file from its first page."""
-    head = b64decode(page.content)
+def preview_file(path: str, file: FileStart) -> Preview:
+    """Return the preview of a file from its first `START_BYTES`."""
+    head = file.content
     if not head:
-        problem = "The file is large, and is not stored at the run's site." if page.size_bytes else "The file is empty."
+        problem = "The file is large, and is not stored at the run's site." if file.size_bytes else "The file is empty."
         return Preview(problem=problem)
     if image_type := next((name for name, pattern in _IMAGE_PATTERNS.items() if re.match(pattern, head)), ""):
         pixels = int.from_bytes(head[16:20]) * int.from_bytes(head[20:24]) if image_type == "image/png" else 0
-        if page.size_bytes > MAX_PREVIEW_BYTES or pixels > _MAX_PIXELS:
+        if file.size_bytes > MAX_PREVIEW_BYTES or pixels > _MAX_PIXELS:
             limits = f"{format_binary_size(MAX_PREVIEW_BYTES)} or {_MAX_PIXELS:,} pixels"
             return Preview(problem=f"The image has more than {limits}.")
         return Preview(path=path, image_type=image_type)

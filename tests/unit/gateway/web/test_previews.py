@@ -5,7 +5,6 @@ from __future__ import annotations
 import gzip
 import json
 import pickle
-from base64 import b64encode
 from collections import defaultdict
 from fractions import Fraction
 from importlib import import_module
@@ -14,18 +13,18 @@ from typing import Any
 
 import pytest
 
-from warrener.messages.run_files import RunFileResponse
 from warrener.sdk.encoding import strip_previews
 from warrener.sdk.previews import add_previews
 from warrener.sdk.serialization import Encoder
 from warrener.sdk.storage import ConstantStore
 from warrener.targets.redaction import SecretRedactor
+from warrener_services.gateway.routes.run_files import FileStart
 from warrener_services.gateway.web.formatting import format_param
 from warrener_services.gateway.web.previews import Preview, preview_file, preview_value
 
 
 def preview(path: str, content: bytes) -> Preview:
-    return preview_file(path, RunFileResponse(content=b64encode(content).decode(), size_bytes=len(content)))
+    return preview_file(path, FileStart(len(content), "", content))
 
 
 def encode(value: Any) -> Any:

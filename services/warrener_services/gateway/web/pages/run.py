@@ -6,7 +6,6 @@ The size of the page and the number of its queries do not depend on the size of 
 from __future__ import annotations
 
 import re
-from base64 import b64decode
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,7 +28,7 @@ from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
 from warrener.db.base import Transaction
-from warrener.messages.run_files import MAX_PATH_LENGTH, MAX_PREVIEW_BYTES
+from warrener.messages.run_files import MAX_PATH_LENGTH
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import list_pilots
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
@@ -42,7 +41,7 @@ from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated
 from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import load_log_tail
-from warrener_services.gateway.web.previews import Preview, preview_file, preview_value
+from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file, preview_value
 from warrener_services.gateway.web.rendering import get_base_path, render
 from warrener_services.gateway.web.result_tables import ROWS_PER_PAGE, load_result_table
 from warrener_services.gateway.web.run_log import Level, load_run_log
@@ -145,17 +144,13 @@ async def show_run(
 
 
 @router.get("/runs/{run}/image")
-async def show_image(run: str, path: _Text, gateway: GatewayDep) -> Response:
+async def show_image(request: Request, run: str, path: _Text, gateway: GatewayDep) -> Response:
     """Return one of a run's files, if its preview is an image."""
     reader = await run_files.open_run(gateway, run)
-    page = await reader.read(path, 0, wait=True, is_preview=True)
-    if not (image_type := preview_file(path, page).image_type):
+    file = await reader.read_start(path, START_BYTES)
+    if not (image_type := preview_file(path, file).image_type):
         raise NotFoundError(f"{path[:200]} is not an image that can be shown; download it instead")
-    content = b64decode(page.content)
-    while page.next is not None and page.content and len(content) < MAX_PREVIEW_BYTES:
-        page = await reader.read(path, page.next, wait=True, is_preview=True)
-        content += b64decode(page.content)
-    return Response(content, media_type=image_type, headers=_IMAGE_HEADERS)
+    return await reader.respond(request, path, image_type, _IMAGE_HEADERS)
 
 
 async def _load_result(gateway: GatewayContext, run: RunDetailView, function_task: str | None) -> list[Preview]:
@@ -344,7 +339,8 @@ async def _load_tasks(request: Request, gateway: GatewayContext, run: str) -> di
 async def _load_files(gateway: GatewayContext, run: str, path: str, start: int) -> dict[str, Any]:
     """Return a page of a directory, or the preview of a file, or the reason why neither can be read."""
     try:
-        page = await (await run_files.open_run(gateway, run)).read(path, start, wait=True, is_preview=True)
+        reader = await run_files.open_run(gateway, run)
+        page = await reader.read_start(path, START_BYTES, first_entry=start)
     except (NotFoundError, ConflictError) as error:
         return {"listing": None, "preview": Preview(problem=str(error))}
     return {"listing": page, "preview": preview_file(path, page) if page.entries is None else None}
