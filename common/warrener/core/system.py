@@ -196,6 +196,16 @@ def get_memory_limit_bytes() -> int:
     return min(filter(None, limits))
 
 
+def measure_disk(directory: str | bytes | os.PathLike[str]) -> tuple[int, int, int]:
+    """Return the size of a directory's disk, its free space, and the reserve that must stay free, in bytes.
+
+    The reserve is for the database and the broker, which may share the disk. It is a twentieth, and at most 2 GiB.
+    """
+    disk = os.statvfs(directory)
+    size_bytes = disk.f_blocks * disk.f_frsize
+    return size_bytes, disk.f_bavail * disk.f_frsize, min(size_bytes // 20, 2 * 1024**3)
+
+
 def _get_allocated(name: str) -> int:
     """Return an output variable of sbatch(1), or 0 if this process is not on a node of an allocation."""
     value = os.environ.get(f"SLURM_{name}", "")

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from warrener.core import system
 from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError
 from warrener.core.sizes import format_size
 from warrener.files.directory_store import DirectoryStore, can_clone
@@ -26,6 +27,12 @@ _lock = threading.Lock()
 _held_bytes: dict[str, int] = {}
 """The size of the copies in each job's directory."""
 _being_filled: set[str] = set()
+
+
+def get_usable_bytes(directory: Path) -> int:
+    """Return how much may still be written to an existing directory's disk, without using its reserve. This blocks."""
+    _, free_bytes, reserve_bytes = system.measure_disk(directory)
+    return max(0, free_bytes - reserve_bytes)
 
 
 @contextmanager
