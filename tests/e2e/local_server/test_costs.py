@@ -134,6 +134,7 @@ def chain(length: int) -> int:
 def test_call_in_a_chain_costs_a_job_and_a_turn(server: CountedServer, directory: Path, length: int) -> None:
     for_each_run = 30
     (directory / "flow.py").write_text(_PYTHON_CHAIN)
+    server.count("run", "flow.py", "-p", "length=1")  # Only a server's first run uploads the code and preloads modules.
     counts = server.count("run", "flow.py", "-p", f"length={length}")
     assert counts["message dispatches/1"] <= 2 * length + 2
     assert count_commits(counts) <= 4 * length + for_each_run
