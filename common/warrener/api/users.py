@@ -35,7 +35,7 @@ def _parse_size(value: object) -> object:
     return parse_size(value) if isinstance(value, str) else value
 
 
-MemberRole = Literal["viewer", "submitter", "maintainer"]
+MemberRole = Literal["launcher", "viewer", "submitter", "maintainer"]
 UserName = Annotated[str, AfterValidator(_validate_user_name)]
 SingleLineText = Annotated[str, Field(max_length=255, pattern=r"^[^\x00-\x1f\x7f]*$"), SanitizeForStorage]
 

@@ -25,6 +25,7 @@ PROJECT_HEADER = "Warrener-Project"
 class Role(StrEnum):
     """A set of permissions. Each role includes those before it. Only `ADMIN` applies to the whole installation."""
 
+    LAUNCHER = "launcher"
     VIEWER = "viewer"
     SUBMITTER = "submitter"
     MAINTAINER = "maintainer"

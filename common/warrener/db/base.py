@@ -32,7 +32,7 @@ from warrener.db.changes import ChangeSet
 from warrener.db.commit_events import CommitTopic, list_topics
 from warrener.db.queries.alerts import AlertQueries, EmailAddressQueries, NotificationQueries, OverdueWorkQueries
 from warrener.db.queries.audit import AuditEventQueries
-from warrener.db.queries.base import BaseQueries
+from warrener.db.queries.base import BaseQueries, OwnRuns
 from warrener.db.queries.configuration import ConfigFileQueries, SecretQueries, SettingQueries
 from warrener.db.queries.drivers import DriverQueries
 from warrener.db.queries.events import EventQueries
@@ -104,16 +104,19 @@ class Transaction:
         self.occurrences = ScheduleOccurrenceQueries(connection)
         self.events = EventQueries(connection)
 
-    def limit_to_projects(self, projects: frozenset[str]) -> None:
+    def limit_to_projects(self, projects: frozenset[str], own_runs: OwnRuns | None = None) -> None:
         """Hide the objects of all other projects from the queries that look them up or list them for a user.
 
         This covers runs, deleted runs, alerts, and the lists and statistics of tasks across runs. Rows that
         are reached through one of these, such as a run's tasks and logs, need no check of their own. The counts behind
         quotas and shared capacity still include all projects. A worker is visible if its pool serves a visible project.
+
+        `own_runs` can be looked up too, but they appear in no other list or statistic than `RunQueries.list_owned`.
         """
         for queries in vars(self).values():
             if isinstance(queries, BaseQueries):
                 queries.visible_projects = projects
+        self.runs.visible_own_runs = own_runs
 
     def write(self, changes: ChangeSet) -> None:
         """Write a change set as part of this transaction.

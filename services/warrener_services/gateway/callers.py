@@ -58,6 +58,10 @@ class ApiCaller:
         held = self.get_role(project)
         return held is not None and held.includes(role)
 
+    def is_launcher(self, project: str) -> bool:
+        """Return whether the caller sees only the applications of a project, and its own runs of them."""
+        return self.get_role(project) is Role.LAUNCHER
+
     def includes(self, other: ApiCaller) -> bool:
         """Return whether the caller has all permissions of another caller of the same user."""
         return (

@@ -141,7 +141,7 @@ def _limit_to_visible_projects(work: Callable[[Transaction], T]) -> Callable[[Tr
 
     def run(tx: Transaction) -> T:
         if (projects := access.visible_projects) is not None:
-            tx.limit_to_projects(projects)
+            tx.limit_to_projects(projects, access.visible_own_runs)
         previous = current_access.set(access)  # The store may call this function in another thread.
         try:
             return work(tx)

@@ -6,6 +6,7 @@ Authorization has two layers, and a route needs no code of its own for either:
    without a row is never served.
 2. That check stores a `RequestAccess` in a context variable. `GatewayContext.read` and `write` then limit each
    transaction to the caller's projects, so another project's object is not found, exactly like one that does not exist.
+   A launcher's project is not among them. Only the routes that admit launchers find the launcher's own runs there.
 
 Only a project or a run that is named in a request's body is unknown to the first layer. The functions that validate
 submissions and bulk commands pass those to `RequestAccess.check`.
@@ -23,6 +24,7 @@ from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, NotFoundError
 from warrener.core.users import Role
 from warrener.core.validation_messages import format_name
+from warrener.db.queries.base import OwnRuns
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 
 
@@ -49,6 +51,8 @@ class Permission(NamedTuple):
 PUBLIC = Permission(None, RoleScope.PUBLIC)
 ANY_USER = Permission(None, RoleScope.INSTALLATION)
 ADMIN = Permission(Role.ADMIN, RoleScope.INSTALLATION)
+LAUNCH_PROJECT = Permission(Role.LAUNCHER, RoleScope.PROJECT)
+LAUNCH_OBJECT = Permission(Role.LAUNCHER, RoleScope.OBJECT)
 VIEW_PROJECT = Permission(Role.VIEWER, RoleScope.PROJECT)
 USE_PROJECT = Permission(Role.SUBMITTER, RoleScope.PROJECT)
 MAINTAIN_PROJECT = Permission(Role.MAINTAINER, RoleScope.PROJECT)
@@ -265,10 +269,18 @@ class RequestAccess:
     def visible_projects(self) -> frozenset[str] | None:
         """The projects to which the request's transactions are limited, or `None` if they are not."""
         if not self.caller.is_admin:
-            projects = frozenset(self.caller.roles)
+            projects = frozenset(name for name in self.caller.roles if not self.caller.is_launcher(name))
             return projects & {self.project} if self.is_for_one_project else projects
         # Alerts about the installation have an empty project.
         return frozenset({self.project, ""}) if self.selected_project and self.is_for_one_project else None
+
+    @property
+    def visible_own_runs(self) -> OwnRuns | None:
+        """The runs that the request may find outside of `visible_projects`, because its caller has launched them."""
+        projects = frozenset(filter(self.caller.is_launcher, self.caller.roles))
+        if not projects or self.permission.role is not Role.LAUNCHER:
+            return None
+        return OwnRuns(self.caller.user, projects & {self.project} if self.is_for_one_project else projects)
 
     def check_route(self) -> None:
         """Check as much as is known without reading the request's body or the database.
@@ -311,7 +323,7 @@ class RequestAccess:
             raise NotFoundError(
                 f"the project '{format_name(project)}' does not exist, or you have no access to it; {hint}"
             )
-        if needed is Role.SUBMITTER and owner is not None and not caller.owns(owner):
+        if needed in (Role.LAUNCHER, Role.SUBMITTER) and owner is not None and not caller.owns(owner):
             needed = Role.MAINTAINER
             subject = f"changing a run of {owner}"
         if not held.includes(needed):

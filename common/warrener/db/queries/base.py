@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import cache, lru_cache
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from sqlalchemy import (
     BigInteger,
@@ -48,6 +48,13 @@ R = TypeVar("R")
 Parameters = Mapping[str, Any] | None
 
 LIMIT_PARAMETER = bindparam("limit", type_=Integer())
+
+
+class OwnRuns(NamedTuple):
+    """The runs that one owner has started as applications in some projects."""
+
+    owner: str
+    projects: frozenset[str]
 
 
 class BaseQueries:

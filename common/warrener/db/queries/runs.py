@@ -51,6 +51,7 @@ from warrener.core.task_states import FINAL_TASK_STATES, IN_FLIGHT_STATES, Defer
 from warrener.db.queries.base import (
     LIMIT_PARAMETER,
     BaseQueries,
+    OwnRuns,
     SqlRowListParameter,
     build_shard_condition,
     build_text_parameter,
@@ -200,6 +201,23 @@ _MAX_DEFINITION_BATCH_BYTES = 8 * 1024 * 1024
 
 class RunQueries(BaseQueries):
     """Queries for runs and workflow definitions."""
+
+    visible_own_runs: OwnRuns | None = None
+    """The runs that are visible although their projects are not. See `Transaction.limit_to_projects`."""
+
+    def _is_run_visible(self, run: RunRow) -> bool:
+        own = self.visible_own_runs
+        return self.is_visible(run.project) or (
+            own is not None and run.owner == own.owner and run.project in own.projects
+        )
+
+    def _filter_visible_runs(self, query: Select[Any]) -> Select[Any]:
+        """Limit a query to the runs for which `_is_run_visible` is true."""
+        own = self.visible_own_runs
+        if own is None:
+            return self._filter_visible(query, runs.c.project)
+        is_own = (runs.c.owner == own.owner) & runs.c.project.in_(sorted(own.projects))
+        return query.where(is_own | runs.c.project.in_(sorted(self.visible_projects or ())))
 
     def get_definition(self, digest: str) -> str | None:
         return self._connection.scalar(_SELECT_DEFINITION, {"digest": digest})
@@ -379,7 +397,7 @@ class RunQueries(BaseQueries):
             return {}
         query, bound = _build_select_by_ids(self._dialect)
         rows = self._fetch_all(_to_run_row, query, bound.bind_values(ids))
-        return {run.id: run for run in rows if self.is_visible(run.project)}
+        return {run.id: run for run in rows if self._is_run_visible(run)}
 
     def list_completions(self, ids: Collection[RunId]) -> Sequence[RunCompletionRow]:
         """Return whether and how each run has ended, as `RunView.is_finished` would. Unknown IDs are left out."""
@@ -417,11 +435,11 @@ class RunQueries(BaseQueries):
     def find_by_prefix(self, prefix: str, limit: int = 3) -> Sequence[RunRow]:
         """Return up to `limit` runs whose ID starts with the prefix, sorted by ID."""
         bound = {"first": prefix.ljust(16, "0"), "last": prefix.ljust(16, "z"), "limit": limit}
-        return self._fetch_all(_to_run_row, self._filter_visible(_SELECT_BY_ID_RANGE, runs.c.project), bound)
+        return self._fetch_all(_to_run_row, self._filter_visible_runs(_SELECT_BY_ID_RANGE), bound)
 
     def get_latest(self, owner: str | None = None, project: str | None = None) -> RunRow | None:
         """Return the newest run, optionally of one owner or project, if there is one."""
-        query = self._filter_visible(select(*_COLUMNS), runs.c.project)
+        query = self._filter_visible_runs(select(*_COLUMNS))
         if owner is None and project is None:
             return self._fetch_first(_to_run_row, query.order_by(_CREATED.desc()))
         for column, value in ((runs.c.owner, owner), (runs.c.project, project)):

@@ -139,6 +139,6 @@ class ProjectQueries(BaseQueries):
         is_group = (member.kind == MemberKind.GROUP) & self._is_in(member.name, groups)
         roles: dict[str, Role] = {}
         for row in self._fetch_all(ProjectMemberRow, select(project_members).where(is_user | is_group)):
-            if Role(row.role).includes(roles.get(row.project, Role.VIEWER)):
+            if Role(row.role).includes(roles.get(row.project, Role.LAUNCHER)):
                 roles[row.project] = Role(row.role)
         return dict(sorted(roles.items()))

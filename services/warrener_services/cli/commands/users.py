@@ -208,7 +208,7 @@ def list_members(project: _ProjectArgument, *, as_json: JsonOption = False) -> N
 def set_member(
     project: _ProjectArgument,
     name: _MemberArgument,
-    role: Annotated[str, typer.Argument(metavar="ROLE", help="viewer, submitter or maintainer.")],
+    role: Annotated[str, typer.Argument(metavar="ROLE", help="launcher, viewer, submitter or maintainer.")],
     *,
     group: _GroupOption = False,
     as_json: JsonOption = False,

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from warrener.api.admin import LimitView
+from warrener.core.users import Role
 from warrener.db.base import Transaction
 from warrener.db.rows.suspensions import SuspensionRow, list_worker_suspension_keys
 from warrener.scheduling.limits import QUOTA_PREFIX
@@ -21,7 +22,7 @@ def is_visible_name(kind: str, name: str) -> bool:
     caller = current_access.get().caller
     if kind == "owner":
         return caller.is_admin or caller.owns(name)
-    return kind != "project" or caller.get_role(name) is not None
+    return kind != "project" or caller.has_role(name, Role.VIEWER)
 
 
 def hide_shared_error(message: str) -> str:

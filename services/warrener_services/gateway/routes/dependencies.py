@@ -99,7 +99,8 @@ async def authorize(request: Request) -> None:
         return
     access = grant_access(request, permission)
     # To read an object, it is enough that the limited transaction finds it.
-    if permission.scope is RoleScope.OBJECT and permission.role is not Role.VIEWER:
+    is_read = permission.role is Role.VIEWER or (permission.role is Role.LAUNCHER and request.method == "GET")
+    if permission.scope is RoleScope.OBJECT and not is_read:
         # An administrator's object is looked up only for the audit log, so the route reports its own errors.
         with suppress(*((NotFoundError, InvalidRequestError) if access.caller.is_admin else ())):
             project, owner = await gateway.read(lambda tx: _find_object(tx, request.path_params))

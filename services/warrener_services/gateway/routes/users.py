@@ -54,7 +54,7 @@ async def set_default_project(request: SetDefaultProjectRequest, caller: CallerD
 
     def write(tx: Transaction) -> UserView:
         confirm_caller(tx, caller, gateway.clock.now())
-        _check_project(tx, request.project, is_visible=caller.has_role(request.project, Role.VIEWER))
+        _check_project(tx, request.project, is_visible=caller.has_role(request.project, Role.LAUNCHER))
         tx.users.update(caller.user, default_project=request.project)
         return UserView.from_row(_get_user(tx, caller.user))
 
@@ -164,7 +164,7 @@ async def create_token(request: CreateTokenRequest, caller: CallerDep, gateway: 
         if user.is_disabled:
             raise ConflictError(f"{user.name} is disabled; run `warrener admin users update {user.name} --enable`")
         if project is not None:
-            _check_project(tx, project, is_visible=caller.has_role(project, Role.VIEWER))
+            _check_project(tx, project, is_visible=caller.has_role(project, Role.LAUNCHER))
         if sum(row.expires_at > now for row in tx.tokens.list_for_user(user.name)) >= MAX_TOKENS_PER_USER:
             raise ConflictError(f"{user.name} has too many tokens (limit: {MAX_TOKENS_PER_USER}); revoke some first")
         secret, row = tx.tokens.create(user.name, request.name, now=now, lifetime=lifetime, limited_to=project)
