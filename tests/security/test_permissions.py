@@ -32,12 +32,12 @@ import pytest_asyncio
 
 from tests.support.two_projects import (
     ADMIN_MARKER,
-    APPLICATION,
     GATE,
     MARKER,
     OTHER_MARKER,
     OTHER_PROJECT,
     POLICY,
+    PROGRAM,
     PROJECT,
     SOURCE,
     TARGETS,
@@ -172,7 +172,7 @@ MATRIX = [
         ("POST ~/apply", {"file": {"subscriptions": {"$new_name": {}}}, "dry_run": True})),
     *expect("maintainer sections", "401 401 403 403 403 403 403 403 403 403 200",
         *(("POST ~/apply", {"file": file, "dry_run": True}) for file in (
-            TARGETS, {"applications": {}}, {"allow_any_options": True}, {"limits": {}}, {"policy": POLICY},
+            TARGETS, {"programs": {}}, {"allow_any_options": True}, {"limits": {}}, {"policy": POLICY},
             {"settings": {}}))),
     *expect("maintainer sections", "401 401 403 404 404 403 403 403 403 403 200",
         ("POST ~/apply", {"file": {"sources": {}, "limits": {"$new_name": 1}}})),
@@ -181,7 +181,7 @@ MATRIX = [
     *expect("viewer shared", "401 401 403 200 200 200 200 200 200 200 200",
         "GET ~/alerts", "GET ~/workers?tasks=true", "GET ~/workers/$worker", "GET ~/members", "GET ~/queues",
         "GET ~/host-failures?rates=true", "GET ~/limits", "GET ~/limits/shared", "GET ~/targets", "GET ~/suspensions",
-        "GET ~/targets/cluster", "GET ~/applications", "GET ~/applications/$new_application",
+        "GET ~/targets/cluster", "GET ~/programs", "GET ~/programs/$new_program",
         "GET /alerts", "GET /workers", "GET /workers?view=failures", "GET /workers/$worker", "GET /workers/dedicated",
         "GET /queues", "GET /queues/job", "GET /limits/shared"),
 
@@ -190,7 +190,7 @@ MATRIX = [
         "GET ~/circuits", "GET ~/circuits/external:lims", "GET ~/settings", "GET ~/settings/$new_setting",
         ("PUT ~/settings/backlog", {"value": "100000"}), "DELETE ~/settings/$new_setting",
         "PUT ~/targets/$new_name", "DELETE ~/targets/$new_target",
-        ("PUT ~/applications/$new_name", APPLICATION), "DELETE ~/applications/$new_application",
+        ("PUT ~/programs/$new_name", PROGRAM), "DELETE ~/programs/$new_program",
         ("PUT ~/limits/$new_name", {"maximum": 1}), "DELETE ~/limits/$new_limit",
         *(f"POST ~/{path}/{verb}" for path in PAUSED_BY_ADMINS for verb in ("pause", "resume")),
         "GET ~/dead-letters", "GET ~/dead-letters/reasons", "GET ~/dead-letters/$dead_letter",

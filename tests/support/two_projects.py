@@ -160,8 +160,8 @@ class TwoProjects:
         await self.call("admin", f"PUT /targets/{(name := await self.new_name())}", {})
         return name
 
-    async def new_application(self) -> str:
-        await self.call("admin", f"PUT /applications/{(name := await self.new_name())}", APPLICATION)
+    async def new_program(self) -> str:
+        await self.call("admin", f"PUT /programs/{(name := await self.new_name())}", PROGRAM)
         return name
 
     async def new_setting(self) -> str:
@@ -183,7 +183,7 @@ class TwoProjects:
         return await self.store.transact(write)
 
 
-APPLICATION = {"local": {"argv": ["true"]}}
+PROGRAM = {"local": {"argv": ["true"]}}
 TARGETS = {
     "targets": {
         "cluster": {

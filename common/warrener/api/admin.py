@@ -166,7 +166,7 @@ class TargetView(ResponseModel):
     options: ResponseDict[ResponseList[LongString]] = Field(
         default={}, description="The allowed values of each option."
     )
-    applications: ResponseList[LongString] = Field(default=[])
+    programs: ResponseList[LongString] = Field(default=[])
     account_count: Int64 = Field(default=0, description="The number of owners that have their own accounts.")
 
 
@@ -175,20 +175,20 @@ class TargetsFileView(ConfigFileVersionView):
 
     paused: ResponseDict[LongString] = Field(default={}, description="For each paused target, who paused it and why.")
     targets: ResponseList[TargetView] = Field(
-        default=[], description="The targets that the file defines, or for which it defines an application."
+        default=[], description="The targets that the file defines, or for which it defines a program."
     )
 
 
 class TargetDetailView(ResponseModel):
-    """A target as it was applied, with the applications that are installed on it."""
+    """A target as it was applied, with the programs that are installed on it."""
 
     name: LongString
     definition: ResponseDict[Json]
-    applications: ResponseDict[Json]
+    programs: ResponseDict[Json]
 
 
-class ApplicationView(ResponseModel):
-    """An application, with its definition for each target."""
+class ProgramView(ResponseModel):
+    """A program, with its definition for each target."""
 
     name: LongString
     targets: ResponseDict[Json]
@@ -200,7 +200,7 @@ class ApplyRequest(AttributedRequest):
     file: dict[str, Json] = Field(description="One section for each kind, such as `limits`, with definitions by name.")
     prune: bool = Field(
         default=False,
-        description="Whether to also delete the limits, settings, targets and applications that the file's sections "
+        description="Whether to also delete the limits, settings, targets and programs that the file's sections "
         "omit. A file with `server` or `projects` counts as having every section.",
     )
     dry_run: bool = Field(default=False, description="Whether to only report what would change.")

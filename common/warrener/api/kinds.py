@@ -211,11 +211,11 @@ _KINDS = (
         other_sections=("allow_any_options",),
     ),
     ObjectKind(
-        "application",
-        "applications",
+        "program",
+        "programs",
         "installation",
-        _build_read_verbs(Role.VIEWER, "[api.admin:ApplicationView]", "api.admin:ApplicationView")
-        | _build_write_verbs(Role.ADMIN, "workflows.targets_config:ApplicationSpec"),
+        _build_read_verbs(Role.VIEWER, "[api.admin:ProgramView]", "api.admin:ProgramView")
+        | _build_write_verbs(Role.ADMIN, "workflows.targets_config:ProgramSpec"),
     ),
     ObjectKind(
         "circuit",

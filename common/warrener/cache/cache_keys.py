@@ -175,8 +175,8 @@ def compute_work_key(
         if "reads_resources" in unresolved_spec:
             first_attempt = {**context, "attempt": 1, "defer_token": ""}
             commands = describe_commands(unresolved_spec["template"], first_attempt, TemplateOutputBudget())
-            application = unresolved_spec.get("target_settings", {}).get("command") or None
-            body = {**body, "argv": application, **commands}
+            program = unresolved_spec.get("target_settings", {}).get("command") or None
+            body = {**body, "argv": program, **commands}
         values = _group_fields(body)
         values |= {"awaited values": context.get("awaited"), "logical time": _get_logical_time(run, cache)}
         values |= {_UPSTREAM_PREFIX + name: tickets for name, tickets in upstream.items()}

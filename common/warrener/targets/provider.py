@@ -172,7 +172,7 @@ class TargetProvider(ABC, AsyncCloseable):
         return []
 
     async def run_command(self, argv: Sequence[str]) -> HostCommandResult | None:
-        """Run a short command on the job host, to check a target's `init` lines and applications.
+        """Run a short command on the job host, to check a target's `init` lines and programs.
 
         Returns:
             The command's result, or `None` if the target has no such host. That is the default, and skips the checks.

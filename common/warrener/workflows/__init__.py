@@ -10,6 +10,6 @@ spec/                 the models for workflow and task fields, their defaults, a
 templates/            compiles and evaluates `{{ … }}` templates
 planning/             validates the task graph, and builds the plan of a run
 scheduling_policy.py  the scheduling policy that administrators define
-targets_config.py     the targets and applications that administrators define
+targets_config.py     the targets and programs that administrators define
 worker_matching.py    matches the requirements of tasks against workers
 """

@@ -1,6 +1,6 @@
-"""The targets file, in which administrators describe an installation's targets and their applications.
+"""The targets file, in which administrators describe an installation's targets and their programs.
 
-Users only refer to targets and applications by name.
+Users only refer to targets and programs by name.
 
     targets:
       hpc:
@@ -11,7 +11,7 @@ Users only refer to targets and applications by name.
       cloud:
         type: kubernetes                                  # a plug-in, which defines the fields of `config`
         config: {namespace: jobs}
-    applications:
+    programs:
       gromacs:
         hpc: {modules: [gromacs/2024], argv: [gmx]}
         local: {argv: [/opt/gmx]}
@@ -19,9 +19,9 @@ Users only refer to targets and applications by name.
 A job that names no target runs on its run's target, which is `local` by default. The file does not say how a worker
 connects to its target; that belongs in the worker's settings.
 
-This module also checks jobs against the file: the targets and applications that a job names must exist, and its
+This module also checks jobs against the file: the targets and programs that a job names must exist, and its
 requests must be within the target's limits. The file is applied to a plan before the plan is stored, so a run keeps the
-defaults, applications and limits that it was planned with. Applying it involves no I/O.
+defaults, programs and limits that it was planned with. Applying it involves no I/O.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ from warrener.workflows.spec.base import (
     validate_name,
 )
 from warrener.workflows.spec.task_kinds import (
-    APPLICATION_NAME_REGEX,
+    PROGRAM_NAME_REGEX,
     ResourcesSpec,
     parse_batch_options,
     validate_batch_option,
@@ -99,9 +99,9 @@ if TYPE_CHECKING:
 MAX_TARGETS_FILE_BYTES = 256 * 1024
 """The maximum size of the targets file as JSON."""
 
-_APPLICATION_NAME_RULE = NameSyntaxRule(
-    re.compile(APPLICATION_NAME_REGEX.strip("^$")),
-    "an application name must have 1 to 64 letters, digits, ., _, + and -",
+_PROGRAM_NAME_RULE = NameSyntaxRule(
+    re.compile(PROGRAM_NAME_REGEX.strip("^$")),
+    "a program name must have 1 to 64 letters, digits, ., _, + and -",
 )
 _MAX_LINE_LENGTH = 500
 _MAX_ACCOUNT_LENGTH = 32
@@ -207,26 +207,26 @@ def get_resource_amounts(resources: ResourcesSpec) -> dict[str, float]:
     return resources.model_dump(exclude_none=True, exclude={"timeout"})
 
 
-class InstalledApplicationSpec(SpecModel):
-    """How to run an application on one target."""
+class InstalledProgramSpec(SpecModel):
+    """How to run a program on one target."""
 
     argv: tuple[SingleLine, ...] = Field(min_length=1, max_length=100)
     """The start of the command. The job's arguments are appended to it."""
     modules: tuple[Annotated[str, AfterValidator(validate_module_name)], ...] = Field(default=(), max_length=20)
 
 
-ApplicationSpec = Annotated[dict[str, InstalledApplicationSpec], Field(min_length=1)]
-"""How an application is installed on each target, by the target's name."""
+ProgramSpec = Annotated[dict[str, InstalledProgramSpec], Field(min_length=1)]
+"""How a program is installed on each target, by the target's name."""
 
 
 class TargetsConfig(SpecModel):
-    """The targets and applications of an installation.
+    """The targets and programs of an installation.
 
-    If both are empty, every target name is accepted and no application is available.
+    If both are empty, every target name is accepted and no program is available.
     """
 
     targets: dict[str, TargetSpec] = Field(default={}, max_length=1_000)
-    applications: dict[str, ApplicationSpec] = Field(default={}, max_length=1_000)
+    programs: dict[str, ProgramSpec] = Field(default={}, max_length=1_000)
 
     allow_any_options: bool = Field(default=False, strict=True)
     """Whether jobs may set every batch system option that their target does not list, to any value."""
@@ -234,7 +234,7 @@ class TargetsConfig(SpecModel):
     """The cores and bytes of a single user's machine, which its server records. No larger worker can ever join it."""
 
     def __bool__(self) -> bool:
-        return bool(self.targets or self.applications)
+        return bool(self.targets or self.programs)
 
     def get_target(self, name: str) -> TargetSpec | None:
         """Return the target with this name, or None if there is none. The target `local` always exists."""
@@ -289,7 +289,7 @@ def parse_targets_config(value: Json, *, is_applied: bool = False) -> TargetsCon
         return EMPTY_TARGETS_CONFIG
     if not isinstance(value, Mapping):
         raise InvalidWorkflowError(
-            [f"{_locate(())}: expected a mapping with targets: and applications:, got {describe_value(value)}"]
+            [f"{_locate(())}: expected a mapping with targets: and programs:, got {describe_value(value)}"]
         )
     problems = list(find_non_json(dict(value)))
     if not problems and len(dump_json(dict(value))) > MAX_TARGETS_FILE_BYTES:
@@ -303,7 +303,7 @@ def parse_targets_config(value: Json, *, is_applied: bool = False) -> TargetsCon
     }
     accepted = {**value, "targets": {**value["targets"], **targets}} if targets else value
     found = validate_model(TargetsConfig, accepted, (), problems)
-    _validate_names(_get_mapping(value, "targets"), _get_mapping(value, "applications"), problems)
+    _validate_names(_get_mapping(value, "targets"), _get_mapping(value, "programs"), problems)
     for name, target in found.targets.items() if found is not None else ():
         if not is_applied:
             _validate_type_config(target, ("targets", name), problems)
@@ -334,7 +334,7 @@ def _validate_type_config(target: TargetSpec, path: JsonPath, problems: list[Val
 
 
 def _validate_names(
-    targets: Mapping[str, Json], applications: Mapping[str, Json], problems: list[ValidationProblem]
+    targets: Mapping[str, Json], programs: Mapping[str, Json], problems: list[ValidationProblem]
 ) -> None:
     for name in targets:
         if not is_target_name(name):
@@ -342,13 +342,13 @@ def _validate_names(
                 f"{format_name(name)!r} is not a valid target name: use 1 to 64 characters of a-z, 0-9, _ and single -"
             )
             problems.append(ValidationProblem(("targets", name), message))
-    for name, installations in applications.items():
-        validate_name(name, _APPLICATION_NAME_RULE, ("applications", name), problems)
+    for name, installations in programs.items():
+        validate_name(name, _PROGRAM_NAME_RULE, ("programs", name), problems)
         for target in installations if isinstance(installations, Mapping) else ():
             if target not in targets and target != LOCAL_TARGET:
                 message = f"there is no target '{format_name(target)}' in targets:"
                 problems.append(
-                    ValidationProblem(("applications", name, target), message, target, [*targets, LOCAL_TARGET])
+                    ValidationProblem(("programs", name, target), message, target, [*targets, LOCAL_TARGET])
                 )
 
 
@@ -503,7 +503,7 @@ def _requires_targets_config(task: TaskPlan, config: TargetsConfig) -> bool:
     """Return whether a job uses a field that only a targets file can resolve."""
     raw_spec = task.spec.get("template", task.spec)
     return (
-        "application" in raw_spec
+        "program" in raw_spec
         or "target_options" in raw_spec
         or ("resources" in raw_spec and bool(config.local_capacity))
     )
@@ -563,24 +563,22 @@ def _resolve_target_settings(
     # A target from `--target` has a generated name, so the file's entry for the default target applies to it.
     default = run_target if run_target is not None and run_target in targets_config.targets else LOCAL_TARGET
     name = raw_spec.get("target") or default
-    application = raw_spec.get("application")
-    installations = targets_config.applications.get(application or "", {})
-    if application is not None and application not in targets_config.applications:
-        message = f"there is no application '{format_name(application)}' in this installation"
-        hint = "" if targets_config.applications else "; an admin can define applications with `warrener admin apply`"
-        problems.append(
-            ValidationProblem((*path, "application"), message + hint, application, targets_config.applications)
-        )
+    program = raw_spec.get("program")
+    installations = targets_config.programs.get(program or "", {})
+    if program is not None and program not in targets_config.programs:
+        message = f"there is no program '{format_name(program)}' in this installation"
+        hint = "" if targets_config.programs else "; an admin can define programs with `warrener admin apply`"
+        problems.append(ValidationProblem((*path, "program"), message + hint, program, targets_config.programs))
     target = targets_config.get_target(name)
     if target is None:
         problems.append(_describe_unknown_target(task, name, targets_config))
         return TargetJobSettings(name)
     if installations and name not in installations:
         message = (
-            f"{format_name(application)} is available on {' and '.join(sorted(installations))}, "
+            f"{format_name(program)} is available on {' and '.join(sorted(installations))}, "
             f"not on {name}{_format_target_hint(name)}"
         )
-        problems.append(ValidationProblem((*path, "application"), message))
+        problems.append(ValidationProblem((*path, "program"), message))
     installation = installations.get(name)
     is_local = (raw_spec.get("target") or run_target or LOCAL_TARGET) == LOCAL_TARGET
     options = parse_batch_options(raw_spec.get("target_options") or {}, has_templates=True)

@@ -87,8 +87,8 @@ def _adapt_stubbed_task(original: Fields) -> Fields:
         task = map_leaves(task, _remove_awaited)
     if is_job(task):
         task |= dict.fromkeys(SOFTWARE_FIELDS, False)
-        if "application" in task:
-            task["argv"] = [task.pop("application"), *ensure_list(task.pop("args", []))]
+        if "program" in task:
+            task["argv"] = [task.pop("program"), *ensure_list(task.pop("args", []))]
         if "resources." not in dump_json(task):  # No worker here may have the GPUs or the nodes.
             task.pop("resources", None)
         return task

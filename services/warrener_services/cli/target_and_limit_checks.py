@@ -14,11 +14,11 @@ from warrener.workflows.spec.task import get_limit_family
 from warrener.workflows.targets_config import parse_targets_config, validate_jobs
 from warrener_services.cli.formatting.terminal import print_stderr
 
-_TARGET_FIELDS = ("target", "application", "target_options")
+_TARGET_FIELDS = ("target", "program", "target_options")
 
 
 def find_unknown_references(definition: WorkflowDefinition) -> Iterator[ValidationProblem]:
-    """Yield a problem for each target, application, option or limit that the installation does not provide."""
+    """Yield a problem for each target, program, option or limit that the installation does not provide."""
     uses_targets = _uses_targets_config(definition)
     if not uses_targets and not definition.limits:
         return
@@ -28,7 +28,7 @@ def find_unknown_references(definition: WorkflowDefinition) -> Iterator[Validati
             limits = client.get("limits") if definition.limits else []
     except WarrenerError as error:
         reason = "the gateway is unavailable" if isinstance(error, UnavailableError) else str(error)
-        print_stderr(f"Targets, applications, options and limits were not checked: {reason}.")
+        print_stderr(f"Targets, programs, options and limits were not checked: {reason}.")
         return
     if targets_config is not None:
         yield from validate_jobs(definition, targets_config)

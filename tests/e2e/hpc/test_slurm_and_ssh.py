@@ -197,7 +197,7 @@ targets:
     max: {memory: 1GiB, timeout: 1h}
     options: {partition: [large]}
     init: ['module() { if [ "$2" = sim/1 ]; then export LOADEDMODULES=sim/1 SIM=loaded; fi; }']
-applications:
+programs:
   sim: {hpc: {argv: [printenv], modules: [sim/1]}}
   broken: {hpc: {argv: [printenv], modules: [sim/2]}}
 """
@@ -205,18 +205,18 @@ NAMED = """\
 workflow: named
 tasks:
   sim:
-    application: sim
+    program: sim
     args: [SIM, SLURM_JOB_PARTITION, SLURM_MEM_PER_NODE]
     target: hpc
     target_options: {partition: large}
   broken:
     allow_failure: true
-    application: broken
+    program: broken
     target: hpc
 """
 
 
-def test_jobs_use_applications_and_options_from_targets_file(tmp_path: Path, slurm: SlurmServer) -> None:
+def test_jobs_use_programs_and_options_from_targets_file(tmp_path: Path, slurm: SlurmServer) -> None:
     terminal = Terminal.create(tmp_path)
     slurm.run("scontrol", "create", "PartitionName=large", "Nodes=ALL", "State=UP")
     terminal.environment.update(slurm.env, WARRENER_TARGET="slurm", WARRENER_TARGET_NAME="hpc")

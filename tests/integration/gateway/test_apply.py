@@ -25,7 +25,7 @@ DEFINITIONS: dict[str, list[Any]] = {
     "source": [{"map": {"signal": "a"}}, {"map": {"signal": "b"}, "expire": "1d"}],
     "subscription": [{}, {"topics": "runs"}],
     "target": [{}, {"max": {"cpus": 8}}],
-    "application": [{"local": {"argv": ["a"]}}, {"local": {"argv": ["b"]}}],
+    "program": [{"local": {"argv": ["a"]}}, {"local": {"argv": ["b"]}}],
     "limit": [0, {"rate": "100/1m"}],
     "policy": [{"shares": {"by": "owner"}}, {"quotas": {"ada": {"max_running": 2}}}],
     "setting": ["10d", {"value": "20d"}],
@@ -169,9 +169,9 @@ async def test_documented_file_is_applied_and_audited_by_project(client: AsyncCl
     assert found == {"": (True, False), "default": (False, True)}
 
 
-async def test_target_of_an_application_cannot_be_deleted(client: AsyncClient) -> None:
-    await client.apply({"targets": {"hpc": {}}, "applications": {"sim": {"hpc": {"argv": ["sim"]}}}})
-    with pytest.raises(ConflictError, match=r"applications\.sim"):
+async def test_target_of_an_program_cannot_be_deleted(client: AsyncClient) -> None:
+    await client.apply({"targets": {"hpc": {}}, "programs": {"sim": {"hpc": {"argv": ["sim"]}}}})
+    with pytest.raises(ConflictError, match=r"programs\.sim"):
         await client.delete("target/hpc")
 
 

@@ -184,7 +184,7 @@ async def test_settings_command_shows_values_sources_and_presets(
 TARGETS = """
 targets:
   hpc: {max: {cpus: 8}, options: {partition: [batch, gpu]}}
-applications:
+programs:
   plot: {hpc: {argv: [plot]}, local: {argv: [plot]}}
 """
 
@@ -200,7 +200,7 @@ async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: CliInvok
     assert "hpc cpus 8 partition batch, gpu plot local plot" in table
     assert parse_json_output(await run_cli("admin", "get", "targets", "--json"))["version"] == 1
     assert "cpus: 8" in (await run_cli("admin", "get", "target/hpc")).stdout
-    assert parse_json_output(await run_cli("admin", "get", "target/local", "--json"))["applications"] == {
+    assert parse_json_output(await run_cli("admin", "get", "target/local", "--json"))["programs"] == {
         "plot": {"argv": ["plot"]}
     }
     assert "did you mean 'hpc'" in str((await run_cli("admin", "get", "target/hpcc")).exception)

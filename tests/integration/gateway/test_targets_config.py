@@ -13,7 +13,7 @@ from warrener.core.errors import InvalidWorkflowError, NotFoundError
 
 FILE: dict[str, Any] = {
     "targets": {"hpc": {"options": {"partition": ["batch"]}, "defaults": {"memory": "1GiB"}}},
-    "applications": {"sim": {"hpc": {"argv": ["sim"]}}},
+    "programs": {"sim": {"hpc": {"argv": ["sim"]}}},
 }
 
 
@@ -35,9 +35,9 @@ async def test_submission_is_validated_against_targets_file(client: AsyncClient,
     await client.apply(FILE)
     with pytest.raises(InvalidWorkflowError, match=r"tasks.t.target: there is no target 'hcp'.*did you mean 'hpc'"):
         await client.submit({**workflow(argv=["a"], target="hcp"), **more})
-    with pytest.raises(InvalidWorkflowError, match="there is no application 'sin'"):
-        await client.submit({**workflow(application="sin", target="hpc"), **more})
-    await client.submit({**workflow(application="sim", target="hpc", target_options={"partition": "batch"}), **more})
+    with pytest.raises(InvalidWorkflowError, match="there is no program 'sin'"):
+        await client.submit({**workflow(program="sin", target="hpc"), **more})
+    await client.submit({**workflow(program="sim", target="hpc", target_options={"partition": "batch"}), **more})
 
 
 async def test_repeated_submission_returns_its_run_after_target_is_removed(client: AsyncClient) -> None:

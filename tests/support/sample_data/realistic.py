@@ -86,8 +86,8 @@ class _Builder:
             "max": {"cpus": 128, "memory": "500GiB", "timeout": "2d"},
             "defaults": {"memory": "2GiB", "timeout": "1h"},
         }
-        applications = {"gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}}}
-        await client.apply({"targets": {"hpc": cluster}, "applications": applications})
+        programs = {"gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}}}
+        await client.apply({"targets": {"hpc": cluster}, "programs": programs})
         first_version = read_workflow("daily-sales") | {"version": "1.7"}
         first_version["schedule"]["cron"] = "0 3 * * *"
         await client.deploy(first_version, owner="grace", by="grace")

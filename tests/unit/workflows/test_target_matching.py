@@ -1,4 +1,4 @@
-"""Tests for applying the targets file to jobs: applications, options, default resources and resource limits."""
+"""Tests for applying the targets file to jobs: programs, options, default resources and resource limits."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ TARGETS_CONFIG = parse_targets_config(
             },
             "plain": {},
         },
-        "applications": {
+        "programs": {
             "gromacs": {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "local": {"argv": ["/opt/gmx", "-q"]}}
         },
     }
@@ -50,21 +50,21 @@ def get_problems(job, config=TARGETS_CONFIG, **fields):
     return wrong.value.problems
 
 
-def test_application_is_resolved_to_its_command_on_target():
+def test_program_is_resolved_to_its_command_on_target():
     task = planned(
-        {"application": "gromacs", "args": ["mdrun", 3], "target": "hpc", "target_options": {"partition": "gpu"}}
+        {"program": "gromacs", "args": ["mdrun", 3], "target": "hpc", "target_options": {"partition": "gpu"}}
     )
     spec = JobSpec.model_validate(json.loads(task.spec_json))
     assert spec.argv == ("gmx", "mdrun", "3")
     assert spec.setup is not None
     assert (spec.setup.init, spec.setup.modules) == (("source modules.sh",), ("gromacs/2024",))
     assert spec.target_options == {"partition": "gpu"}
-    assert (spec.application, spec.args) == (None, ())
+    assert (spec.program, spec.args) == (None, ())
 
 
 @pytest.mark.parametrize("target", [{}, {"target": "local"}])
-def test_application_can_be_defined_for_default_target(target):
-    task = planned({"application": "gromacs", **target})
+def test_program_can_be_defined_for_default_target(target):
+    task = planned({"program": "gromacs", **target})
     assert task.spec["argv"] == ["/opt/gmx", "-q"]
     assert task.scheduling_key.task_queue == "job"
 
@@ -88,9 +88,9 @@ def test_plan_is_unchanged_without_targets_file():
     [
         ({"argv": ["a"], "target": "hcp"}, ("target: there is no target 'hcp' in this installation; "
 "did you mean 'hpc'?")),
-        ({"application": "gromax"}, ("application: there is no application 'gromax' in this installation; "
+        ({"program": "gromax"}, ("program: there is no program 'gromax' in this installation; "
 "did you mean 'gromacs'?")),
-        ({"application": "gromacs", "target": "plain"}, ("application: gromacs is available on hpc and local, "
+        ({"program": "gromacs", "target": "plain"}, ("program: gromacs is available on hpc and local, "
 "not on plain")),
         (
             {"argv": ["a"], "target": "hpc", "target_options": {"partition": "gpuu"}},
@@ -163,8 +163,8 @@ def test_timeout_growth_leaves_time_for_other_job_steps():
     assert task.policy.retries.grow.max.timeout.total_seconds() == 24 * 3600
 
 
-def test_applications_and_options_are_rejected_without_targets_file():
-    (description,) = get_problems({"application": "gromacs"}, EMPTY_TARGETS_CONFIG)
+def test_programs_and_options_are_rejected_without_targets_file():
+    (description,) = get_problems({"program": "gromacs"}, EMPTY_TARGETS_CONFIG)
     assert "`warrener admin apply`" in description
     (description,) = get_problems(
         {"argv": ["a"], "target": "hpc", "target_options": {"partition": "gpu"}}, EMPTY_TARGETS_CONFIG
@@ -186,7 +186,7 @@ def test_resource_limit_applies_to_values_resolved_at_run_time():
     tasks = {
         "first": {"argv": ["a"]},
         "then": {
-            "application": "gromacs", "args": ["{{ tasks.first.output.x }}"], "target": "hpc",
+            "program": "gromacs", "args": ["{{ tasks.first.output.x }}"], "target": "hpc",
                 "resources": {"cpus": "{{ tasks.first.output.n }}"}
         },
     }  # fmt: skip
@@ -224,14 +224,14 @@ def test_retry_growth_stops_at_maximum_of_target():
 @pytest.mark.parametrize(
     ("job", "description"),
     [
-        ({"application": "a", "argv": ["b"]}, "has both application and a command (argv or shell); keep one of them"),
-        ({"argv": ["b"], "args": ["c"]}, "args requires application; otherwise put the arguments in argv"),
+        ({"program": "a", "argv": ["b"]}, "has both program and a command (argv or shell); keep one of them"),
+        ({"argv": ["b"], "args": ["c"]}, "args requires program; otherwise put the arguments in argv"),
         ({"argv": ["a"], "setup": {"init": ["id"]}}, "can be set only in the targets file"),
         ({"argv": ["a"], "target_options": {"partition": "--uid=0"}}, "is not a valid partition"),
         ({"argv": ["a"], "target_options": {"partition": "{{ 'a b' }}"}}, "is not a valid partition"),
         ({"argv": ["a"], "target_options": {"wrap": "id"}}, "there is no option 'wrap'"),
         ({"argv": ["a"], "target_options": "{{ run.id }}"}, "expected a mapping"),
-        ({"application": "{{ run.id }}"}, "application"),
+        ({"program": "{{ run.id }}"}, "program"),
         ({"argv": ["a"], "modules": ["-x"]}, "is not a valid module name"),
     ],
 )
@@ -242,14 +242,14 @@ def test_workflow_cannot_set_admin_only_or_invalid_job_fields(job, description):
 
 def test_jobs_can_be_validated_without_parameter_values():
     job = {
-        "application": "gromax",
+        "program": "gromax",
         "args": ["{{ params.x }}"],
         "target": "hpc",
         "resources": {"cpus": "{{ params.x }}"},
     }
     definition = WorkflowDefinition.parse({"workflow": "w", "params": {"x": {"type": "number"}}, "tasks": {"t": job}})
     (problem,) = validate_jobs(definition, TARGETS_CONFIG)
-    assert problem.path == ("tasks", "t", "application")
+    assert problem.path == ("tasks", "t", "program")
 
 
 def test_identical_jobs_share_one_resolved_spec():

@@ -35,10 +35,10 @@ def hpc(**fields):
 
 
 def test_valid_file_is_parsed():
-    found = parse_targets_config({"targets": {"hpc": HPC}, "applications": {"gromacs": GROMACS}})
+    found = parse_targets_config({"targets": {"hpc": HPC}, "programs": {"gromacs": GROMACS}})
     assert found.targets["hpc"].options["partition"] == ("batch", "gpu")
     assert found.targets["hpc"].default_resources == {"cpus": 1, "memory": 2 * 1024**3}
-    assert found.applications["gromacs"]["local"].argv == ("/opt/gmx",)
+    assert found.programs["gromacs"]["local"].argv == ("/opt/gmx",)
 
 
 @pytest.mark.parametrize("value", [None, {}, {"targets": {}}])
@@ -50,7 +50,7 @@ def test_empty_file_gives_empty_config(value):
 def test_all_problems_are_reported_together_with_locations():
     wrong = {
         "targets": {"HPC": {}, "hpc": {"defualts": {}, "options": {"partition": ["a b"]}}},
-        "applications": {"gromacs": {"hcp": {"argv": []}}},
+        "programs": {"gromacs": {"hcp": {"argv": []}}},
         "more": 1,
     }
     text = "\n".join(get_problems(wrong))
@@ -58,8 +58,8 @@ def test_all_problems_are_reported_together_with_locations():
         "targets.HPC: 'HPC' is not a valid target name",
         "targets.hpc.defualts: unknown field 'defualts'; did you mean 'defaults'?",
         "targets.hpc.options: 'a b' is not a valid partition",
-        "applications.gromacs.hcp: there is no target 'hcp' in targets:; did you mean 'hpc'?",
-        "applications.gromacs.hcp.argv: ",
+        "programs.gromacs.hcp: there is no target 'hcp' in targets:; did you mean 'hpc'?",
+        "programs.gromacs.hcp.argv: ",
         "more: unknown field 'more'",
     ):
         assert one in text
@@ -84,8 +84,8 @@ def test_only_known_options_can_be_offered():
 @pytest.mark.parametrize("module", ["a; rm -rf ~", "-f", "a b", "a'b", "$(id)", "a\nb", "a//b", "/a", "a/", "a:b", ""])
 def test_module_name_cannot_contain_shell_syntax(module):
     programs = {"p": {"local": {"argv": ["p"], "modules": [module]}}}
-    (description,) = get_problems({"applications": programs})
-    assert description.startswith("applications.p.local.modules")
+    (description,) = get_problems({"programs": programs})
+    assert description.startswith("programs.p.local.modules")
 
 
 @pytest.mark.parametrize("line", ["a\nb", "a\rb", "a\x1b[2Jb", "", " ", "x" * 501])
@@ -108,7 +108,7 @@ def test_maximum_requires_default_that_does_not_exceed_it():
     )
 
 
-@pytest.mark.parametrize("value", [[], "x", 3, {"targets": []}, {"targets": {"a": []}}, {"applications": {"p": 1}}])
+@pytest.mark.parametrize("value", [[], "x", 3, {"targets": []}, {"targets": {"a": []}}, {"programs": {"p": 1}}])
 def test_malformed_structure_is_rejected(value):
     assert get_problems(value)
 

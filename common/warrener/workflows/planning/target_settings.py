@@ -37,7 +37,7 @@ class TargetJobSettings(NamedTuple):
 
     target: str
     command: Sequence[str] = ()
-    """The command that runs the application named in the job's `application` field."""
+    """The command that runs the program named in the job's `program` field."""
     init: Sequence[str] = ()
     modules: Sequence[str] = ()
     defaults: Mapping[str, float] = {}
@@ -67,8 +67,8 @@ def apply_target_settings(
     """Return a job spec with the target's settings applied. Requests above its limits are added to `problems`."""
     if settings.rejection:
         problems.append(ValidationProblem(path, settings.rejection))
-    result = {name: value for name, value in body.items() if name not in ("application", "args")}
-    if "application" in body:
+    result = {name: value for name, value in body.items() if name not in ("program", "args")}
+    if "program" in body:
         result["argv"] = [*settings.command, *body.get("args", ())]
     resources = {**settings.defaults, **body.get("resources", {})}
     problems.extend(validate_resource_limits(resources, settings, path))

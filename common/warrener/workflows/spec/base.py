@@ -119,7 +119,7 @@ NON_TEMPLATE_FIELDS = frozenset(
     {
         "function",
         "once",
-        "application",
+        "program",
         "target",
         "target_options",
         "files",

@@ -33,7 +33,7 @@ _ALLOWED_FIELDS: Mapping[str, frozenset[str]] = {
     },
 }  # fmt: skip
 _ADVICE = {
-    **dict.fromkeys(("pip", "conda", "packages", "modules", "application"), "put the software into an image"),
+    **dict.fromkeys(("pip", "conda", "packages", "modules", "program"), "put the software into an image"),
     "function": "run the code as a command",
     "checkpoint": "split the work into tasks that pass their state on as outputs",
 }

@@ -59,7 +59,7 @@ def add_environment_tasks(
         if task.kind is not TaskKind.JOB:
             continue
         if id(task.spec) not in converted:
-            software = merge_software({} if "application" in task.spec else defaults, task.spec)
+            software = merge_software({} if "program" in task.spec else defaults, task.spec)
             if _needs_project_environment(task, software, project):
                 software |= {name: value for name, value in project.items() if name != "includes_local"}
             spec = {name: value for name, value in task.spec.items() if name not in SOFTWARE_FIELDS}
@@ -89,7 +89,7 @@ def add_environment_tasks(
 
 def _needs_project_environment(job: TaskSpec, software: Mapping[str, Json], project: Mapping[str, Json]) -> bool:
     """Return whether a job has neither asked for an environment nor declined one, and cannot use the user's own."""
-    has_chosen = "application" in job.spec or any(name in job.spec or name in software for name in ENVIRONMENT_FIELDS)
+    has_chosen = "program" in job.spec or any(name in job.spec or name in software for name in ENVIRONMENT_FIELDS)
     if has_chosen or not project:
         return False
     return project.get("includes_local", True) or job.spec.get("target") != LOCAL_TARGET
@@ -120,8 +120,8 @@ def _validate_container_job(job: TaskSpec) -> Iterator[ValidationProblem]:
     if isinstance(resources, dict) and isinstance(nodes := resources.get("nodes"), int) and nodes > 1:
         message = "a container runs on one node; set `container: false`, and use `srun apptainer exec` in the command"
         yield ValidationProblem((*job.spec_path, "resources", "nodes"), message)
-    if "application" in job.spec:
-        message = "an application is installed on the target, and not in the image; remove one of the two"
+    if "program" in job.spec:
+        message = "a program is installed on the target, and not in the image; remove one of the two"
         yield ValidationProblem((*job.spec_path, "container"), message)
 
 

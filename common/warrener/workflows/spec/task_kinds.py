@@ -238,7 +238,7 @@ LITERAL_FIELDS = {
     TaskKind.JOB: {
         "files",
         "target",
-        "application",
+        "program",
         "file_layout",
         "file_groups",
         "rule",
@@ -266,7 +266,7 @@ _MAX_GLOB_PATTERNS = 20
 """The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
 _MAX_DECLARED_FILES = 10_000
-COMMAND_FIELDS: Final = ("argv", "shell", "script", "application", "function")
+COMMAND_FIELDS: Final = ("argv", "shell", "script", "program", "function")
 """The fields that give the command of a job. A job has exactly one of them."""
 _SCRIPT_FIELDS: Final = ("params", "log", "config")
 """The fields that only a job with `script` can have."""
@@ -279,8 +279,8 @@ SIZED_FIELDS: Final = ("resources", "timeout", "target_options")
 _FUNCTION_PATTERN = re.compile(NAME_REGEX + r"(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
 _JOB_FUNCTION_REGEX = r"^[^:/\x00-\x1f{]{1,255}:[\w.]+$"
 _ENV_NAME_REGEX = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
-APPLICATION_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
-"""The pattern for the names of the applications in the targets file."""
+PROGRAM_NAME_REGEX = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
+"""The pattern for the names of the programs in the targets file."""
 
 
 def _coerce_to_string(value: Any) -> Any:
@@ -762,8 +762,8 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """A command to run.
 
     Some fields differ between a workflow file and a dispatch. A dispatch has the built `environment` instead of
-    `pip`, `conda` or `container`. A workflow may name an `application` from the targets file instead of a
-    command. `argv` then holds the application's name until the run is planned, and the dispatch has the application's
+    `pip`, `conda` or `container`. A workflow may name a `program` from the targets file instead of a
+    command. `argv` then holds the program's name until the run is planned, and the dispatch has the program's
     `argv` and `setup`. Only a dispatch has `secrets`, `setup` and `code`.
     """
 
@@ -779,10 +779,10 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     wildcards: SkipJsonSchema[dict[str, Json]] = Field(default={})
     file_groups: SkipJsonSchema[dict[str, list[tuple[str, int | None]]]] = Field(default={})
     """For a script's `inputs` and `outputs`, each name with its number of paths, which is None unless it is a list."""
-    application: Annotated[str, StringConstraints(pattern=APPLICATION_NAME_REGEX)] | None = None
-    """An application from the targets file, instead of a command. See `warrener admin get targets`."""
+    program: Annotated[str, StringConstraints(pattern=PROGRAM_NAME_REGEX)] | None = None
+    """A program from the targets file, instead of a command. See `warrener admin get targets`."""
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
-    """The arguments for `application`."""
+    """The arguments for `program`."""
     function: Annotated[str, StringConstraints(pattern=_JOB_FUNCTION_REGEX, max_length=512)] | None = None
     """A Python function as `module:name`, instead of a command. It is imported from the workflow's uploaded code."""
     kwargs: dict[str, Json] = Field(default={})
@@ -859,7 +859,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
             if "script" in value:
                 script = normalize_path(str(value["script"]))
                 return {**value, "argv": ["Rscript" if script.endswith(R_SUFFIXES) else "python3", script]}
-            for field in ("application", "function"):
+            for field in ("program", "function"):
                 if field in value:
                     return {**value, "argv": [value[field]]}
         return _expand_shell(value)
@@ -879,14 +879,14 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
             raise ValueError(f"{min(given)} requires script; a command gets its values through templates")
         if self.script is not None and self.argv[-1] != normalize_path(self.script):
             raise ValueError("has both script and a command (argv or shell); keep one of them")
-        if self.application is not None and self.argv != (self.application,):
-            raise ValueError("has both application and a command (argv or shell); keep one of them")
+        if self.program is not None and self.argv != (self.program,):
+            raise ValueError("has both program and a command (argv or shell); keep one of them")
         if self.function is not None and self.argv != (self.function,):
-            raise ValueError("has both function and a command (argv, shell or application); keep one of them")
+            raise ValueError("has both function and a command (argv, shell or program); keep one of them")
         if self.function is None and self.kwargs:
             raise ValueError("kwargs requires function; otherwise put the arguments in argv")
-        if self.application is None and self.args:
-            raise ValueError("args requires application; otherwise put the arguments in argv")
+        if self.program is None and self.args:
+            raise ValueError("args requires program; otherwise put the arguments in argv")
         return self
 
     @property

@@ -135,7 +135,7 @@ def apply(
 ) -> None:
     """Make the installation match a file.
 
-    Limits, settings, targets and applications that a section omits are deleted. A file with `server` or `projects` is
+    Limits, settings, targets and programs that a section omits are deleted. A file with `server` or `projects` is
     the installation file, in which a missing section counts as empty. Other files change only their own sections.
     If anything in the file is invalid, nothing changes. With a section `server`, root also sets up this host.
     """

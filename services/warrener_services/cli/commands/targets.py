@@ -30,7 +30,7 @@ _EPILOG = """
   warrener admin targets trust
   warrener admin targets check --job
 
-Workflows refer to the entries of the targets file: [bold]{application: gromacs, target: hpc}[/bold].
+Workflows refer to the entries of the targets file: [bold]{program: gromacs, target: hpc}[/bold].
 """
 
 targets = create_group("Check and log in to the machines and clusters that run jobs.", _EPILOG, has_default=False)
@@ -88,7 +88,7 @@ def check(
 ) -> None:
     """Test a target with its worker's settings.
 
-    This checks the login, directory, batch system, options, applications and access to other sites.
+    This checks the login, directory, batch system, options, programs and access to other sites.
 
     Example: warrener admin targets check --job
     """

@@ -50,10 +50,10 @@ def evaluate_accounts(targets_config: TargetsConfig, settings: Settings) -> Iter
             yield fault(subject, f"a worker with these settings would receive no jobs for {name}", remedy)
 
 
-async def check_applications(
+async def check_programs(
     provider: TargetProvider, name: str, target: TargetSpec, targets_config: TargetsConfig
 ) -> AsyncIterator[DoctorFinding]:
-    """Check that a target's `init` shell lines succeed, and that each of its applications is installed there."""
+    """Check that a target's `init` shell lines succeed, and that each of its programs is installed there."""
     if target.init:
         result = await provider.run_command(wrap_with_setup(["true"], target.init))
         if result is None:
@@ -64,7 +64,7 @@ async def check_applications(
             if result.code == 0
             else fault("init", format_command_error(result), remedy)
         )
-    for application, places in targets_config.applications.items():
+    for program, places in targets_config.programs.items():
         if (installed := places.get(name)) is not None:
             result = await provider.run_command(
                 wrap_with_setup(
@@ -74,13 +74,13 @@ async def check_applications(
             if result is None:
                 return
             if result.code == 0:
-                yield ok("application", f"{application} is installed")
+                yield ok("program", f"{program} is installed")
             else:
                 remedy = (
-                    f"correct applications.{application}.{name} in the targets file, "
+                    f"correct programs.{program}.{name} in the targets file, "
                     "unless it is installed only on the compute nodes"
                 )
-                yield fault("application", f"{application}: {format_command_error(result)}", remedy)
+                yield fault("program", f"{program}: {format_command_error(result)}", remedy)
 
 
 TEST_JOB_COMMAND: Final = ("/bin/sh", "-c", "uname -n")
@@ -226,7 +226,7 @@ async def _check_against_targets_file(
     except WarrenerError as error:
         has_no_server = isinstance(error, GatewayNotRunningError) and not settings.gateway
         reason = "no server is running here, and no gateway is configured" if has_no_server else error
-        yield skipped("targets file", f"its options and applications were not checked: {reason}")
+        yield skipped("targets file", f"its options and programs were not checked: {reason}")
     if (target := targets_config.get_target(name)) is None:
         yield fault(
             "targets file", f"it has no target {name}, so no job can use that target", "add it, and apply the file"
@@ -244,7 +244,7 @@ async def _check_against_targets_file(
     )
     for finding in await provider.check_jobs(job, target.options):
         yield finding
-    async for finding in check_applications(provider, name, target, targets_config):
+    async for finding in check_programs(provider, name, target, targets_config):
         yield finding
     if job_timeout_s is not None:
         test_job = replace(job, timeout_s=_TEST_JOB_TIMEOUT_S)

@@ -19,11 +19,11 @@ from warrener_services.cli.formatting.terminal import (
 
 if TYPE_CHECKING:
     from warrener.api.admin import (
-        ApplicationView,
         ConfigValueView,
         LimitDetailView,
         LimitTaskView,
         LimitView,
+        ProgramView,
         SchedulingPolicyView,
         SecretView,
         SuspensionView,
@@ -78,10 +78,10 @@ def _print_suspensions(found: Sequence[SuspensionView]) -> None:
     print_table(("OBJECT", "PAUSED", "BY", "REASON"), rows, empty="No group of workers or tasks is paused.")
 
 
-def _print_applications(found: Sequence[ApplicationView]) -> None:
+def _print_programs(found: Sequence[ProgramView]) -> None:
     rows = [(item.name, ", ".join(item.targets)) for item in found]
-    empty = "There are no applications. Define them with `warrener admin apply`."
-    print_table(("APPLICATION", "TARGETS"), rows, empty=empty)
+    empty = "There are no programs. Define them with `warrener admin apply`."
+    print_table(("PROGRAM", "TARGETS"), rows, empty=empty)
 
 
 def _print_consumers(kind: str, hint: str, found: Sequence[EventConsumerView]) -> None:
@@ -137,11 +137,11 @@ def _print_targets(found: TargetsFileView) -> None:
                 target.name,
                 ", ".join(f"{resource} {maximum}" for resource, maximum in target.max.items()),
                 "; ".join(f"{option} {', '.join(values)}" for option, values in target.options.items()),
-                ", ".join(target.applications),
+                ", ".join(target.programs),
             )
             for target in found.targets
         ]
-        print_table(("TARGET", "MAX", "OPTIONS", "APPLICATIONS"), rows)
+        print_table(("TARGET", "MAX", "OPTIONS", "PROGRAMS"), rows)
         print_stderr(f"version {found.version}, by {found.by} {format_age(found.at)}")
     for name in (target.name for target in found.targets if target.account_count):
         print_line(f"{name} has an account for each owner; `warrener admin get target/{name}` lists them")
@@ -286,7 +286,7 @@ def _format_class_cells(fields: TaskClassSpec, max_priority: int) -> tuple[str, 
 
 
 _PRINTERS: Mapping[tuple[str, str], Callable[[Any], None]] = {
-    ("application", "list"): _print_applications,
+    ("program", "list"): _print_programs,
     ("circuit", "list"): _print_circuits,
     ("circuit", "get"): lambda circuit: _print_circuits([circuit]),
     ("dead-letter", "list"): _print_dead_letters,

@@ -1,12 +1,12 @@
-"""Targets and applications, which are stored together as the versions of one file."""
+"""Targets and programs, which are stored together as the versions of one file."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
 from warrener.api.admin import (
-    ApplicationView,
     ObjectChange,
+    ProgramView,
     TargetDetailView,
     TargetsFileView,
     TargetView,
@@ -51,10 +51,10 @@ async def list_targets(request: KindRequest) -> TargetsFileView:
 
 
 def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
-    """Summarize the targets of an applied file, including `local` if an application is defined for it."""
+    """Summarize the targets of an applied file, including `local` if a program is defined for it."""
     config = targets_config.parse_targets_config(file, is_applied=True)
     views = []
-    for name in dict.fromkeys([*config.targets, *(name for places in config.applications.values() for name in places)]):
+    for name in dict.fromkeys([*config.targets, *(name for places in config.programs.values() for name in places)]):
         target = config.targets.get(name)
         given = file.get("targets", {}).get(name) or {}
         views.append(
@@ -64,7 +64,7 @@ def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
                 defaults=given.get("defaults", {}),
                 max=given.get("max", {}),
                 options={option: [*values] for option, values in target.options.items()} if target else {},
-                applications=[application for application, places in config.applications.items() if name in places],
+                programs=[program for program, places in config.programs.items() if name in places],
                 account_count=len(target.accounts) if target else 0,
             )
         )
@@ -73,38 +73,38 @@ def _build_target_views(file: Mapping[str, Json]) -> list[TargetView]:
 
 @handles("get", "target")
 async def get_target(request: KindRequest) -> TargetDetailView:
-    """Return the definition of a target and its applications."""
+    """Return the definition of a target and its programs."""
     found = await list_targets(request)
     name = request.name
     _check_exists(request, [target.name for target in found.targets])
-    installed = {key: places[name] for key, places in found.file.get("applications", {}).items() if name in places}
-    return TargetDetailView(name=name, definition=found.file.get("targets", {}).get(name, {}), applications=installed)
+    installed = {key: places[name] for key, places in found.file.get("programs", {}).items() if name in places}
+    return TargetDetailView(name=name, definition=found.file.get("targets", {}).get(name, {}), programs=installed)
 
 
-@handles("list", "application")
-async def list_applications(request: KindRequest) -> list[ApplicationView]:
-    """List the applications that jobs can name."""
-    applications = (await list_targets(request)).file.get("applications", {})
-    return [ApplicationView(name=name, targets=places) for name, places in applications.items()]
+@handles("list", "program")
+async def list_programs(request: KindRequest) -> list[ProgramView]:
+    """List the programs that jobs can name."""
+    programs = (await list_targets(request)).file.get("programs", {})
+    return [ProgramView(name=name, targets=places) for name, places in programs.items()]
 
 
-@handles("get", "application")
-async def get_application(request: KindRequest) -> ApplicationView:
-    """Return an application's definition for each target."""
-    found = {view.name: view for view in await list_applications(request)}
+@handles("get", "program")
+async def get_program(request: KindRequest) -> ProgramView:
+    """Return a program's definition for each target."""
+    found = {view.name: view for view in await list_programs(request)}
     _check_exists(request, [*found])
     return found[request.name]
 
 
-@handles("apply", "target", "application")
+@handles("apply", "target", "program")
 async def prepare_targets(request: KindRequest, file: Mapping[str, Json]) -> PreparedSection:
-    """Create or replace a target or an application. This affects only the runs that are planned afterwards."""
+    """Create or replace a target or a program. This affects only the runs that are planned afterwards."""
 
     def write(journal: EventJournal) -> list[ObjectChange]:
         old = load_applied_file(journal.tx.targets)
         new = {} if request.prune else dict(old)  # The sections form one file, so they are pruned together.
         changes: list[ObjectChange] = []
-        for kind in (KINDS["target"], KINDS["application"]):
+        for kind in (KINDS["target"], KINDS["program"]):
             before = old.get(kind.plural, {})
             given = file.get(kind.plural, {})
             if given:
@@ -125,9 +125,9 @@ async def prepare_targets(request: KindRequest, file: Mapping[str, Json]) -> Pre
     return PreparedSection(write)
 
 
-@handles("delete", "target", "application")
+@handles("delete", "target", "program")
 async def delete_definition(request: KindRequest) -> ObjectChange:
-    """Delete a target on which no application is installed, or an application. Planned runs are not affected."""
+    """Delete a target on which no program is installed, or a program. Planned runs are not affected."""
 
     def write(journal: EventJournal) -> None:
         file = load_applied_file(journal.tx.targets)

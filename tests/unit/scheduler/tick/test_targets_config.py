@@ -58,8 +58,8 @@ def test_run_keeps_target_defaults_from_planning_time(harness: SchedulerHarness)
 @pytest.mark.parametrize("tasks", [1, LARGE_RUN_TASKS + 1])
 def test_run_accepted_by_gateway_is_planned_with_current_targets_file(harness: SchedulerHarness, tasks: int) -> None:
     harness.submit({"a": job()})  # This makes the scheduler cache that there is no targets file.
-    apply(harness, 1, targets={"hpc": HPC}, applications={"sim": {"hpc": {"argv": ["/opt/sim"]}}})
-    request = {"application": "sim", "target": "hpc"}
+    apply(harness, 1, targets={"hpc": HPC}, programs={"sim": {"hpc": {"argv": ["/opt/sim"]}}})
+    request = {"program": "sim", "target": "hpc"}
     run = insert_run(harness, {f"t{n}": request for n in range(tasks)})
     harness.advance(seconds=1)
     harness.advance(seconds=1)
@@ -75,14 +75,14 @@ def test_run_whose_target_was_removed_fails_with_reason(harness: SchedulerHarnes
     assert any("there is no target 'hpc'" in str(alert) for alert in harness.alerts)
 
 
-def test_rerun_is_refused_if_an_application_was_removed(harness: SchedulerHarness, worker: FakeWorker) -> None:
-    apply(harness, 1, targets={"local": HPC}, applications={"sim": {"local": {"argv": ["sim"]}}})
-    run = harness.submit({"a": job(), "b": {"application": "sim", "args": ["{{ tasks.a.output.n }}"], "needs": ["a"]}})
+def test_rerun_is_refused_if_an_program_was_removed(harness: SchedulerHarness, worker: FakeWorker) -> None:
+    apply(harness, 1, targets={"local": HPC}, programs={"sim": {"local": {"argv": ["sim"]}}})
+    run = harness.submit({"a": job(), "b": {"program": "sim", "args": ["{{ tasks.a.output.n }}"], "needs": ["a"]}})
     complete_job(harness, worker, "a", {"n": 1})
     assert harness.last_dispatch("b").body["argv"] == ["sim", "1"]
     complete_job(harness, worker, "b")
     apply(harness, 2, targets={"local": HPC})
-    with pytest.raises(InvalidWorkflowError, match="there is no application 'sim'"):
+    with pytest.raises(InvalidWorkflowError, match="there is no program 'sim'"):
         harness.rerun(run, "a")
 
 

@@ -31,7 +31,7 @@ SECTIONS = {
             "{argv: [a], before: {shell: b, skip_exit: 5}, after: {argv: [c], always: true, sets_result: true, "
             "timeout: 1m}}"
         ),
-        "{application: gromacs, args: [a, 1], target: hpc, target_options: {partition: gpu, qos: a, account: b}}",
+        "{program: gromacs, args: [a, 1], target: hpc, target_options: {partition: gpu, qos: a, account: b}}",
         "{argv: [a], resources: {cpus: 0.5, memory: 8 GiB, disk: '{{ params.p }}GB', gpus: 1}}",
     ],
     "call": ["{function: a.b}", "{function: a.b, args: {x: [1]}, once: true}"],
@@ -62,7 +62,7 @@ INVALID = [
     "workflow: w\ntasks: {t: {argv: [a], call: {function: a.b}}}",
     "workflow: w\ntasks: {t: {argv: [a], shell: b}}",
     "workflow: w\ntasks: {t: {job: {}}}",
-    "workflow: w\ntasks: {t: {argv: [a], application: b}}",
+    "workflow: w\ntasks: {t: {argv: [a], program: b}}",
     "workflow: w\ntasks: {t: {argv: [a], target_options: {partition: -a}}}",
     "workflow: w\ntasks: {t: {argv: [a], target_options: {uid: a}}}",
     "workflow: w\ntasks: {t: {argv: [[a]]}}",

@@ -43,8 +43,8 @@ TASKS: dict[str, Any] = {
     "build": {"environment": {"pip": {"packages": ["a"], "python": "3.11"}}},
     "fetch": {"stage": [{"from": "file:/a", "to": "a", "sha256": "0" * 64}], "site": "a"},
     "job": {**JOB, "cache": {"key": "a", "scope": "task"}, "on_site_lost": "fail"},
-    "application": {
-        "application": "a",
+    "program": {
+        "program": "a",
         "args": ["a"],
         "together": {"with": "job", "by": "host"},
         "needs": ["job"],
