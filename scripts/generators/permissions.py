@@ -11,7 +11,17 @@ from warrener_services.gateway.permissions import CHANGE_RUN, PUBLIC, Permission
 FILE = "reference/permissions.md"
 
 _OWN_RUNS = "Submitter for their own runs, maintainer for all"
-_TITLES = ("No login", "Any user", "Viewer in any project", "Viewer", "Submitter", _OWN_RUNS, "Maintainer", "Admin")
+_TITLES = (
+    "No login",
+    "Any user",
+    "Launcher",
+    "Viewer in any project",
+    "Viewer",
+    "Submitter",
+    _OWN_RUNS,
+    "Maintainer",
+    "Admin",
+)
 
 
 def render_page(page: str) -> str:

@@ -23,8 +23,16 @@ from warrener import Client
 
 pytestmark = [pytest.mark.nginx, pytest.mark.timeout(3600)]
 
-NOT_LINKED = {"/runs/{run}/image", "/live", "/login", "/login/oidc", "/login/oidc/callback"}
-"""The sample data has no image, only scripts request `/live`, and the other routes belong to a login."""
+NOT_LINKED = {
+    "/runs/{run}/content",
+    "/reports/{run}/{scope}/{code}/{path}",
+    "/runs/{run}/file",
+    "/live",
+    "/login",
+    "/login/oidc",
+    "/login/oidc/callback",
+}
+"""The sample data publishes no report or image, only scripts request `/live`, and the others belong to a login."""
 HOSTILE_MARKER = "<x-hostile"
 
 

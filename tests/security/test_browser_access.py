@@ -41,6 +41,7 @@ Route = tuple[str, str]
 
 LOGIN_ROUTES = {("GET", "/login"), ("POST", "/login"), ("GET", "/login/oidc"), ("GET", "/login/oidc/callback")}
 SIGNED_ROUTES = {
+    ("GET", "/reports/{run}/{scope}/{code}/{path:path}"),
     ("POST", "/api/v1/login"),
     ("POST", "/api/v1/hooks/{source}"),
     ("POST", "/api/v1/callbacks/{token}"),

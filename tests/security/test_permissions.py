@@ -96,8 +96,9 @@ MATRIX = [
         "GET ~/runs/$verbose_run/tasks/work/logs/full",
         "GET ~/runs/$run/tasks/work/logs/text", "GET ~/deleted-runs/$deleted_run",
         "GET ~/alerts/$alert", "GET /runs/$failed_run", "GET /runs/$waiting_run", "GET /runs/$deleted_run",
-        *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert",
-        "GET /runs/$run/image?path=out.gif"),
+        *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert"),
+    *expect("launcher object", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET /runs/$run/content?path=out.gif", "GET /runs/$run/file?path=out.txt"),
     # These routes leave out the runs that they do not find.
     *expect("viewer object", "401 401 200 200 200 200 200 200 200 200 200",
         ("POST ~/runs/results", {"runs": ["$failed_run"]})),
@@ -228,6 +229,7 @@ MATRIX = [
     *expect("any public", "401 401 401 401 401 401 401 401 401 401 401", "POST ~/hooks/nightly?project=lab"),
     *expect("any public", "200 401 200 200 200 200 200 200 200 200 200", "GET /login"),
     *expect("any public", "403 401 403 403 403 403 403 403 403 403 403", ("POST /login", {"code": "wrong"})),
+    *expect("any public", "404 401 404 404 404 404 404 404 404 404 404", f"GET /reports/$run/0/{'0' * 32}/out.txt"),
     # This installation has no single sign-on.
     *expect("any public", "403 401 403 403 403 403 403 403 403 403 403", "GET /login/oidc", "GET /login/oidc/callback"),
     *expect("any public", "409 409 409 409 409 409 409 409 409 409 409",

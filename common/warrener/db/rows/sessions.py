@@ -11,7 +11,7 @@ from datetime import datetime
 
 @dataclass(frozen=True, slots=True)
 class LoginCodeRow:
-    """A one-time login code that has not been used yet. Its session gets its `user` and `token_id`."""
+    """A one-time login code that has not been used yet, or a report code. It acts as its `user` and `token_id`."""
 
     digest: str
     expires_at: datetime

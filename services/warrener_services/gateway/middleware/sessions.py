@@ -13,6 +13,9 @@ The key of a row is an HMAC of the secret that the browser holds. More inputs re
   every port of a host, including those of other users, who therefore must not be able to use it.
 * It also covers the address at which the browser has logged in. Otherwise, such a user could make the victim's own
   browser use the cookie at another name of the gateway, after serving a script there: `localhost` is also `::1`.
+
+A report code lets a sandboxed report, which gets no cookie, load its own files (see `web.pages.files`). It is stored
+like a login code. Its HMAC covers those files and the same binding as a session's, so it cannot be used to log in.
 """
 
 from __future__ import annotations
@@ -39,6 +42,7 @@ LOGIN_CODE_LIFETIME = timedelta(hours=24)
 """How long an unused code is valid. A user may start a run in the evening, and open its link the next morning."""
 SESSION_LIFETIME = timedelta(hours=12)
 SESSION_IDLE_TIMEOUT = timedelta(hours=2)
+REPORT_CODE_LIFETIME = timedelta(hours=1)
 _USER_KEY = "user"
 """The key of the HMACs in the rows of users. It is too short to be a token of the gateway."""
 _EXTEND_INTERVAL = timedelta(minutes=1)
@@ -143,16 +147,39 @@ class SessionManager:
         This also deletes the rows that have expired.
         """
         code = secrets.token_hex(16)
-        now = self.now()
         digest = self._compute_code_digest(token if caller.is_built_in else _USER_KEY, code)
-        row = LoginCodeRow(digest, now + LOGIN_CODE_LIFETIME, caller.user, caller.token_id)
+        return code, await self._add_code(digest, caller, LOGIN_CODE_LIFETIME)
+
+    async def create_report_code(self, caller: ApiCaller, subject: str, binding: SessionBinding) -> str:
+        """Return a code with which the caller's browser can read the files that `subject` stands for."""
+        code = secrets.token_hex(16)
+        token = self._tokens[0] if caller.is_built_in else _USER_KEY
+        await self._add_code(_compute_report_digest(token, code, subject, binding), caller, REPORT_CODE_LIFETIME)
+        return code
+
+    async def find_report_viewer(self, code: str, subject: str, binding: SessionBinding) -> ApiCaller | None:
+        """Return the current permissions of a report code's user, or `None` if the code is not valid for `subject`."""
+        now = self.now()
+        digests = [_compute_report_digest(token, code, subject, binding) for token in self._tokens]
+
+        def read(tx: Transaction) -> ApiCaller | None:
+            row = tx.sessions.find_code(digests)
+            if row is None or row.expires_at <= now:
+                return None
+            return load_caller(tx, row.user, row.token_id, now)
+
+        return await self._gateway.read(read)
+
+    async def _add_code(self, digest: str, caller: ApiCaller, lifetime: timedelta) -> datetime:
+        now = self.now()
+        row = LoginCodeRow(digest, now + lifetime, caller.user, caller.token_id)
 
         def write(tx: Transaction) -> None:
             tx.sessions.delete_expired(now)
             tx.sessions.add_code(row)
 
         await self._gateway.write(write)
-        return code, row.expires_at
+        return row.expires_at
 
     async def log_in(self, code: str, binding: SessionBinding, current: Session | None) -> Session | None:
         """Exchange a login code for a session.
@@ -260,6 +287,10 @@ class SessionManager:
 
     def _compute_code_digest(self, token: str, code: str) -> str:
         return _compute_hmac(token, f"code:{self._link_address}\n{code}").hex()
+
+
+def _compute_report_digest(token: str, code: str, subject: str, binding: SessionBinding) -> str:
+    return _compute_hmac(token, f"report:{binding.local_user}:{code}:{binding.address}\n{subject}").hex()
 
 
 def _compute_hmac(key: str, message: str) -> bytes:

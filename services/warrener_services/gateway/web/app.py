@@ -23,6 +23,7 @@ from warrener_services.gateway.web import live, login, static_files
 from warrener_services.gateway.web.pages import (
     alerts,
     datasets,
+    files,
     overview,
     queues,
     run,
@@ -38,6 +39,7 @@ _PAGE_ROUTERS: Sequence[APIRouter] = (
     overview.router,
     runs.router,  # Its paths such as `/runs/cancel` take precedence over `/runs/{run}`.
     run.router,
+    files.router,
     task.router,
     workflows.router,
     datasets.router,

@@ -24,13 +24,14 @@ from warrener_services.gateway.middleware.browsers import (
 from warrener_services.gateway.middleware.sessions import Session
 from warrener_services.gateway.oidc.models import START_PATH
 from warrener_services.gateway.web import single_sign_on, static_files
+from warrener_services.gateway.web.pages import files
 from warrener_services.gateway.web.rendering import render
 
 PUBLIC_STATIC_FILES = frozenset({"app.css", "icons.svg", "login.js", "theme.js"})
 """The files that the login page needs. No other file is served without a login."""
 _INVALID_CODE = "This login link has already been used, has expired, or belongs to another server."
 
-public_router = APIRouter(routes=[*single_sign_on.public_router.routes])
+public_router = APIRouter(routes=[*single_sign_on.public_router.routes, *files.public_router.routes])
 router = APIRouter()
 
 
@@ -41,7 +42,7 @@ class LoginRequest(RequestModel):
 
 
 def is_login_request(scope: MutableMapping[str, Any]) -> bool:
-    """Return whether a request is for the login page or one of its files, and therefore needs no session."""
+    """Return whether a request needs no session: it is for the login page, its files, or a report with its code."""
     if any(route.matches(scope)[0] is Match.FULL for route in public_router.routes):
         return True
     return any(

@@ -20,9 +20,10 @@ from warrener.core.sizes import format_binary_size
 from warrener.messages.run_files import MAX_PREVIEW_BYTES
 from warrener.sdk.encoding import PREVIEW, VALUE, get_tag, to_plain, to_readable
 from warrener_services.gateway.routes.run_files import FileStart
+from warrener_services.gateway.web.documents import DocumentType, get_document_type
 from warrener_services.gateway.web.formatting import format_json, format_value
 
-START_BYTES = 256 * 1024
+START_BYTES = 128 * 1024
 """How much of a file `preview_file` needs."""
 _HEAD_BYTES = 16 * 1024
 _MAX_ROWS = 50
@@ -43,7 +44,7 @@ _IMAGE_PATTERNS = {
 
 @dataclass(frozen=True)
 class Preview:
-    """A table, a text, an image, or the reason why there is none of them.
+    """A table, a text, an image, a report, or the reason why there is none of them.
 
     Attributes:
         title: What a value is.
@@ -53,6 +54,7 @@ class Preview:
         rows: Its first rows.
         text: The beginning of a text.
         image_type: The media type of an image.
+        document_type: The type of a report. One in Markdown also has its `text`.
         problem: Why the content cannot be shown.
         is_partial: Whether some of the table or text is left out.
     """
@@ -64,22 +66,33 @@ class Preview:
     rows: Sequence[Sequence[str]] = ()
     text: str = ""
     image_type: str = ""
+    document_type: DocumentType | None = None
     problem: str = ""
     is_partial: bool = False
 
 
 def preview_file(path: str, file: FileStart) -> Preview:
     """Return the preview of a file from its first `START_BYTES`."""
+    document_type = get_document_type(path)
+    if document_type in ("html", "pdf") and file.size_bytes:
+        return Preview(path=path, document_type=document_type)
     head = file.content
     if not head:
         problem = "The file is large, and is not stored at the run's site." if file.size_bytes else "The file is empty."
         return Preview(problem=problem)
+    if document_type == "markdown":
+        text = head[:START_BYTES].decode("utf-8-sig", "replace")
+        return Preview(path=path, text=text, document_type=document_type, is_partial=file.size_bytes > START_BYTES)
     if image_type := next((name for name, pattern in _IMAGE_PATTERNS.items() if re.match(pattern, head)), ""):
         pixels = int.from_bytes(head[16:20]) * int.from_bytes(head[20:24]) if image_type == "image/png" else 0
         if file.size_bytes > MAX_PREVIEW_BYTES or pixels > _MAX_PIXELS:
             limits = f"{format_binary_size(MAX_PREVIEW_BYTES)} or {_MAX_PIXELS:,} pixels"
             return Preview(problem=f"The image has more than {limits}.")
         return Preview(path=path, image_type=image_type)
+    return _preview_data(path, head)
+
+
+def _preview_data(path: str, head: bytes) -> Preview:
     is_partial = False
     if head.startswith(b"\x1f\x8b"):
         try:

@@ -45,6 +45,7 @@ from warrener_services.gateway.permissions import current_access, is_allowed
 from warrener_services.gateway.queries.runs import is_date_text
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY
 from warrener_services.gateway.web import formatting
+from warrener_services.gateway.web.documents import get_document_type, render_markdown
 from warrener_services.gateway.web.static_files import get_static_version
 from warrener_services.gateway.web.template_cache import TemplateCache
 
@@ -219,6 +220,16 @@ def _build_run_url(run: str, suffix: str = "", /, **query: Any) -> str:
     return build_url(build_run_path(run) + suffix, **query)
 
 
+def _render_run_markdown(text: str, run: str, path: str) -> Markup:
+    """Render one of a run's files, whose images and links name other files of the run."""
+    return render_markdown(
+        redact_urls(text),
+        path,
+        build_image_url=lambda image: _build_run_url(run, "/content", path=image),
+        build_link_url=lambda target: _build_run_url(run, "/file", path=target),
+    )
+
+
 def _build_task_url(run: str, task: str, /, **query: Any) -> str:
     return build_url(build_task_path(run, task), **query)
 
@@ -309,6 +320,8 @@ def get_environment() -> Environment:
         segment=quote_segment,
         shell_quote=lambda value: escape(formatting.quote_argument(value)),
         parse_object=parse_json_object,
+        markdown=_render_run_markdown,
+        document_type=get_document_type,
         prose=formatting.format_prose,
         reruns=formatting.list_reruns,
         run_state=formatting.get_run_state,

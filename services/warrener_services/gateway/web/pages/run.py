@@ -23,7 +23,6 @@ from warrener.api.tasks import TaskDetailView
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.field_types import MAX_INT32, SanitizeForStorage
 from warrener.core.ids import RunId, TaskRef
-from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import DeferredWaitType, TaskFlag, TaskState
@@ -41,10 +40,11 @@ from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated
 from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import load_log_tail
-from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file, preview_value
+from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file
 from warrener_services.gateway.web.rendering import get_base_path, render
 from warrener_services.gateway.web.result_tables import ROWS_PER_PAGE, load_result_table
 from warrener_services.gateway.web.run_log import Level, load_run_log
+from warrener_services.gateway.web.run_results import RunResults, load_run_results
 from warrener_services.gateway.web.sources import load_source
 
 router = APIRouter()
@@ -57,11 +57,6 @@ MAX_AWAITED_TIMELINE_TASKS = 20_000
 _FAILURE_LOG_LINES = 12
 _MAX_APPROVALS = 3
 _LIBRARY_FRAMES = re.compile(r'(?m)(?:^  File "[^"\n]*/(?:(?:site|dist)-packages/|lib/python3).*\n(?:    .*\n)*)+')
-_IMAGE_HEADERS = {
-    # An `img` element runs no scripts. These headers protect those who open the address of an SVG file directly.
-    "Content-Security-Policy": "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:",
-    "Content-Disposition": "attachment",
-}
 _Text = Annotated[str, Field(max_length=MAX_PATH_LENGTH), SanitizeForStorage]
 
 
@@ -131,7 +126,7 @@ async def show_run(
         graph=graph,
         selection=selection,
         function_task=function_task,
-        result=await _load_result(gateway, detail, function_task) if view == "graph" else [],
+        result=await load_run_results(gateway, detail, function_task) if view == "graph" else RunResults(),
         root_tasks=[function_task] if function_task else _list_root_tasks(graph),
         failure=await _load_failure(request, gateway, detail, graph),
         approvals=await _list_approvals(gateway, graph),
@@ -141,31 +136,6 @@ async def show_run(
         pilot_totals=format_pilot_totals(pilots),
         **context,
     )
-
-
-@router.get("/runs/{run}/image")
-async def show_image(request: Request, run: str, path: _Text, gateway: GatewayDep) -> Response:
-    """Return one of a run's files, if its preview is an image."""
-    reader = await run_files.open_run(gateway, run)
-    file = await reader.read_start(path, START_BYTES)
-    if not (image_type := preview_file(path, file).image_type):
-        raise NotFoundError(f"{path[:200]} is not an image that can be shown; download it instead")
-    return await reader.respond(request, path, image_type, _IMAGE_HEADERS)
-
-
-async def _load_result(gateway: GatewayContext, run: RunDetailView, function_task: str | None) -> list[Preview]:
-    """Return the previews of what a run's function has returned, and of the files that the run has published."""
-
-    async def get_output(name: str | None) -> Json:
-        if name and run.is_finished:
-            with suppress(NotFoundError):
-                return (await tasks.get_task(run.id, name, gateway, item_outputs=False)).output
-        return None
-
-    previews = preview_value(await get_output(function_task))
-    with suppress(TypeError, LookupError):
-        previews += [Preview(path=str(file["path"])) for file in (await get_output(PUBLISH_TASK_NAME))["files"]]
-    return previews
 
 
 async def load_run(gateway: GatewayContext, run: str) -> RunDetailView:

@@ -1,0 +1,76 @@
+"""Find the results of a run: what its function has returned, the files that it has published, and its main report.
+
+The macro `run_results` of `results.html` displays them. No function here waits for a worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from warrener.api.runs import RunView
+from warrener.core.errors import NotFoundError
+from warrener.core.json_utils import Json
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.routes import tasks
+from warrener_services.gateway.web.documents import sort_reports
+from warrener_services.gateway.web.previews import Preview, preview_value
+
+
+class PublishedFile(NamedTuple):
+    """A file that a run has published, with its path among the run's files."""
+
+    path: str
+    size_bytes: int
+
+
+class RunResults(NamedTuple):
+    """The results of a run.
+
+    Attributes:
+        values: The previews of what the run's function has returned.
+        files: The published files, beginning with the reports among them.
+        report: The path of the main report, or an empty string.
+    """
+
+    values: Sequence[Preview] = ()
+    files: Sequence[PublishedFile] = ()
+    report: str = ""
+
+
+async def load_run_results(gateway: GatewayContext, run: RunView, function_task: str | None = None) -> RunResults:
+    """Return the results of a run. Without the name of its function's task, they consist only of published files."""
+    if not run.is_finished:
+        return RunResults()
+    output = await _load_output(gateway, run.id, function_task) if function_task else None
+    return build_run_results(output, await list_published_files(gateway, run.id))
+
+
+def build_run_results(output: Json, files: Sequence[PublishedFile]) -> RunResults:
+    """Return the results of a run, given the output of its function and its published files."""
+    values = preview_value(output)
+    reports = sort_reports([*(value.path for value in values), *(file.path for file in files)])
+    ranks = {path: rank for rank, path in enumerate(reports)}
+    ordered = sorted(files, key=lambda file: ranks.get(file.path, len(ranks)))
+    return RunResults(values, ordered, reports[0] if reports else "")
+
+
+async def list_published_files(gateway: GatewayContext, run: str) -> list[PublishedFile]:
+    """Return the files that a run has published."""
+    return parse_published_files(await _load_output(gateway, run, PUBLISH_TASK_NAME))
+
+
+def parse_published_files(output: Json) -> list[PublishedFile]:
+    """Return the files that the output of a publish task lists."""
+    try:
+        return [PublishedFile(str(file["path"]), int(file["size_bytes"])) for file in output["files"]]
+    except (TypeError, LookupError, ValueError):
+        return []
+
+
+async def _load_output(gateway: GatewayContext, run: str, task: str) -> Json:
+    with suppress(NotFoundError):
+        return (await tasks.get_task(run, task, gateway, item_outputs=False)).output
+    return None
