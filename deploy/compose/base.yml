@@ -94,8 +94,10 @@ services:
     <<: *warrener
     networks: {services: {aliases: [warrener-metrics, warrener-serf]}}
     # Jobs and environment builds need more memory and processes, and execute files in /tmp.
-    mem_limit: 1g
-    pids_limit: 1024
+    mem_limit: &worker-memory ${STACK_WORKER_MEMORY:-1g}
+    memswap_limit: *worker-memory
+    pids_limit: 2560 # More than WARRENER_MAX_PROCESSES, so that the worker can start threads whatever its jobs do.
+    cpu_shares: 256 # A quarter of what each server gets when all cores are busy.
     tmpfs: ["/tmp:exec,mode=1777,size=256m"]
     environment:
       <<: [*settings, *agent]
@@ -104,6 +106,7 @@ services:
       WARRENER_SITE_ROOT: /site
       WARRENER_GATEWAY: http://gateway:8080 # Workers download uploaded files from here.
       WARRENER_SLOTS: ${STACK_SLOTS:-4}
+      WARRENER_MAX_PROCESSES: 2048
       WARRENER_LOAD_THROTTLE: ${STACK_LOAD_THROTTLE:-true}
       UV_CACHE_DIR: /site/.cache/uv
       PIP_CACHE_DIR: /site/.cache/pip

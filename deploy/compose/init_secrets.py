@@ -71,13 +71,14 @@ FILES_BY_VOLUME = {
 }
 BROKER_CONF = """\
 load_definitions = /run/secrets/broker-definitions.json
-disk_free_limit.absolute = 1GB
+disk_free_limit.absolute = 200MB
 vm_memory_high_watermark.absolute = 600MB
 log.console.level = warning
 """
 """The RabbitMQ configuration.
 
 The memory watermark is below the container's limit, so that RabbitMQ blocks publishers before the kernel kills it. The
+disk limit is far below the reserve that workers keep free, so that a job is stopped before publishers are blocked. The
 definitions, with the virtual host and its users, are imported at every start.
 """
 _ORCHESTRATOR_QUEUES = r"submissions|(replies|events)\..*"

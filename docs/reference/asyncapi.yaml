@@ -1810,6 +1810,11 @@ components:
           - $ref: '#/components/schemas/TouchRequest'
           - type: 'null'
           default: null
+        quota_error:
+          default: ''
+          maxLength: 1000
+          title: Quota Error
+          type: string
         has_auto_memory:
           default: false
           title: Has Auto Memory
@@ -3654,28 +3659,16 @@ components:
       title: ResourceUsage
       type: object
     RunFileRequest:
-      description: 'A gateway''s request to a job worker. The response is published with the routing key `reply.<token>`.
-
-
-        - `read` returns a page of the file or directory `path` among the files of `layers`.
-
-        - `view` makes the directory of `run` show the files of `layers`.
-
-        - `list` returns a page of the files in each of `layers`, which may also be manifests of inputs.
-
-        - `inputs` answers the first few `queries`.
-
-        - `items` returns a page of the glob or the files that list the items of a map.
-
-        - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
-
-        - `survey` lists the runs that have directories at the worker''s site or on its job host.
-
-        - `clean` deletes what `cleanup` allows.
-
-        - `measure` returns as `freed` the size of all stored contents, with the `task` of their layers as their `kind`.
-
-        - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.'
+      description: "A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.\n\
+        \n- `read` returns a page of the file or directory `path` among the files of `layers`.\n- `view` makes the directory\
+        \ of `run` show the files of `layers`.\n- `list` returns a page of the files in each of `layers`, which may also\
+        \ be manifests of inputs.\n- `inputs` answers the first few `queries`.\n- `items` returns a page of the glob or\
+        \ the files that list the items of a map.\n- `deleted` lists the tasks of those layers whose temporary outputs have\
+        \ been deleted.\n- `survey` lists the runs that have directories at the worker's site or on its job host.\n- `clean`\
+        \ deletes what `cleanup` allows.\n- `measure` returns as `freed` what the runs in `owners` keep, with their numbers\
+        \ as the `kind`, and as `size_bytes`\n  the size of the largest disk. If `start` is 0, it adds what runs share,\
+        \ such as the contents of `layers`.\n- `remember` only keeps `pages` in memory, for requests whose layers do not\
+        \ fit into one message."
       properties:
         to:
           default: ''
@@ -3796,6 +3789,16 @@ components:
           - $ref: '#/components/schemas/CleanupOrder'
           - type: 'null'
           default: null
+        owners:
+          default: {}
+          maxProperties: 20000
+          patternProperties:
+            ^[0-9a-hjkmnp-tv-z]{16}$:
+              maximum: 2147483647
+              minimum: -2147483647
+              type: integer
+          title: Owners
+          type: object
         umask:
           anyOf:
           - maximum: 511

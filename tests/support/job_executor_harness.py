@@ -33,7 +33,9 @@ from warrener_services.job_submission.url_inputs import UrlInputFetcher
 class JobExecutorHarness:
     """A job executor with the directories of its worker. `restart` returns the worker's next instance."""
 
-    def __init__(self, directory: Path, name: str = "job-here", target: Target | None = None) -> None:
+    def __init__(
+        self, directory: Path, name: str = "job-here", target: Target | None = None, *, is_shared: bool = False
+    ) -> None:
         self.directory = directory
         self.name = name
         self.site = SiteLayout("local", directory / "site")
@@ -44,7 +46,7 @@ class JobExecutorHarness:
         host = LocalJobHost(self.site, self.access)
         self.files = JobFiles(host, SiteFiles(self.site), self.access, UrlInputFetcher(SiteSettings()))
         self.executor = JobExecutor(
-            self.target, self.secrets, site=self.site, worker=WorkerName(name), files=self.files
+            self.target, self.secrets, site=self.site, worker=WorkerName(name), files=self.files, is_shared=is_shared
         )
         self.output = {"stdout": "", "stderr": ""}
 

@@ -1,4 +1,4 @@
-"""The parts of an installation file that describe hosts: the section `server`, and a pool's `hosts` and `settings`.
+"""The parts of an installation file that describe hosts: the section `server`, and a pool's hosts and their limits.
 
 Only `warrener admin apply` as root on the server acts on them. The gateway does not store them.
 """
@@ -14,13 +14,16 @@ from pydantic import AfterValidator, Field, ValidationError
 
 from warrener.api.base import RequestModel
 from warrener.config.config_file import SECRET_SETTINGS, format_setting_value
+from warrener.core.sizes import parse_size
 from warrener.core.validation_messages import format_error_detail, format_name, suggest_name
 
 SERVER_HOST = "server"
 """The name that stands for the server itself in a pool's `hosts`."""
+_MIN_POOL_MEMORY_BYTES = 256 * 1024**2
+"""The workers themselves need most of this."""
 _GENERATED_SETTINGS = frozenset(
-    {"agent", "broker", "gateway", "gossip", "gossip_key", "host", "join", "keys", "listen", "public_url", "state",
-     "store", "token"}
+    {"agent", "broker", "gateway", "gossip", "gossip_key", "host", "join", "keys", "listen", "max_processes",
+     "public_url", "state", "store", "token"}
 )  # fmt: skip
 
 
@@ -56,6 +59,15 @@ def _parse_settings(values: dict[str, Any]) -> dict[str, str]:
     return texts
 
 
+def _parse_memory(text: str) -> str:
+    """Return a percentage or a number of bytes, as systemd reads them."""
+    if re.fullmatch(r"([1-9][0-9]?|100)%", text):
+        return text
+    if text.endswith("%") or (size_bytes := parse_size(text)) < _MIN_POOL_MEMORY_BYTES:
+        raise ValueError("write a size of at least 256MiB, such as 64GiB, or a share from 1% to 100%")
+    return str(size_bytes)
+
+
 # These values are written into the configuration of other programs, so they may contain nothing that needs quoting.
 _AbsolutePath = Annotated[str, _require_match(r"(/[\w.+@-]+)+/?", "write an absolute path without spaces")]
 _ServerUrl = Annotated[
@@ -76,6 +88,7 @@ _MailAddress = Annotated[str, _require_match(r"[^\s@,]+@[^\s@,]+", "write an add
 _HostName = Annotated[
     str, _require_match(r"[a-z0-9][a-z0-9-]{0,19}", "write a short name without its domain: up to 20 of a-z, 0-9 and -")
 ]
+_Memory = Annotated[str, AfterValidator(_parse_memory)]
 _Settings = Annotated[dict[str, Any], AfterValidator(_parse_settings)]
 
 
@@ -122,8 +135,22 @@ class ServerDefinition(RequestModel):
         return settings | self.settings
 
 
+class PoolLimits(RequestModel):
+    """What a pool's workers and jobs may use together on each of its hosts."""
+
+    memory: _Memory | None = Field(
+        default=None,
+        description="A size or a share of the host's memory. The default is 50% on the server, and 90% on other hosts.",
+    )
+    processes: int = Field(
+        default=16_384, ge=64, le=4_000_000, description="Its processes and threads. One job may have a quarter."
+    )
+    cpu_weight: int = Field(default=100, ge=1, le=10_000, description="Its share of busy cores, among the pools.")
+
+
 class PoolHostsDefinition(RequestModel):
-    """The fields of a pool that say where its workers run, and with which settings."""
+    """The fields of a pool that say where its workers run, and with which settings and limits."""
 
     hosts: list[_HostName] = Field(default=[SERVER_HOST], max_length=1_000, description="The hosts of its workers.")
     settings: _Settings = Field(default={}, max_length=200, description="The settings of its workers.")
+    limits: PoolLimits = Field(default_factory=PoolLimits)

@@ -32,7 +32,7 @@ def _validate_lifetime(text: str) -> str:
 
 
 def _parse_size(value: object) -> object:
-    return parse_size(value) if isinstance(value, str) else value
+    return parse_size(value) if isinstance(value, str) and value != "auto" else value
 
 
 MemberRole = Literal["launcher", "viewer", "submitter", "maintainer"]
@@ -141,8 +141,11 @@ class ProjectQuotas(RequestModel):
     active_runs: int | None = Field(
         default=10_000, ge=0, le=10**9, strict=True, description="The number of unfinished runs."
     )
-    storage: Annotated[int, Field(ge=0, le=10**18, strict=True), BeforeValidator(_parse_size)] | None = Field(
-        default=10**12, description="The size of its stored files, in bytes or as in `500GB`."
+    storage: Annotated[
+        Annotated[int, Field(ge=0, le=10**18, strict=True)] | Literal["auto"] | None, BeforeValidator(_parse_size)
+    ] = Field(
+        default="auto",
+        description="The size of all that it keeps, in bytes or as in `500GB`. `auto` is a quarter of its disk.",
     )
 
 

@@ -426,6 +426,12 @@ class SiteSettings(CommonSettings):
     By default, the worker uses the cgroup that systemd delegates to it (`Delegate=yes`, `DelegateSubgroup=programs`),
     if there is one.
     """
+    max_processes: int | None = Field(default=None, ge=64, le=4_000_000)
+    """How many processes and threads the jobs of a shared worker may have together. One job may have a quarter of them.
+
+    All processes of the worker's Unix user count. With a limit, jobs also yield the cores to their worker. An
+    installation file sets this from a pool's `limits`.
+    """
     log_retention: PositiveDuration = timedelta(days=1)
     """How long a site keeps the full log of a job whose log exceeds the 1 MiB stored in the database.
 

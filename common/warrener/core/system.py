@@ -406,6 +406,24 @@ def has_file_open(pid: int, file: os.stat_result) -> bool:
     return False
 
 
+def list_files_open_for_writing(pid: int) -> list[os.stat_result]:
+    """Return the status of the files that a process has opened for writing, even deleted ones. This needs Linux."""
+    files = []
+    for descriptor in _list_numbers(f"/proc/{pid}/fd"):
+        link = f"/proc/{pid}/fd/{descriptor}"
+        try:
+            if os.lstat(link).st_mode & 0o200:  # The permissions of the link show how the file was opened.
+                files.append(os.stat(link))
+        except OSError:
+            pass  # The descriptor has just been closed.
+    return files
+
+
+def count_threads(pid: int) -> int:
+    """Count the threads of a process, or return 1 if that is unavailable."""
+    return len(_list_numbers(f"/proc/{pid}/task")) or 1
+
+
 def find_lock_holder(file: os.stat_result) -> int | None:
     """Return the process that has taken an `flock` on a file and still has the file open, if it is visible."""
     for line in _read("/proc/locks").decode().splitlines():

@@ -35,6 +35,17 @@ def get_usable_bytes(directory: Path) -> int:
     return max(0, free_bytes - reserve_bytes)
 
 
+def check_reserve(directory: Path) -> None:
+    """Raise `DiskFullError` if half of the reserve of a directory's disk is used up. This blocks."""
+    with suppress(FileNotFoundError):
+        _, free_bytes, reserve_bytes = system.measure_disk(directory)
+        if free_bytes < reserve_bytes // 2:
+            raise DiskFullError(
+                f"{directory} has only {format_size(free_bytes)} free, and no job starts below "
+                f"{format_size(reserve_bytes // 2)}"
+            )
+
+
 @contextmanager
 def reserve_space(directory: str, files: Sequence[Entry], store: DirectoryStore) -> Iterator[None]:
     """Reserve the space for copying some files into a job's directory, which the block does. This blocks.

@@ -39,6 +39,8 @@ class DiskUsage:
     """The disk space that a directory tree uses, and the time of the latest change in it."""
 
     size_bytes: int = 0
+    single_link_bytes: int = 0
+    """The size of the files that have no other hard link."""
     files: int = 0
     changed_at_s: float = 0.0
     """The latest ctime. It comes from the file system's clock, and a process cannot backdate it."""
@@ -46,6 +48,7 @@ class DiskUsage:
     def add(self, stats: os.stat_result) -> None:
         # Count only a share of a hard-linked file, because its other links keep it on disk.
         self.size_bytes += stats.st_blocks * 512 // max(1, stats.st_nlink)
+        self.single_link_bytes += stats.st_blocks * 512 if stats.st_nlink == 1 else 0
         self.files += 1
         self.changed_at_s = max(self.changed_at_s, stats.st_ctime)
 

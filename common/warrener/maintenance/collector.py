@@ -14,13 +14,14 @@ import asyncio
 import random
 import time
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import Protocol, runtime_checkable
 
+from warrener.core.ids import RunId
 from warrener.files.base import ContentStore, JobHost, Storage
 from warrener.files.directory_store import StoredContent
 from warrener.files.manifest import NO_TASK
@@ -32,9 +33,11 @@ from warrener.maintenance.site_cleanup import (
     SiteCleanupPlan,
     SiteCleanupResult,
     SiteSurvey,
+    SiteUsage,
     clean_site,
     delete_stale_records,
     free_copies,
+    measure_site,
     survey_site,
 )
 from warrener.messages.files import Layer
@@ -49,6 +52,8 @@ from warrener.messages.run_files import (
 
 _BATCH_KEYS = 500
 _MAX_PROBLEMS = 20
+_BUCKET_BYTES = 4 * 10**12
+"""The size that a bucket counts as having, for default quotas."""
 _OWNERS_OBJECT = "owners"
 _EVICTION_INTERVAL_S = 3600.0
 _EVICTION_AGE_S = 7 * 86_400.0
@@ -62,6 +67,11 @@ class CleanableHost(Protocol):
 
     async def clean_site(self, plan: SiteCleanupPlan) -> SiteCleanupResult: ...
 
+    async def measure_site(self, project: str, runs: Sequence[str], *, has_shared: bool) -> SiteUsage: ...
+
+
+_Place = tuple[str, ContentStore, CleanableHost | None]
+
 
 class _OwnSite:
     def __init__(self, stores: SiteFiles) -> None:
@@ -74,6 +84,9 @@ class _OwnSite:
     async def clean_site(self, plan: SiteCleanupPlan) -> SiteCleanupResult:
         return await run_in_thread(clean_site, self._site, plan)
 
+    async def measure_site(self, project: str, runs: Sequence[str], *, has_shared: bool) -> SiteUsage:
+        return await run_in_thread(partial(measure_site, self._site, project, runs, has_shared=has_shared))
+
 
 async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> RunFileResponse:
     """Answer a request to `survey`, `clean` or `measure`. Raise `OSError` if a manifest or a store is unreadable."""
@@ -81,9 +94,7 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
     order = request.cleanup
     own_site = _OwnSite(stores)
     files = stores.open(project, _refuse_to_wait)
-    places: list[tuple[str, ContentStore, CleanableHost | None]] = [
-        (str(stores.site.root.absolute()), LocalStore(files.local), own_site)
-    ]
+    places: list[_Place] = [(str(stores.site.root.absolute()), LocalStore(files.local), own_site)]
     if isinstance(host, CleanableHost):
         places.append((f"{host.name}:{host.site.root}", host.get_store(project), host))
     if request.action == "survey":
@@ -95,7 +106,7 @@ async def collect(request: RunFileRequest, stores: SiteFiles, host: JobHost) -> 
     if store.name not in {known.name for _, known, _ in places}:
         places.append((store.name, store, None))
     if order is None:
-        return await _measure(request.layers, files, {name: store for name, store, _ in places})
+        return await _measure(request, files, places)
 
     response = RunFileResponse()
     kept, response.tasks[:] = await _mark(request.layers, files)
@@ -152,15 +163,26 @@ async def _free_published_copies(
     return [content.size_bytes for content in freed]
 
 
-async def _measure(layers: Sequence[Layer], files: RunFiles, stores: Mapping[str, ContentStore]) -> RunFileResponse:
+async def _measure(request: RunFileRequest, files: RunFiles, places: Sequence[_Place]) -> RunFileResponse:
+    has_shared = request.start == 0
     groups = dict[str, str]()
     sizes = defaultdict[tuple[str, str], list[int]](list)
-    for task, group in groupby(layers, attrgetter("task")):
+    disk_sizes = [0]
+    for task, group in groupby(request.layers, attrgetter("task")):
         groups |= dict.fromkeys((await _mark([*group], files))[0], str(task))
-    for name, store in stores.items():
-        for content in await store.list_contents():
+    for name, store, site in places:
+        for content in await store.list_contents() if has_shared else ():
             sizes[name, groups.get(content.key, "")].append(content.size_bytes)
-    return RunFileResponse(freed=[FreedSpace(*key, len(one), sum(one)) for key, one in sizes.items()])
+        if site is None:
+            disk_sizes.append(_BUCKET_BYTES)
+            continue
+        usage = await site.measure_site(request.project, [*request.owners], has_shared=has_shared)
+        disk_sizes.append(usage.disk_bytes)
+        sizes[name, ""].append(usage.shared_bytes)
+        for run, size_bytes in usage.bytes_by_run.items():
+            sizes[name, str(request.owners.get(RunId(run), ""))].append(size_bytes)
+    freed = [FreedSpace(*key, len(one), sum(one)) for key, one in sizes.items()]
+    return RunFileResponse.model_validate({"freed": freed, "size_bytes": max(disk_sizes)})
 
 
 async def _mark(layers: Sequence[Layer], files: RunFiles) -> tuple[set[str], list[int]]:
@@ -179,7 +201,9 @@ def _build_plan(request: RunFileRequest, order: CleanupOrder, offset_s: float, *
     runs = {run: verdict for run, verdict in order.runs.items() if not (is_shared and verdict == "unknown")}
     spared_s = 0.0 if is_shared else order.spared_s + offset_s
     code: Collection[str] = [layer.manifest for layer in request.layers if layer.task == order.UPLOAD]
-    return SiteCleanupPlan(request.project, runs, order.decided_s + offset_s, spared_s, code, order.is_dry_run)
+    return SiteCleanupPlan(
+        request.project, runs, order.decided_s + offset_s, spared_s, code, order.is_dry_run, order.trimmed
+    )
 
 
 def _is_before(stored_at_s: float, limit_s: float) -> bool:

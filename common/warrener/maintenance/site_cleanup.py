@@ -1,4 +1,6 @@
-"""Deletes what runs have left in a site's directory besides stored contents. This module also runs on SSH hosts.
+"""Measures and deletes what runs have left in a site's directory besides stored contents.
+
+This module also runs on SSH hosts.
 
 Several installations may use one directory, and each knows only its own runs. They therefore register in `owners/`. In
 a directory that has another owner, only the directories of known runs are deleted. All functions block on disk I/O.
@@ -15,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from warrener.core import system
 from warrener.core.ids import RunId
 from warrener.files.manifest import Manifest
 from warrener.files.run_directory import (
@@ -62,6 +65,7 @@ class SiteCleanupPlan(NamedTuple):
         spared_s: The time from which incomplete contents and unpacked code are spared.
         code: The digests of the uploads whose unpacked code is kept.
         is_dry_run: Whether to measure only.
+        trimmed: The kept runs that lose their failed jobs' files, their checkpoints and their full logs.
     """
 
     project: str
@@ -70,6 +74,7 @@ class SiteCleanupPlan(NamedTuple):
     spared_s: float
     code: Collection[str]
     is_dry_run: bool
+    trimmed: Collection[str] = ()
 
 
 class SiteCleanupResult(NamedTuple):
@@ -77,6 +82,15 @@ class SiteCleanupResult(NamedTuple):
 
     sizes_bytes: dict[str, list[int]]
     errors: list[str]
+
+
+class SiteUsage(NamedTuple):
+    """What a project keeps at a site besides stored contents, and the size of the site's disk."""
+
+    bytes_by_run: dict[str, int]
+    shared_bytes: int
+    """Its environments, unpacked code and incomplete contents."""
+    disk_bytes: int
 
 
 def register_owner(site: SiteLayout, owner: str) -> None:
@@ -103,6 +117,36 @@ def survey_site(site: SiteLayout, project: str, owner: str) -> SiteSurvey:
     ]
     time_s = get_filesystem_time_s(site.root) if site.root.exists() else 0.0
     return SiteSurvey(sorted(run for run in runs - {UNKNOWN_RUN} if _RUN_PATTERN.fullmatch(run)), others, time_s)
+
+
+def measure_site(site: SiteLayout, project: str, runs: Collection[str], *, has_shared: bool) -> SiteUsage:
+    """Measure what `clean_site` could delete for some of a project's runs, and with `has_shared`, for all of them.
+
+    Running jobs keep nothing yet. An environment counts for each project that uses it.
+    """
+    own_runs = {*runs}
+    logs = _group_by_run([site.logs_dir])
+    paths_by_run = _list_run_paths(site, project)
+    bytes_by_run = {}
+    for run in own_runs & {*logs, *paths_by_run}:
+        paths = [*paths_by_run.get(RunId(run), ()), *logs.get(RunId(run), ())]
+        running = {path.name for path in paths if path.parent == site.attempts_dir and is_running(path)}
+        view = site.get_run_dir(RunId(run), project)
+        others = _measure_paths([path for path in paths if path != view and path.name not in running])
+        bytes_by_run[run] = others.size_bytes + _measure_paths([view]).single_link_bytes  # Its links are to the store.
+    shared = []
+    if has_shared:
+        shared = [path for path in _list_environments(site) if not own_runs.isdisjoint(list_uses(path))]
+        shared += [site.code_dir / project, open_store(site, project).incoming_dir]
+    disk_bytes = system.measure_disk(site.root)[0] if site.root.exists() else 0
+    return SiteUsage(bytes_by_run, _measure_paths(shared).size_bytes, disk_bytes)
+
+
+def _measure_paths(paths: Iterable[Path]) -> DiskUsage:
+    usage = DiskUsage()
+    for path in paths:
+        measure_disk_usage(path.parent, path.name, usage, raise_if_cancelled)
+    return usage
 
 
 def clean_site(site: SiteLayout, plan: SiteCleanupPlan) -> SiteCleanupResult:
@@ -136,9 +180,7 @@ class _Cleanup:
 
     def delete(self, kind: str, paths: list[Path], before_s: float, remove: Callable[[], bool] | None = None) -> None:
         """Count and delete an item, unless it has changed since a time. `remove` replaces the plain deletion."""
-        usage = DiskUsage()
-        for path in paths:
-            measure_disk_usage(path.parent, path.name, usage, raise_if_cancelled)
+        usage = _measure_paths(paths)
         try:
             if usage.changed_at_s < before_s and (self._plan.is_dry_run or (remove() if remove else _remove(paths))):
                 self.result.sizes_bytes.setdefault(kind, []).append(usage.size_bytes)
@@ -155,6 +197,11 @@ class _Cleanup:
                 abandoned.append(view / STAGING_DIR)
             if abandoned:
                 self.delete("incomplete files", abandoned, plan.decided_s)
+            failed = [path for path in paths if path.parent == site.failed_dir]
+            if not view.is_symlink() and os.path.lexists(view / CHECKPOINTS_DIR):
+                failed.append(view / CHECKPOINTS_DIR)
+            if failed and run in plan.trimmed:
+                self.delete("files of failed jobs", failed, plan.decided_s)
         elif view.is_symlink() or not view.is_dir():
             self.delete("run directories", paths, plan.decided_s)
         elif paths != [view] or [path.name for path in _list(view)] != [BACKUPS_DIR]:
@@ -162,11 +209,13 @@ class _Cleanup:
             self.delete("run directories", own, plan.decided_s, lambda: _remove(own) and self._remove_view(view))
 
     def clean_records(self) -> None:
-        """Delete the full logs and the journals of deleted runs. A rerun needs the journal, however old the run is."""
-        for kind, directory in (("full logs", self._site.logs_dir), ("journals", self._site.journals_dir)):
-            for run, paths in _group_by_run([directory]).items():
-                if self._plan.runs.get(run) in ("deleted", "unknown"):
-                    self.delete(kind, paths, float("inf"))
+        """Delete the full logs of the runs that are not kept, and the journals of deleted runs."""
+        for run, paths in _group_by_run([self._site.logs_dir]).items():
+            if self._plan.runs.get(run, "finished") != "finished" or run in self._plan.trimmed:
+                self.delete("full logs", paths, float("inf"))
+        for run, paths in _group_by_run([self._site.journals_dir]).items():
+            if self._plan.runs.get(run) in ("deleted", "unknown"):  # A rerun needs it, however old the run is.
+                self.delete("journals", paths, float("inf"))
         for run, paths in () if self._plan.is_dry_run else _group_by_run([self._site.sources_dir]).items():
             if run in self._plan.runs:  # The versions of its sources have mattered only while it ran.
                 paths[0].unlink(missing_ok=True)

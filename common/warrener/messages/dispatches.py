@@ -110,6 +110,8 @@ class Dispatch(AttemptScopedModel):
     """The input digests for which the cache has a result. A job with one of them is not started, but reported."""
     touch: TouchRequest | None = None
     """With this, the job is not started."""
+    quota_error: MessageText = ""
+    """Why the job must fail instead of starting, if its project is over its storage quota."""
     has_auto_memory: bool = False
     """Whether the scheduler chose the job's memory, because the task has `memory: auto`."""
     code_address: UploadDownloadLink | None = None

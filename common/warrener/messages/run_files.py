@@ -52,6 +52,7 @@ class CleanupOrder(MessageModel):
     installation: MessageText
     """Identifies the gateway's database among those that share a bucket."""
     is_dry_run: bool
+    trimmed: list[RunIdText] = Field(default=[], max_length=MAX_CLEANED_RUNS)
 
 
 class FreedSpace(NamedTuple):
@@ -74,7 +75,8 @@ class RunFileRequest(MessageBody):
     - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
     - `survey` lists the runs that have directories at the worker's site or on its job host.
     - `clean` deletes what `cleanup` allows.
-    - `measure` returns as `freed` the size of all stored contents, with the `task` of their layers as their `kind`.
+    - `measure` returns as `freed` what the runs in `owners` keep, with their numbers as the `kind`, and as `size_bytes`
+      the size of the largest disk. If `start` is 0, it adds what runs share, such as the contents of `layers`.
     - `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message.
     """
 
@@ -98,6 +100,7 @@ class RunFileRequest(MessageBody):
     """A `ListingSpec`."""
     code_address: UploadDownloadLink | None = None
     cleanup: CleanupOrder | None = None
+    owners: dict[RunIdText, LayerTask] = Field(default={}, max_length=MAX_CLEANED_RUNS)
     umask: Annotated[int, Field(ge=0, le=0o777)] | None = None
     """For `view` on a personal server, the umask of the run's command."""
     group: int = Field(default=UNCHANGED_GROUP, ge=UNCHANGED_GROUP, le=2**32)

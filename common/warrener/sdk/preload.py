@@ -33,7 +33,7 @@ PRELOAD_VARIABLE = "WARRENER_PRELOAD"
 _IDLE_TIMEOUT_S = 60.0
 _JOB_MODULES = ("cloudpickle", "hmac", "sqlite3", "traceback", "warrener.sdk.decorators", "warrener.sdk.exceptions")
 """What every job would otherwise import for itself."""
-_SERVER_MODULES = ("fork_server", "runner", "system")
+_SERVER_MODULES = ("fork_server", "host_limits", "runner", "system")
 
 
 def serve(main: Callable[[], None]) -> None:

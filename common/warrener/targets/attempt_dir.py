@@ -305,6 +305,9 @@ def encode_spec(job: Job, output: Path | str, groups: Sequence[Path]) -> bytes:
         records.append(f"container={json.dumps(container)}")
     records += [f"sandbox={argument}" for argument in job.sandbox]
     records += [f"cgroup={group}" for group in groups]
+    records += [f"own_dir={directory}" for directory in job.own_dirs]
+    if job.max_processes is not None:
+        records.append(f"max_processes={job.max_processes}")
     if job.resources.memory_bytes is not None:
         records.append(f"max_memory_bytes={job.resources.memory_bytes}")
     if job.resources.disk_bytes is not None:

@@ -178,6 +178,10 @@ class Job:
     """The image to run in. A target that cannot run containers must reject a job that has one."""
     sandbox: Sequence[str] = ()
     """The result of `Sandbox.build_command`, if the commands must run in a sandbox. Only the local target gets one."""
+    own_dirs: Sequence[str] = ()
+    """The job's own directories, if `warrener.targets.host_limits` applies to it. Only the local target gets them."""
+    max_processes: int | None = None
+    """With `own_dirs`, how many processes and threads all jobs of the worker's user may have together."""
     resources: JobResources = DEFAULT_RESOURCES
     """The resources that the job may use. The target enforces the limits that it supports."""
     options: Mapping[str, str] = field(default_factory=dict)

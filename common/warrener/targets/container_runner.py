@@ -523,7 +523,7 @@ class ContainerJobRunner(runner.JobRunner):
         if self._container is None or self._container.exit_code is None:
             super()._check_deadlines(now)
 
-    def _list_job_processes(self) -> list[int] | None:
+    def list_job_processes(self) -> list[int] | None:
         if self._container is None or not self._container.is_ready:
             return []
         return [self._container.shell, *self._container.list_processes()] if self._container.shell else None

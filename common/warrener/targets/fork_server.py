@@ -36,9 +36,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from warrener.core import system
-    from warrener.targets import runner
+    from warrener.targets import host_limits, runner
 else:
     sys.path.append(os.path.dirname(__file__))  # noqa: PTH120 - pathlib is avoided, as in the runner
+    import host_limits
     import runner
     import system
 
@@ -113,6 +114,8 @@ def run_attempt(directory: bytes, secrets_fd: int, wakeup: int) -> str | None:
         runner.notify_worker(WORKER_FD, record)
         spec = runner.read_spec()
         job = runner.create_runner(spec, secrets, wakeup)
+        if "own_dir" in spec:
+            job.add_host_limits(host_limits.HostLimits(spec, job.list_job_processes))
         report = job.run()
     except BaseException:
         os.dup2(os.open(directory + b"/runner.log", LOG_OPEN_FLAGS, 0o600), 2)

@@ -38,6 +38,7 @@ are killed.
 
 **Resources.** Limits are enforced by cgroups, if the worker has created them. The runner stays outside the cgroups so
 that it survives to report what happened. Without cgroups, it kills a job whose resident memory exceeds the limit.
+On a shared host, it also stops a job that uses up the disk or the processes (see `host_limits.py`).
 
 **Containers.** Subclasses in `container_runner.py` and `sandbox_runner.py` run the jobs with an image or a sandbox.
 
@@ -68,6 +69,8 @@ import time
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+    from warrener.targets import host_limits
 if TYPE_CHECKING or __package__:
     from warrener.core import system
 else:
@@ -127,6 +130,8 @@ ABANDONED_STEP_MESSAGE = b"srun: error: Timed out waiting for job step to comple
 MEMORY_KILL_MESSAGE = b"error: Exceeded job memory limit"
 EXTERNAL_STOP_MESSAGE = "the runner received SIGTERM from a process other than its worker; the command was stopped"
 PILOT_MEMORY_MESSAGE = "its pilot ran out of memory"
+LIMIT_STOP_REASON = "limit"  # The job has reached a limit of its host, which the error names.
+LOWEST_PRIORITY = 19
 NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
 
 
@@ -451,6 +456,9 @@ class JobRunner:
     _command_oom_score = b"500"  # The OOM killer should choose the command rather than its runner.
     _has_abandoned_step = _has_run_srun = False
     _next_srun_check = 0.0
+    _limits: host_limits.HostLimits | None = None
+    _exceeded_limit: host_limits.DiskLimit | host_limits.ProcessLimit | None = None
+    _pool_usage: ResourceUsageMonitor | None = None
     run_in_place: Callable[[dict[bytes, bytes]], None] | None = None
     """Takes the place of executing the main command, in a process of `warrener.sdk.preload`. It never returns."""
 
@@ -513,6 +521,13 @@ class JobRunner:
         self._last_running = self._started  # The latest time at which the job is known not to have been suspended.
         self._continued = float("-inf")  # When the last SIGCONT arrived.
 
+    def add_host_limits(self, limits: host_limits.HostLimits) -> None:
+        """Keep the job from using up what others need."""
+        self._limits = limits
+        self._pool_usage = ResourceUsageMonitor({})
+        self._pool_usage.include_container()
+        self._earlier_oom_kills = self._pool_usage.count_oom_kills()
+
     @property
     def has_processes(self) -> bool:
         """Whether any of the job's processes is left. After `run`, this means that one could not be killed."""
@@ -528,6 +543,8 @@ class JobRunner:
             if self._input_list and is_purged(os.fsdecode(self._directory), self._input_list):
                 self._stop_reason = "purged"
             self._run_steps()
+            self._blame_pool_memory()
+            self._release_disk()
         except Exception as error:  # The exit report must be written in every case. The traceback goes to the log.
             self._error = f"the runner failed: {type(error).__name__}: {error}; see runner.log in the attempt directory"
             raise
@@ -544,6 +561,49 @@ class JobRunner:
             self._run_part("main")
         if "after" in self._parts and (before == 0 or (self._after_always and before != self._skip_exit)):
             self._run_after(ran=before == 0)
+
+    def _blame_pool_memory(self) -> None:
+        """Name the reason if the job was killed while the kernel was freeing memory in the worker's own cgroup."""
+        if self._limits is None or self._pool_usage is None:
+            return
+        if self._stop_reason is not None or self._usage.check_out_of_memory():
+            return
+        was_killed = self._get_exit_code() in (-signal.SIGKILL, 128 + signal.SIGKILL)
+        if was_killed and self._pool_usage.count_oom_kills() > self._earlier_oom_kills:
+            self._usage.record_oom_kill()
+            self._stop_reason = LIMIT_STOP_REASON
+            self._error = self._limits.describe_memory_kill()
+
+    def _release_disk(self) -> None:
+        """Delete the files of a job that has ended, if it has filled the disk."""
+        if self._limits is None:
+            return
+        limit = self._limits.disk
+        while self._exceeded_limit is not limit and not self._enforce(limit):
+            if not limit.is_suspected:
+                return
+            time.sleep(max(0.0, limit.due_at - time.monotonic()))
+        limit.delete_files()
+
+    def _check_limits(self) -> bool:
+        """Make those checks of the host's limits that are due, and return whether the job has exceeded one."""
+        now = time.monotonic()
+        due = [limit for limit in self._limits or () if now >= limit.due_at]
+        return self._exceeded_limit is not None or any(map(self._enforce, due))
+
+    def _enforce(self, limit: host_limits.DiskLimit | host_limits.ProcessLimit) -> bool:
+        """End the job without a grace time if it has exceeded a limit, and return whether it has."""
+        error = limit.check()
+        if not error:
+            return False
+        if self._command and self._status is None:
+            send_signal(-self._command, signal.SIGKILL)
+        self._exceeded_limit = limit
+        self._stop_reason = LIMIT_STOP_REASON
+        self._error = error
+        self._kill_at = time.monotonic()
+        self._end_at = None
+        return True
 
     def run_as_batch_job(self, *, is_time_reduced: bool) -> int:
         """Run the attempt with this process's environment, and return the exit code for the batch system's records.
@@ -760,6 +820,9 @@ class JobRunner:
             system.apply_process_settings(self._process_settings)
             if self._max_file_bytes:
                 set_rlimit(resource.RLIMIT_FSIZE, self._max_file_bytes)
+            if self._limits and self._limits.processes:
+                set_rlimit(resource.RLIMIT_NPROC, self._limits.processes.max_total)
+                os.nice(LOWEST_PRIORITY)  # Otherwise many busy processes would starve the worker and this runner.
             step = b"chdir"
             os.chdir(self._directory)
             step = b"command"
@@ -806,7 +869,7 @@ class JobRunner:
                 return
             if self._status is not None:
                 if self._kill_at is None:
-                    self._kill_at = now + LEFTOVER_GRACE_S
+                    self._schedule_leftover_kill(now)
             else:
                 self._check_deadlines(now)
             for pipe, _ in self._poll.poll(self._get_poll_timeout_ms()):
@@ -814,6 +877,11 @@ class JobRunner:
                     self._check_stop(signalled=signal.SIGTERM in self._read_signals())
                 elif not self._pump(pipe):
                     self._poll.unregister(pipe)
+
+    def _schedule_leftover_kill(self, now: float) -> None:
+        self._kill_at = now + LEFTOVER_GRACE_S
+        if self._limits and self._limits.processes:  # The command may have given up because it could not fork.
+            self._enforce(self._limits.processes)
 
     def _poll_for_srun(self, now: float) -> None:
         """Note whether this attempt in a pilot has steps. `srun` waits for a killed step for at least 2 s."""
@@ -870,7 +938,7 @@ class JobRunner:
                 for pid in reversed(suspended):  # A parent must not find its child stopped.
                     send_signal(pid, signal.SIGCONT)
                 return True
-            if pause_s >= self._max_suspension_s or not os.access("lease", os.F_OK):
+            if pause_s >= self._max_suspension_s or not os.access("lease", os.F_OK) or self._check_limits():
                 break
             touch_heartbeat()
             select.select([self._wakeup], [], [], SUSPENDED_POLL_S)
@@ -881,7 +949,7 @@ class JobRunner:
         """Stop all of the job's processes and return them, parents first, or return `None` if that is impossible."""
         stopped = set[int]()
         deadline = time.monotonic() + MAX_SUSPENDING_S
-        while (pids := self._list_job_processes()) is not None and time.monotonic() < deadline:
+        while (pids := self.list_job_processes()) is not None and time.monotonic() < deadline:
             if stopped.issuperset(pids):
                 return pids
             for pid in pids:
@@ -895,12 +963,14 @@ class JobRunner:
             time.sleep(MIN_SAMPLE_INTERVAL_S)  # A process may have been about to fork.
         return None
 
-    def _list_job_processes(self) -> list[int] | None:
+    def list_job_processes(self) -> list[int] | None:
         return system.list_descendants()
 
     def _check_deadlines(self, now: float) -> None:
+        if self._check_limits():
+            return
         if not self._has_lease():
-            if not self._wait_for_lease():
+            if not self._wait_for_lease() and self._exceeded_limit is None:
                 self._stop_reason = read_text("stop") or "lease"
                 self._kill_at = now
                 self._end_at = None
@@ -936,6 +1006,8 @@ class JobRunner:
         )
         if self._status is None:
             pause = min(pause, self._lease - system.get_uptime_s())
+            for limit in self._limits or ():
+                pause = min(pause, limit.due_at - time.monotonic())
         if self._is_batch_job:
             pause = min(pause, BATCH_POLL_S)
         if self._kill_at is not None:

@@ -9,6 +9,7 @@ descriptor, and writes two lines to a pipe: an empty one when it has forked the 
 from __future__ import annotations
 
 import os
+import resource
 import select
 import signal
 import sys
@@ -41,6 +42,9 @@ class SandboxJobRunner(runner.JobRunner):
         (self._status_pipe, self._status_end) = os.pipe()
         self._reply = b""
         records = [b"argv=" + word for word in self._argv] + [b"env=%s=%s" % pair for pair in self._env.items()]
+        if self._limits and self._limits.processes:
+            # Since Linux 5.14, this counts only the sandbox's processes. The runner must be able to see an excess.
+            records.append(b"max_processes=%d" % (self._limits.processes.max_own * 5 // 4))
         self._request = system.open_input_pipe(b"\0".join([*records, b""]))
         super()._create_process(out, err)
         os.close(self._request)
@@ -103,6 +107,8 @@ def main(request_fd: int, status_fd: int, error_fd: int) -> None:
             for number in runner.IGNORED_SIGNALS + runner.HANDLED_SIGNALS:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
+            for maximum in request.get("max_processes", []):
+                runner.set_rlimit(resource.RLIMIT_NPROC, int(maximum))
             runner.execute(request["argv"], dict(record.partition(b"=")[::2] for record in request["env"]))
         except OSError as error:
             runner.report_start_error(error_fd, b"command", request["argv"][0], error)

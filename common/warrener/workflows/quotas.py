@@ -12,6 +12,7 @@ from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
+    from warrener.db.rows.users import ProjectRow
 
 _COUNT_TTL = timedelta(seconds=1)
 _COUNT_TTL_PER_RUN = timedelta(microseconds=20)
@@ -26,6 +27,17 @@ class QuotaRejection(NamedTuple):
 
     message: str
     is_temporary: bool
+
+
+def describe_full_storage(row: ProjectRow | None) -> str:
+    """Return why a project can start neither runs nor jobs, or an empty string if it is within its storage quota."""
+    if row is None or row.max_stored_bytes is None or row.stored_bytes <= row.max_stored_bytes:
+        return ""
+    return (
+        f"the project {row.name} stores {format_size(row.stored_bytes)}, and its quota is "
+        f"{format_size(row.max_stored_bytes)}; ask a maintainer to run `warrener clean`, "
+        "or an administrator to delete runs or raise `quotas.storage`"
+    )
 
 
 class RunQuotaTracker:
@@ -44,12 +56,7 @@ class RunQuotaTracker:
         if runs and (maximum := active.policy.get_quota(owner).max_queued) is not None:
             quotas.append(("owner", owner, sum(runs.values()), maximum))
         for row in filter(None, map(active.projects.get, runs)):
-            if row.max_stored_bytes is not None and row.stored_bytes > row.max_stored_bytes:
-                message = (
-                    f"the project {row.name} stores {format_size(row.stored_bytes)}, and its quota is "
-                    f"{format_size(row.max_stored_bytes)}; ask a maintainer to run `warrener clean`, "
-                    "or an administrator to raise `quotas.storage`"
-                )
+            if message := describe_full_storage(row):
                 return QuotaRejection(message, is_temporary=False)
             if row.max_active_runs is not None:
                 quotas.append(("project", row.name, runs[row.name], row.max_active_runs))

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import product
 from operator import attrgetter
 
 import structlog
@@ -36,13 +37,18 @@ from warrener.files.manifest import NO_TASK
 from warrener.maintenance.collector import register_bucket_owner
 from warrener.maintenance.site_cleanup import RunVerdict
 from warrener.messages.files import UNKNOWN_MANIFEST, Layer, parse_task_files
-from warrener.messages.run_files import PUBLISHED_COPIES, CleanupOrder, RunFileResponse
+from warrener.messages.run_files import MAX_CLEANED_RUNS, PUBLISHED_COPIES, CleanupOrder, RunFileResponse
 from warrener.scheduling.wait_state import parse_wait_state
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _MAX_MEASURED_OWNERS = 200
-_MEASURE_INTERVAL_S = 1800.0
+_BUSY_MEASURE_INTERVAL_S = 10.0
+_IDLE_MEASURE_INTERVAL_S = 1800.0
+_RESTS_PER_MEASUREMENT = 20
+"""A project with many files is measured for at most this fraction of the time."""
+_PROJECTS_PER_DISK = 4
+"""The default quota is this fraction of the largest disk on which a project's jobs run."""
 _CLOCK_MARGIN = timedelta(seconds=10)
 _AUTOMATIC_MARGIN = timedelta(days=1)
 _MIN_INTERVAL_S = 60.0
@@ -133,6 +139,12 @@ class _Roots:
         others = [Layer(CleanupOrder.UNCACHED, digest) for digest in (self.outputs - self.cached) & self.manifests]
         return cached + others
 
+    def list_older(self, found: Iterable[RunId], time: datetime) -> list[RunId]:
+        """Return those of some runs that are kept although their whole chain has finished by a time."""
+        old = {run.id for run in self.runs.values() if not run.is_active and (run.finished_at or time) <= time}
+        kept = self.kept & old
+        return [run for run in found if run in kept and (self.runs[run].latest_run or run) in old]
+
     def judge(self, found: Iterable[RunId], known: set[str]) -> dict[RunId, RunVerdict]:
         """Return the verdicts on some runs, of which the database has `known`."""
         verdicts: dict[RunId, RunVerdict] = {}
@@ -191,6 +203,7 @@ def _load_roots(
 async def clean_project(
     gateway: GatewayContext, project: str, keep_since: datetime, *, is_dry_run: bool = False, force: bool = False,
     margin: timedelta = timedelta(), deleted: Collection[RunId] = (), checks_published: bool = False,
+    trims: bool = False,
 ) -> CleanupView:  # fmt: skip
     """Delete a project's unused files everywhere, and return what they took.
 
@@ -204,6 +217,8 @@ async def clean_project(
         deleted: Finished runs that keep nothing.
         checks_published: Whether the results that are published on this host count. Their runs keep their files, apart
             from the stored copies of cached results that are intact in their places.
+        trims: Whether the runs that are kept despite their age lose all but their results. Otherwise, a project whose
+            last run has exceeded its quota could never start another.
     """
 
     def release(journal: EventJournal) -> _Roots:  # No task gets a cache hit between the decision and the deletion.
@@ -239,6 +254,7 @@ async def clean_project(
             spared_s=(roots.spared_at - margin).timestamp(),
             installation=gateway.installation,
             is_dry_run=is_dry_run,
+            trimmed=roots.list_older(survey.runs, keep_since) if trims else [],
         )
         layers = [Layer(CleanupOrder.UPLOAD, digest) for digest in roots.uploads]
         for digest in roots.manifests:
@@ -311,63 +327,110 @@ async def delete_run(gateway: GatewayContext, run: RunRow) -> CleanupView:
     return done
 
 
-async def measure_storage(gateway: GatewayContext, project: str) -> tuple[Counter[str], list[str]]:
-    """Return the bytes in a project's stores by the owner of a run that uses them, and what could not be measured.
+async def measure_storage(
+    gateway: GatewayContext, project: str, *, by_owner: bool = True
+) -> tuple[Counter[str], list[str]]:
+    """Return the bytes that a project keeps, by the owner of a run that uses them, and what could not be measured.
 
-    Each content counts once for each store that has it. Uploads, and contents that no run uses, have the owner "".
-    The total is recorded for the project's quota.
+    Each content counts once for each store that has it. Uploads, code, environments, and contents that no run uses
+    have the owner "". So does everything without `by_owner`, which reads no manifests. The total is recorded for the
+    project's quota.
     """
 
-    def load(tx: Transaction) -> tuple[list[str], list[Layer], int]:
+    def load(tx: Transaction) -> tuple[list[str], list[tuple[RunId, int]], list[Layer], int]:
         owners = tx.file_references.get_owners(project)
-        names = [name for name, _ in Counter(owners.values()).most_common(_MAX_MEASURED_OWNERS)]
+        names = [name for name, _ in Counter(owners.values()).most_common(_MAX_MEASURED_OWNERS if by_owner else 0)]
         numbers = {name: n for n, name in enumerate(names)}
         layers = {
             Layer(numbers[owners[run]], digest)
-            for run, text, _ in tx.file_references.iter_task_files(owners.keys())
+            for run, text, _ in tx.file_references.iter_task_files(owners.keys() if by_owner else ())
             for digest in attrgetter("outputs", "inputs")(parse_task_files(text))
             if digest and owners[run] in numbers
         }
-        return names, sorted(layers), tx.uploads.get_used_bytes(project)
+        runs = [(run, numbers.get(owner, NO_TASK)) for run, owner in owners.items()]
+        return names, runs, sorted(layers), tx.uploads.get_used_bytes(project)
 
-    names, layers, uploaded_bytes = await gateway.read(load)
+    names, runs, layers, uploaded_bytes = await gateway.read(load)
     client = SiteFileClient(gateway, project)
     recipients = await _list_recipients(gateway, project)
-    sizes = dict[tuple[str, str], int]()
+    sizes = dict[tuple[str, str, int], int]()
+    disk_bytes = 0
     errors = [] if recipients else ["no job worker is responding"]
-    for task_queue, worker in recipients:
-        packed = await asyncio.to_thread(client.pack, layers)
+    for (task_queue, worker), start in product(recipients, range(0, len(runs) or 1, MAX_CLEANED_RUNS)):
+        packed = [] if start else await asyncio.to_thread(client.pack, layers)
+        page = dict(runs[start : start + MAX_CLEANED_RUNS])
         try:
-            response = await client.request(None, task_queue, only=worker, action="measure", layers=packed)
+            response = await client.request(
+                None, task_queue, only=worker, action="measure", layers=packed, owners=page, start=start
+            )
         except NoWorkerError:
             response = RunFileResponse(error="a job worker does not respond")
-        sizes |= {(one.place, one.kind): one.size_bytes for one in response.freed}
+        # Sites may use the same path on different hosts, but a bucket is the same everywhere.
+        site = worker.site if worker else ""
+        for one in response.freed:
+            sizes[one.place if is_url(one.place) else f"{site} {one.place}", one.kind, start] = one.size_bytes
+        disk_bytes = max(disk_bytes, response.size_bytes)
         errors += filter(None, [response.error])
     totals = Counter({"": uploaded_bytes})
     by_kind = {str(n): name for n, name in enumerate(names)}
-    for (_, kind), size_bytes in sizes.items():
+    for (_, kind, _), size_bytes in sizes.items():
         totals[by_kind.get(kind, "")] += size_bytes
-    if row := await gateway.read(lambda tx: tx.projects.load_limited().get(project)):
-        # A store that does not respond is not empty.
-        total_bytes = max(totals.total(), row.stored_bytes if errors else 0)
-        await gateway.write(lambda tx: tx.projects.set_stored_bytes(project, total_bytes))
-        gateway.invalidate_admin_files()
+    await _record_storage(gateway, project, totals.total(), disk_bytes, is_complete=not errors)
     return +totals, errors
+
+
+async def _record_storage(
+    gateway: GatewayContext, project: str, total_bytes: int, disk_bytes: int, *, is_complete: bool
+) -> None:
+    """Store a project's size, and its default quota. A store that has not responded makes neither smaller."""
+    row = await gateway.read(lambda tx: tx.projects.load_limited().get(project))
+    if row is None:
+        return
+    default_bytes = disk_bytes // _PROJECTS_PER_DISK or None
+    if not is_complete:
+        total_bytes = max(total_bytes, row.stored_bytes)
+        default_bytes = row.max_stored_bytes or default_bytes
+    if total_bytes != row.stored_bytes or (row.has_auto_quota and default_bytes != row.max_stored_bytes):
+        await gateway.write(lambda tx: tx.projects.set_stored_bytes(project, total_bytes, default_bytes))
+        gateway.invalidate_admin_files()
 
 
 async def _update_stored_bytes(gateway: GatewayContext, project: str) -> None:
     row = await gateway.read(lambda tx: tx.projects.get(project))
-    if row is not None and row.max_stored_bytes is not None:
-        await measure_storage(gateway, project)
+    if row is not None and row.has_storage_quota:
+        await measure_storage(gateway, project, by_owner=False)
 
 
 async def measure_periodically(gateway: GatewayContext) -> None:
-    """Measure the files of the projects that have a storage quota, until cancelled."""
+    """Measure the files of the projects that have a storage quota, until cancelled.
+
+    A project is measured often while it has runs, and once more after they have finished.
+    """
+    loop = asyncio.get_running_loop()
+    due_at_s = dict[str, float]()
+    rests_until_s = dict[str, float]()
+    checked_at = gateway.clock.now()
     while True:
-        await asyncio.sleep(_MEASURE_INTERVAL_S * gateway.rng.uniform(0.5, 1))
-        for project in (await gateway.get_active_policy()).projects:
-            with suppress(WarrenerError):
-                await _update_stored_bytes(gateway, project)
+        await asyncio.sleep(_BUSY_MEASURE_INTERVAL_S)
+        with suppress(WarrenerError):
+            rows = [row for row in (await gateway.get_active_policy()).projects.values() if row.has_storage_quota]
+            now = gateway.clock.now()
+            if rows:
+                due_at_s |= dict.fromkeys(await gateway.read(partial(_list_busy_projects, checked_at)), 0.0)
+            checked_at = now
+            for row in rows:
+                started_s = loop.time()
+                is_due = row.max_stored_bytes is None or started_s >= due_at_s.get(row.name, 0.0)
+                if is_due and started_s >= rests_until_s.get(row.name, 0.0):
+                    await measure_storage(gateway, row.name, by_owner=False)
+                    due_at_s[row.name] = started_s + _IDLE_MEASURE_INTERVAL_S * gateway.rng.uniform(0.5, 1)
+                    rest_s = _RESTS_PER_MEASUREMENT * (loop.time() - started_s)
+                    rests_until_s[row.name] = started_s + rest_s
+
+
+def _list_busy_projects(since: datetime, tx: Transaction) -> set[str]:
+    finished = tx.file_references.list_projects_finished_since(since - _CLOCK_MARGIN)
+    return {*finished, *tx.runs.count_unfinished_by("project")}
 
 
 async def _list_recipients(gateway: GatewayContext, project: str) -> list[tuple[str, WorkerRow | None]]:

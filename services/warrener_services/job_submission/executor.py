@@ -70,7 +70,12 @@ from warrener_services.job_submission.isolation import (
     SandboxIsolation,
     TracingIsolation,
 )
-from warrener_services.job_submission.job_builder import apply_default_image, build_job, extract_setup_error
+from warrener_services.job_submission.job_builder import (
+    apply_default_image,
+    build_job,
+    extract_setup_error,
+    get_checkpoint_dir,
+)
 from warrener_services.job_submission.job_files import JobFiles, explain_earlier_directory
 from warrener_services.job_submission.job_kinds import CommandJobs, JobKind
 from warrener_services.job_submission.launcher import JobLauncher
@@ -134,6 +139,8 @@ class JobExecutor:
         inherit_env: Whether jobs that share this worker's files inherit its whole environment.
         default_image: The image for jobs without one, if the target runs every job in a container.
         max_suspension_s: How long a job whose lease has expired waits for a scheduler.
+        is_shared: Whether jobs on this host are stopped before they use up its disk or `max_processes`.
+        max_processes: How many processes and threads these jobs may have together.
     """
 
     kind = TaskKind.JOB
@@ -152,7 +159,10 @@ class JobExecutor:
         inherit_env: bool = False,
         default_image: str = "",
         max_suspension_s: float = 0.0,
+        is_shared: bool = False,
+        max_processes: int | None = None,
     ) -> None:
+        self._max_processes = max_processes
         self._max_suspension_s = max_suspension_s
         self._target = target
         self._files = files
@@ -165,6 +175,7 @@ class JobExecutor:
         self._site = site
         self._environments = environments
         self._is_on_own_host = isinstance(target, LocalTarget) and files.host.is_local
+        self._has_host_limits = is_shared and self._is_on_own_host
         self._inherited_env = InheritedEnv(inherit_all=inherit_env, is_remote=not files.host.is_local)
         self._commands = CommandJobs()
         self._functions = FunctionJobs(files, remote_python)
@@ -253,10 +264,14 @@ class JobExecutor:
 
     async def _start(self, assignment: AssignedAttempt, on_staged: Callable[[], None] = lambda: None) -> _LaunchedJob:
         """Give an attempt's job its files, and start it."""
+        if quota_error := assignment.dispatch.quota_error:
+            raise TaskFailedError(FailureCause.REJECTED, f"the job was not started, because {quota_error}")
         received_ns = time.time_ns()
         if not self.enforces_lease:
             report_job(assignment, JobActive("queued"))
         assignment.timeout_start_s = float("inf")  # Staging the inputs does not count towards the timeout.
+        if self._has_host_limits:
+            await self._files.wait_for_reserve(assignment.report_wait)
         await self._adapt_dispatch(assignment)
         attempt = self._choose(assignment, self._get_spec(assignment))
         inherited = await self._inherited_env.get(assignment.dispatch, assignment.report_wait)
@@ -267,6 +282,7 @@ class JobExecutor:
         redactor = _use_redactor(assignment, job)
         job = await self._stage(attempt, self._get_spec(assignment), job)
         job = await self._add_command_settings(assignment, job)
+        job = self._add_host_limits(assignment, job)
         on_staged()
         job = self._prepare_submission(assignment, replace(job, received_ns=received_ns), redactor)
         handle = await self._launcher.start(assignment, job)
@@ -355,6 +371,15 @@ class JobExecutor:
         command = await self._inherited_env.get_command(assignment.dispatch, assignment.report_wait)
         settings = command.process_settings if command is not None and self._is_on_own_host else ()
         return replace(job, umask=await self._inherited_env.find_umask(assignment.dispatch), process_settings=settings)
+
+    def _add_host_limits(self, assignment: AssignedAttempt, job: Job) -> Job:
+        if not self._has_host_limits:
+            return job
+        work_dir = self._site.get_attempt_work_dir(assignment.ref)
+        directories = [work_dir]
+        if job.checkpoint is not None:
+            directories.append(get_checkpoint_dir(self._site, assignment.dispatch))
+        return replace(job, own_dirs=[str(path.absolute()) for path in directories], max_processes=self._max_processes)
 
     def _prepare_submission(self, assignment: AssignedAttempt, job: Job, redactor: SecretRedactor) -> Job:
         """Return a job with the limits that its target enforces, and keep what the worker needs while it runs."""

@@ -85,6 +85,9 @@ async def open_executor(provider: TargetProvider, target: Target) -> AsyncIterat
             environments=environments,
             remote_python=settings.target_python,
             max_suspension_s=settings.max_suspension.total_seconds(),
+            # On a single user's server, a job may use all of the disk, as it could without Warrener.
+            is_shared=not (settings.has_memory_broker and settings.trust_workflow_directories),
+            max_processes=settings.max_processes,
             inherit_env=settings.inherit_env,
             default_image=provider.default_image,
         )

@@ -26,6 +26,7 @@ from warrener.core.task_states import TOUCHED_PREFIX
 from warrener.files.base import WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, has_deliveries, open_delivery
 from warrener.files.directory_store import DigestMismatchError
+from warrener.files.disk_space import check_reserve
 from warrener.files.manifest import (
     EMPTY_DIGEST,
     NO_TASK,
@@ -85,6 +86,10 @@ class JobFiles(JobStorage):
     @cached_property
     def examiner(self) -> InputExaminer:
         return InputExaminer(self)
+
+    async def wait_for_reserve(self, report_wait: WaitReporter) -> None:
+        """Wait until this host's disk has room for a job. Many small ones would otherwise use up its reserve."""
+        await _wait_for_disk_space(report_wait, run_in_thread, check_reserve, self.stores.site.root)
 
     async def stage(
         self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter,

@@ -26,7 +26,7 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.scheduling.retries import to_shell_exit_code
 from warrener.targets.base import DEFAULT_RESOURCES, JobFinished, JobLost, JobOutputReader, JobResources, JobStepResult
 from warrener.targets.redaction import SECRET_IN_RESULT_MESSAGE, SecretRedactor
-from warrener.targets.runner import EXTERNAL_STOP_MESSAGE
+from warrener.targets.runner import EXTERNAL_STOP_MESSAGE, LIMIT_STOP_REASON
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.job_builder import MISSING_ENVIRONMENT_MESSAGE
 
@@ -67,6 +67,9 @@ def get_job_output(
         _raise_failure(FailureCause.TIMEOUT, _describe_timeout(timeout_s), status, stderr_tail)
     if status.stop_reason in _LOST_MESSAGES:
         _raise_failure(FailureCause.LOST, _LOST_MESSAGES[status.stop_reason], status, stderr_tail)
+    if status.stop_reason == LIMIT_STOP_REASON:
+        limit_cause = FailureCause.OOM if status.out_of_memory else FailureCause.REJECTED
+        _raise_failure(limit_cause, status.error or "the job has reached a limit of its host", status, stderr_tail)
     if status.stop_reason is not None:
         _raise_failure(FailureCause.CANCELLED, f"the job was stopped: {status.stop_reason}", status, stderr_tail)
     if status.error is not None:

@@ -95,7 +95,9 @@ def test_deleted_run_leaves_its_text_in_no_row_and_no_file(project: Project) -> 
     rows = json.loads(project.run("warrener", "admin", "usage", "--json"))["rows"]
     row = rows[-1]
     assert (row["runs"], row["jobs"], row["cpu_s"] > 0) == (2, 4, True)
-    assert sum(one["stored_bytes"] for one in rows) == sum(path.stat().st_size for path in contents)
+    logs = (project.directory / ".warrener/site/logs").iterdir()
+    file_bytes = sum(path.stat().st_size for path in (*contents, *logs))
+    assert file_bytes < sum(one["stored_bytes"] for one in rows) < file_bytes + 200_000  # Directories count too.
     assert "(total)" in project.run("warrener", "admin", "usage")
 
     project.run("warrener", "runs", "delete", "last", "--yes")

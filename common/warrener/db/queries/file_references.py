@@ -13,7 +13,7 @@ from warrener.core.task_states import TaskRole, TaskState
 from warrener.db.queries.base import BaseQueries
 from warrener.db.queries.run_commands import has_pending_command
 from warrener.db.rows.runs import RunRow
-from warrener.db.tables import IS_IN_FLIGHT, deployed, runs, tasks, usage, workflows
+from warrener.db.tables import IS_IN_FLIGHT, deployed, runs, shards, tasks, usage, workflows
 
 
 class RunSummary(NamedTuple):
@@ -46,6 +46,11 @@ class FileReferenceQueries(BaseQueries):
     def list_projects(self) -> list[str]:
         """Return the projects that have runs."""
         return [*self._connection.scalars(select(runs.c.project).distinct())]
+
+    def list_projects_finished_since(self, since: datetime) -> list[str]:
+        """Return the projects in which a run has finished since a time. This reads only those runs."""
+        is_recent = runs.c.shard.in_(select(shards.c.shard)) & (runs.c.finished_at >= since)
+        return [*self._connection.scalars(select(runs.c.project).where(is_recent).distinct())]
 
     def list_runs(self, project: str) -> list[RunSummary]:
         query = select(
@@ -100,8 +105,9 @@ class FileReferenceQueries(BaseQueries):
         yield from ((row.run, row.files, row.wait_state) for row in self._connection.execute(query))
 
     def get_owners(self, project: str) -> dict[RunId, str]:
-        """Return the owner of each of a project's runs."""
-        return dict(self._connection.execute(select(runs.c.id, runs.c.owner).filter_by(project=project)).all())
+        """Return the owner of each of a project's runs, newest first."""
+        query = select(runs.c.id, runs.c.owner).filter_by(project=project).order_by(runs.c.accepted_at.desc())
+        return dict(self._connection.execute(query).all())
 
     def sum_usage(self, project: str, since: datetime) -> dict[str, tuple[int, int, float, float]]:
         """Return each owner's runs since a time, with their jobs, used CPU seconds and reserved core seconds."""

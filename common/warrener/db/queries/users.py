@@ -17,6 +17,7 @@ from warrener.db.tables import api_tokens, project_members, projects, users
 # Schedulers poll with this query, so it is built once.
 _SELECT_LIMITED = select(projects).where(
     func.coalesce(projects.c.max_priority, projects.c.max_active_runs, projects.c.max_stored_bytes).is_not(None)
+    | projects.c.has_auto_quota
 )
 
 
@@ -109,9 +110,12 @@ class ProjectQueries(BaseQueries):
         """Return the projects that have a quota or a maximum priority, by name."""
         return {row.name: row for row in self._fetch_all(ProjectRow, _SELECT_LIMITED)}
 
-    def set_stored_bytes(self, name: str, size_bytes: int) -> None:
-        """Record the measured size of a project's files."""
-        self._connection.execute(update(projects).where(projects.c.name == name).values(stored_bytes=size_bytes))
+    def set_stored_bytes(self, name: str, size_bytes: int, auto_quota_bytes: int | None = None) -> None:
+        """Record the measured size of a project's files, and its quota if that follows from its disk."""
+        query = update(projects).where(projects.c.name == name)
+        self._connection.execute(query.values(stored_bytes=size_bytes))
+        if auto_quota_bytes is not None:
+            self._connection.execute(query.where(projects.c.has_auto_quota).values(max_stored_bytes=auto_quota_bytes))
 
     def set_member(self, row: ProjectMemberRow) -> None:
         """Add a member to a project, or change the member's role."""

@@ -81,7 +81,8 @@ class ProjectRow:
         max_priority: The highest priority of submitters. Like the quotas, it is `None` if there is no limit.
         max_active_runs: The quota of unfinished runs.
         max_stored_bytes: The quota of stored files.
-        stored_bytes: The size of the stored files when they were last measured.
+        stored_bytes: The size of all that it keeps, when that was last measured.
+        has_auto_quota: Whether `max_stored_bytes` follows from its disk, and is `None` until that has been measured.
     """
 
     name: str
@@ -90,6 +91,11 @@ class ProjectRow:
     max_active_runs: int | None = None
     max_stored_bytes: int | None = None
     stored_bytes: int = 0
+    has_auto_quota: bool | None = None
+
+    @property
+    def has_storage_quota(self) -> bool:
+        return self.max_stored_bytes is not None or bool(self.has_auto_quota)
 
 
 @dataclass(frozen=True, slots=True)

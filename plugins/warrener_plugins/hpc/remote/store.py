@@ -34,7 +34,7 @@ from warrener.fs.project_roots import expand_roots
 from warrener.fs.safe_io import open_regular_file, read_regular_file
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.fs.threads import run_in_thread
-from warrener.maintenance.site_cleanup import SiteCleanupPlan, SiteCleanupResult, SiteSurvey
+from warrener.maintenance.site_cleanup import SiteCleanupPlan, SiteCleanupResult, SiteSurvey, SiteUsage
 from warrener.messages.dispatches import RunSite
 from warrener.ssh.connections import SshConnectionPool
 from warrener_plugins.hpc.remote import store_server
@@ -59,6 +59,7 @@ _ANYTHING = TypeAdapter[Any](Any)
 _BATCH = TypeAdapter[list[bytes | tuple[int, int, int] | None]](list[StrictBytes | _Status | None])
 _SURVEY = TypeAdapter(SiteSurvey)
 _CLEANUP = TypeAdapter(SiteCleanupResult)
+_USAGE = TypeAdapter(SiteUsage)
 _PROGRAMS = TypeAdapter(dict[str, Program])
 _VERSIONS = TypeAdapter(dict[str, str])
 
@@ -284,6 +285,9 @@ class SshJobHost:
 
     async def clean_site(self, plan: SiteCleanupPlan) -> SiteCleanupResult:
         return await self._connection.call(_CLEANUP, "clean_site", plan=plan)
+
+    async def measure_site(self, project: str, runs: Sequence[str], *, has_shared: bool) -> SiteUsage:
+        return await self._connection.call(_USAGE, "measure_site", project=project, runs=runs, has_shared=has_shared)
 
     async def match_paths(self, pattern: str) -> list[str]:
         return await self._connection.call(_NAMES, "match_paths", pattern=pattern, roots=self._list_roots())

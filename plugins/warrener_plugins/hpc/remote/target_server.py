@@ -29,7 +29,7 @@ from warrener.files.manifest import Entry
 from warrener.files.workspace import Workspace, WorkspacePlan, open_store
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
-from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site, register_owner, survey_site
+from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site, measure_site, register_owner, survey_site
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import JobHandle, JobPostponed
 from warrener.targets.host_checks import get_base_env
@@ -241,6 +241,9 @@ class _TargetRpcHandler(StoreRpcHandler):
 
     async def clean_site(self, plan: list[Any]) -> Any:
         return await self._run(clean_site, self._site, SiteCleanupPlan(*plan))
+
+    async def measure_site(self, project: str, runs: list[str], *, has_shared: bool) -> Any:
+        return await self._run(lambda: measure_site(self._site, project, runs, has_shared=has_shared))
 
     async def collect(self, ref: list[Any], project: str) -> Any:
         return await self._run(self._use_workspace, ref, project, Workspace.collect)

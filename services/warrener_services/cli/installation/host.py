@@ -172,6 +172,7 @@ class HostUpdate:
                     file.unlink()
                 run("systemctl", "daemon-reload")
                 shutil.rmtree(layout.UNITS_DIR / name)
+        self.update_files(layout.build_pools_slice(join.host))
         self.update_units(wanted)
 
     def join(self, join: JoinDefinition) -> None:

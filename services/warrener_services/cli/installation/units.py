@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from pydantic import Field
 
 from warrener.api.base import RequestModel
-from warrener.api.installation import SERVER_HOST, PoolHostsDefinition, ServerDefinition
+from warrener.api.installation import SERVER_HOST, PoolHostsDefinition, PoolLimits, ServerDefinition
 from warrener.config.config_file import SERVER_CONFIG_FILE
 
 CONFIG_DIR = SERVER_CONFIG_FILE.parent
@@ -62,10 +62,22 @@ RestartPreventExitStatus=2
 [Install]
 WantedBy=multi-user.target
 """
+# systemd enforces the limits of a pool's whole unit. If the unit had subgroups with limits of their own, then under
+# systemd 252 its worker could not restart while jobs run, because such a cgroup accepts no new process.
+_POOLS_SLICE = "warrener_pools.slice"
+"""All pools together have the CPU weight of all system services together."""
+_SLICE = """\
+[Slice]
+MemoryMax={memory}
+TasksMax=75%
+"""
+_WORKER_THREADS = 512
+"""What a worker may still start when its jobs have reached their limit."""
 _POOL_OPTIONS = (
     "KillMode=process",  # Jobs outlive a restart of their worker.
-    "OOMPolicy=continue",
-    "TasksMax=infinity",
+    "OOMPolicy=continue",  # The kernel kills a job, because jobs have a higher OOM score than their worker.
+    f"Slice={_POOLS_SLICE}",
+    "MemorySwapMax=0",
     "UMask=0007",  # The members of the pool's group may change published results.
     f"SupplementaryGroups={SERVICE_USER}",  # This group can read only the address of the Serf agent.
 )
@@ -141,10 +153,11 @@ class Unit:
 
 
 class JoinedPool(RequestModel):
-    """The broker URL and the settings of a pool's workers on one host."""
+    """The broker URL, the settings and the limits of a pool's workers on one host."""
 
     broker: str
     settings: dict[str, str]
+    limits: PoolLimits = Field(default_factory=PoolLimits)
 
 
 class JoinDefinition(RequestModel):
@@ -249,7 +262,9 @@ def build_join(installation: Installation, host: str, broker_users: Mapping[str,
         agent_profile=installation.server.settings.get("agent_profile", "lan"),
         pools={
             name: JoinedPool(
-                broker=installation.get_broker_url(broker_users[name][0], is_local=is_local), settings=pool.settings
+                broker=installation.get_broker_url(broker_users[name][0], is_local=is_local),
+                settings=pool.settings,
+                limits=pool.limits,
             )
             for name, pool in installation.pools.items()
             if host in pool.hosts and name in broker_users
@@ -265,15 +280,31 @@ def build_pool_units(join: JoinDefinition) -> list[Unit]:
             "worker --kinds job,stage,env",
             {"host": join.host, "gateway": join.gateway, "site": f"{name}-{join.host}", "sandbox": "true"}
             | {"keep_jobs": "true"}  # The unit has `KillMode=process`.
+            | {"max_processes": str(pool.limits.processes)}
             | pool.settings,
             {"broker_file": pool.broker},
             {key: join.keys[key] for key in _WORKER_KEYS},
             state_dir=STATE_DIR / "pools" / name,
             user=f"warrener-{name}",
-            options=_POOL_OPTIONS,
+            options=[*_POOL_OPTIONS, *_build_limit_options(pool.limits, join.host)],
         )
         for name, pool in join.pools.items()
     ]
+
+
+def _build_limit_options(limits: PoolLimits, host: str) -> list[str]:
+    default_memory = "50%" if host == SERVER_HOST else "90%"
+    return [
+        f"MemoryMax={limits.memory or default_memory}",
+        f"TasksMax={limits.processes + _WORKER_THREADS}",
+        f"CPUWeight={limits.cpu_weight}",
+    ]
+
+
+def build_pools_slice(host: str) -> dict[Path, HostFile]:
+    """Return the file that limits all pools of a host together, so that its other services keep room."""
+    memory = "75%" if host == SERVER_HOST else "95%"
+    return {SYSTEMD_DIR / _POOLS_SLICE: HostFile(_HEADER + _SLICE.format(memory=memory))}
 
 
 def build_agent_unit(host: str, keys: Mapping[str, str], settings: Mapping[str, str]) -> Unit:

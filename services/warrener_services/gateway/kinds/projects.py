@@ -112,10 +112,15 @@ def _write_user(tx: Transaction, name: str, user: UserDefinition, now: datetime)
 def _write_project(tx: Transaction, name: str, project: ProjectDefinition) -> ObjectChange:
     before = _describe_project(tx, name)
     quotas = project.quotas
-    stored_bytes = (tx.projects.get(name) or ProjectRow(name)).stored_bytes
-    tx.projects.set(
-        ProjectRow(name, project.description, project.max_priority, quotas.active_runs, quotas.storage, stored_bytes)
+    row = tx.projects.get(name) or ProjectRow(name)
+    row = replace(
+        row, description=project.description, max_priority=project.max_priority, max_active_runs=quotas.active_runs
     )
+    if quotas.storage != "auto":
+        row = replace(row, max_stored_bytes=quotas.storage, has_auto_quota=None)
+    elif not row.has_auto_quota:
+        row = replace(row, max_stored_bytes=None, has_auto_quota=True)
+    tx.projects.set(row)
     old = tx.projects.list_members(name)
     for kind, roles in ((MemberKind.USER, project.members), (MemberKind.GROUP, project.groups)):
         held = {row.name: row.role for row in old if row.kind == kind}
@@ -142,7 +147,10 @@ def _describe_project(tx: Transaction, name: str) -> Json:
     fields: dict[str, Json] = {
         **({"description": row.description} if row.description else {}),
         "max_priority": row.max_priority,
-        "quotas": {"active_runs": row.max_active_runs, "storage": row.max_stored_bytes},
+        "quotas": {
+            "active_runs": row.max_active_runs,
+            "storage": "auto" if row.has_auto_quota else row.max_stored_bytes,
+        },
     }
     for member in tx.projects.list_members(name):
         fields.setdefault("members" if member.kind == MemberKind.USER else "groups", {})[member.name] = member.role

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from warrener.api.run_files import CleanupRequest, CleanupView, OwnerUsageView, UsageReportView
 from warrener.core.field_types import UtcDatetime
 from warrener.core.users import Role
+from warrener.workflows.quotas import describe_full_storage
 from warrener_services.gateway import cleanup
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
@@ -19,12 +20,20 @@ router = create_router(tags=["runs"])
 async def clean(request: CleanupRequest, project: ProjectDep, gateway: GatewayDep) -> CleanupView:
     """Delete a project's files at all sites and targets, and the cache entries that refer to them.
 
-    What unfinished runs, deployments, and each workflow's latest and latest successful runs use is kept.
+    What unfinished runs, deployments, and each workflow's latest and latest successful runs use is kept. If the
+    project is over its quota, those runs lose their failed jobs' files, their checkpoints and their full logs.
     """
     keep_since = gateway.clock.now() - timedelta(seconds=request.older_than_s)
     is_personal = gateway.local_server is not None
+    row = await gateway.read(lambda tx: tx.projects.get(project))
     return await cleanup.clean_project(
-        gateway, project, keep_since, is_dry_run=request.dry_run, force=request.force, checks_published=is_personal
+        gateway,
+        project,
+        keep_since,
+        is_dry_run=request.dry_run,
+        force=request.force,
+        checks_published=is_personal,
+        trims=bool(describe_full_storage(row)),
     )
 
 

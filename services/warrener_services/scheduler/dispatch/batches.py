@@ -34,6 +34,7 @@ from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batc
 from warrener.scheduling.ordering import TOP_LEVEL
 from warrener.sdk.encoding import iter_references
 from warrener.sdk.progress import format_progress_line
+from warrener.workflows.quotas import describe_full_storage
 from warrener_services.scheduler.lifecycle.attempts import (
     build_attempt_policy,
     build_attempt_spec,
@@ -249,9 +250,17 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += _serialize_cache_fields(tick, row)
         own_fields += ',"check_inputs":true' if tick.runs.read_many({row.run})[row.run].check_inputs else ""
         own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
+        own_fields += _serialize_quota_error(tick, row)
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
+
+
+def _serialize_quota_error(tick: Tick, row: TaskRow) -> str:
+    if not describe_full_storage(tick.state.scheduling.projects.get(row.project)):
+        return ""
+    error = describe_full_storage(tick.tx.projects.get(row.project))  # It may just have been cleaned.
+    return f',"quota_error":{json.dumps(error)}' if error else ""
 
 
 def _serialize_cache_fields(tick: Tick, row: TaskRow) -> str:

@@ -34,6 +34,10 @@ UPDATE runs SET waits_for = NULL, blocked = NULL WHERE origin_type = 'backfill' 
 UPDATE runs SET is_backfill = TRUE, origin_type = NULL, origin_id = NULL, origin_max = NULL, origin_workflow = NULL
 WHERE origin_type = 'backfill';
 
+-- The default quota was 1 TB.
+ALTER TABLE projects ADD COLUMN has_auto_quota BOOLEAN;
+UPDATE projects SET has_auto_quota = TRUE WHERE max_stored_bytes = 1000000000000;
+
 -- Triggers and sources no longer batch or limit their events, data sets have no checks and no maximum age,
 -- and subscriptions are not pushed. An alert reports each definition that used one of these features.
 UPDATE alerts SET resolved_at = strftime('%s', 'now') * 1000000, resolution = 'This kind of alert has been removed.'

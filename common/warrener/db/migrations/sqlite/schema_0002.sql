@@ -440,7 +440,7 @@ CREATE TABLE projects (
     max_priority BIGINT,
     max_active_runs BIGINT,
     max_stored_bytes BIGINT,
-    stored_bytes BIGINT NOT NULL,
+    stored_bytes BIGINT NOT NULL, has_auto_quota BOOLEAN,
     PRIMARY KEY (name)
 );
 
