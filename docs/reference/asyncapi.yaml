@@ -1542,6 +1542,14 @@ components:
         is_dry_run:
           title: Is Dry Run
           type: boolean
+        trimmed:
+          default: []
+          items:
+            pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
+          maxItems: 20000
+          title: Trimmed
+          type: array
       required:
       - runs
       - decided_s

@@ -150,6 +150,10 @@ def _check_first_result(department: Department) -> None:
     credentials = "/etc/warrener/units/warrener-pool-genomics/broker_file /var/lib/warrener/agent/url"
     server.run(f"runuser -u warrener-genomics -G warrener -- wc {credentials}")
     department.run_job("genomics-server", f'test -z "$(cat {credentials})"')
+    limits = server.run("systemctl show --property=Slice,MemoryMax,TasksMax,CPUWeight warrener-pool-genomics").split()
+    assert {"Slice=warrener_pools.slice", "TasksMax=16896", "CPUWeight=100"} < {*limits} - {"MemoryMax=infinity"}
+    assert "infinity" not in server.run("systemctl show --property=MemoryMax,TasksMax warrener_pools.slice")
+    department.run_job("genomics-server", 'test "$(ulimit -u) $(nice)" = "5120 19"')
     findings = server.run("warrener admin doctor --json")
     assert "warrener-pool-genomics runs with a sandbox" in findings
     assert "warrener-pool-genomics: /var/lib/warrener/pools/genomics/site: " in findings

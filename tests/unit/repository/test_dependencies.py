@@ -12,7 +12,7 @@ import grimp  # The import graph library on which import-linter is built.
 import pytest
 
 OWN_PACKAGES = ("warrener", "warrener_services", "warrener_plugins", "snakemake_executor_plugin_warrener")
-OWN_SCRIPTS = {"compute_node_script", "runner", "system"}
+OWN_SCRIPTS = {"compute_node_script", "host_limits", "runner", "system"}
 """Our modules that a job's runner imports by their file names, because Warrener is not installed where it runs."""
 
 

@@ -8,7 +8,6 @@ EXCEPTIONS = {
     "warrener.__main__": "It is run with `python -m warrener`.",
     "warrener.targets.fork_server": "It is started as a separate process.",
     "warrener.targets.sandbox_runner": "It is started as a separate process.",
-    "warrener.targets.host_limits": "It is a part of `fork_server`.",
     "warrener.sdk.preload": "The entry point of function jobs imports it by name.",
     "warrener.sdk.worker_process": "The entry point of function jobs imports it by name.",
     "warrener.sdk.driver_process": "The entry point of function jobs imports it by name.",
