@@ -3668,15 +3668,16 @@ components:
       type: object
     RunFileRequest:
       description: "A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.\n\
-        \n- `read` returns a page of the file or directory `path` among the files of `layers`.\n- `view` makes the directory\
-        \ of `run` show the files of `layers`.\n- `list` returns a page of the files in each of `layers`, which may also\
-        \ be manifests of inputs.\n- `inputs` answers the first few `queries`.\n- `items` returns a page of the glob or\
-        \ the files that list the items of a map.\n- `deleted` lists the tasks of those layers whose temporary outputs have\
-        \ been deleted.\n- `survey` lists the runs that have directories at the worker's site or on its job host.\n- `clean`\
-        \ deletes what `cleanup` allows.\n- `measure` returns as `freed` what the runs in `owners` keep, with their numbers\
-        \ as the `kind`, and as `size_bytes`\n  the size of the largest disk. If `start` is 0, it adds what runs share,\
-        \ such as the contents of `layers`.\n- `remember` only keeps `pages` in memory, for requests whose layers do not\
-        \ fit into one message."
+        \n- `find` describes the file `path` among the files of `layers`, or returns a page of that directory.\n- `fetch`\
+        \ brings that file into the site's store. With `piece`, a worker then sends `size_bytes` of it from `start`\n  to\
+        \ `PUT /api/v1/uploads/pieces/PIECE`, and responds with how many it has sent.\n- `view` makes the directory of `run`\
+        \ show the files of `layers`.\n- `list` returns a page of the files in each of `layers`, which may also be manifests\
+        \ of inputs.\n- `inputs` answers the first few `queries`.\n- `items` returns a page of the glob or the files that\
+        \ list the items of a map.\n- `deleted` lists the tasks of those layers whose temporary outputs have been deleted.\n\
+        - `survey` lists the runs that have directories at the worker's site or on its job host.\n- `clean` deletes what\
+        \ `cleanup` allows.\n- `measure` returns as `freed` what the runs in `owners` keep, with their numbers as the `kind`,\
+        \ and as `size_bytes`\n  the size of the largest disk. If `start` is 0, it adds what runs share, such as the contents\
+        \ of `layers`.\n- `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message."
       properties:
         to:
           default: ''
@@ -3716,7 +3717,8 @@ components:
           type: string
         action:
           enum:
-          - read
+          - find
+          - fetch
           - view
           - list
           - inputs
@@ -3769,6 +3771,24 @@ components:
           minimum: 0
           title: Start
           type: integer
+        size_bytes:
+          default: 0
+          maximum: 33554432
+          minimum: 0
+          title: Size Bytes
+          type: integer
+        key:
+          default: ''
+          maxLength: 200
+          title: Key
+          type: string
+        piece:
+          anyOf:
+          - pattern: ^[0-9a-z]{1,32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Piece
         is_preview:
           default: false
           title: Is Preview
@@ -3878,11 +3898,6 @@ components:
           default: false
           title: Is Unreachable
           type: boolean
-        content:
-          default: ''
-          maxLength: 1048576
-          title: Content
-          type: string
         entries:
           anyOf:
           - items:
@@ -3902,6 +3917,11 @@ components:
           default: ''
           maxLength: 64
           title: Digest
+          type: string
+        key:
+          default: ''
+          maxLength: 200
+          title: Key
           type: string
         next:
           anyOf:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
 from pathlib import Path
 
 import pytest
@@ -120,16 +121,28 @@ async def test_grids_show_where_an_uploaded_sample_failed(page: Page, ui_server:
     await expect(page.locator("file-preview pre")).to_have_text("ACGT sample,lane C,1")
 
 
-@pytest.mark.parametrize("ui_options", [{"upload_quota": 1024**2}])
 async def test_upload_above_the_quota_is_explained(page: Page, ui_server: UiServer, problems: BrowserProblems):
     tasks = {"count": {"shell": "wc -c < {{ params.sheet }}"}}
     await ui_server.client.deploy({"workflow": "w", "params": {"sheet": {"type": "file"}}, "tasks": tasks})
+    await ui_server.client.apply({"projects": {"default": {"quotas": {"storage": "1MB"}}}})
     problems.allow("409")
     await page.goto(f"{ui_server.url}/workflows/w/start")
     await page.set_input_files("[type=file]", {"name": "a", "mimeType": "text/csv", "buffer": b"x" * 2_000_000})
     await page.get_by_role("button", name="Start the run").click()
-    await expect(page.locator(".action-result")).to_contain_text("would exceed the quota")
+    await expect(page.locator(".action-result")).to_contain_text("would exceed the storage quota")
     await wait_for_run(ui_server.client, await start_with_file(page, b""), "succeeded")
+
+
+async def test_browser_computes_the_digests_of_hashlib(page: Page, ui_server: UiServer):
+    sizes = [*range(130), 4 * 1024**2 + 64]
+    await page.goto(ui_server.url)
+    script = """async (sizes) => {
+        const { hashFile } = await import("/static/any/uploads.js");
+        const create = (size) => new Blob([new Uint8Array(size).map((_, index) => index % 251)]);
+        return Promise.all(sizes.map((size) => hashFile(create(size), () => {})));
+    }"""
+    content = bytes(range(251)) * 20_000
+    assert await page.evaluate(script, sizes) == [hashlib.sha256(content[:size]).hexdigest() for size in sizes]
 
 
 async def test_hostile_and_huge_files_are_harmless(page: Page, ui_server: UiServer):

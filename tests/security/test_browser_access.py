@@ -46,7 +46,11 @@ SIGNED_ROUTES = {
     ("POST", "/api/v1/hooks/{source}"),
     ("POST", "/api/v1/callbacks/{token}"),
     ("GET", "/api/v1/uploads/manifests/{digest}/chunks"),
+    ("GET", "/api/v1/uploads/manifests/{digest}/contents/{content}"),
+    ("PUT", "/api/v1/uploads/manifests/{digest}/contents/{content}"),
+    ("POST", "/api/v1/uploads/manifests/{digest}/missing"),
     ("GET", "/api/v1/uploads/manifests/{digest}/run-values"),
+    ("PUT", "/api/v1/uploads/pieces/{name}"),
 }
 """The routes that check a signature or a token in the request themselves. They never read a cookie."""
 OPEN_ROUTES = {("GET", "/health"), ("GET", "/api/v1/login"), *SIGNED_ROUTES}

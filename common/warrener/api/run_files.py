@@ -23,21 +23,19 @@ class DirectoryEntryView(ResponseModel):
 
 
 class RunFilePageView(ResponseModel):
-    """One page of a file, or of a directory listing, among a run's files."""
+    """A file, or one page of a directory listing, among a run's files."""
 
-    content: str = Field(default="", description="The bytes of a file, in Base64.")
     entries: list[DirectoryEntryView] | None = Field(
         default=None, description="The entries of a directory, sorted by name. It is null for a file."
     )
-    size_bytes: int = Field(default=0, description="The size of the whole file.")
-    digest: str = Field(default="", description="The SHA-256 digest of the whole file.")
+    size_bytes: int = Field(default=0, description="The size of a file.")
+    digest: str = Field(default="", description="The SHA-256 digest of a file.")
     next: int | None = Field(default=None, description="The `start` of the next page, or null on the last page.")
     is_pending: bool = Field(
         default=False,
         description="Whether the file is still being downloaded from a remote target. If so, the page is empty, and "
         "the request must be repeated.",
     )
-    local_path: str = Field(default="", description="The absolute path of a file's stored content at the run's site.")
 
 
 class AbsentFilesView(ResponseModel):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import aclosing
 from typing import TYPE_CHECKING, TypeVar
 
-from warrener.client.connection import BusyCallback, GatewayConnection
+from warrener.client.connection import BusyCallback, GatewayConnection, RequestBody
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.responses import ConnectError, HttpResponse
 from warrener.config.transport_security import create_https_context
@@ -31,7 +31,9 @@ class AsyncGatewayConnection(GatewayConnection):
         self._routers: dict[GatewayAddress, ProxyRouter] = {}
         self._slots = asyncio.Semaphore(MAX_CONNECTIONS)  # httpx's own queue takes quadratic time.
 
-    async def request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+    async def request(
+        self, method: str, target: str, body: RequestBody, timeout_s: float, headers: Mapping[str, str]
+    ) -> HttpResponse:
         import httpx
 
         address = self._address
@@ -39,8 +41,8 @@ class AsyncGatewayConnection(GatewayConnection):
             request = httpx.Request(
                 method,
                 address.origin + address.base_path + target,
-                headers=address.build_headers(body),
-                content=body,
+                headers={**address.build_headers(body), **headers},
+                content=body if isinstance(body, bytes) else _read_in_thread(body),
                 extensions={"timeout": httpx.Timeout(timeout_s).as_dict()},
             )
             async with self._slots, aclosing(await self._get_router(address).handle_async_request(request)) as received:
@@ -77,3 +79,8 @@ class AsyncGatewayConnection(GatewayConnection):
             tls = create_https_context() if address.uses_tls else None
             self._routers[address] = ProxyRouter(tls, socket=address.socket, has_credentials=True)
         return self._routers[address]
+
+
+async def _read_in_thread(parts: Iterator[bytes]) -> AsyncIterator[bytes]:
+    while part := await asyncio.to_thread(next, parts, b""):
+        yield part

@@ -7,7 +7,7 @@ import select
 import socket
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property
 from http.client import HTTPConnection, HTTPException, HTTPSConnection, IncompleteRead, RemoteDisconnected
@@ -15,7 +15,7 @@ from ssl import SSLContext, SSLEOFError
 from typing import NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
-from warrener.client.connection import BusyCallback, GatewayConnection
+from warrener.client.connection import BusyCallback, GatewayConnection, RequestBody
 from warrener.client.gateway_address import GatewayAddress
 from warrener.client.responses import ConnectError, HttpResponse
 from warrener.config.proxies import DEFAULT_PORTS, Proxy, find_proxy
@@ -65,14 +65,18 @@ class BlockingGatewayConnection(GatewayConnection):
         super().__init__(address, overload_timeout_s, on_busy)
         self._idle: deque[_IdleConnection] = deque()
 
-    async def request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+    async def request(
+        self, method: str, target: str, body: RequestBody, timeout_s: float, headers: Mapping[str, str]
+    ) -> HttpResponse:
         address = self._address
         http = self._take_idle(address) or self._connect(address, timeout_s)
         try:
             http.sock.settimeout(timeout_s)
             # A server may send its rejection and disconnect without reading the whole body.
             with suppress(ConnectionError, SSLEOFError):
-                http.request(method, address.base_path + target, body or None, address.build_headers(body))
+                http.request(
+                    method, address.base_path + target, body or None, {**address.build_headers(body), **headers}
+                )
             with http.getresponse() as received:
                 response = HttpResponse.from_headers(
                     received.status, received.read(), received.reason, received.headers

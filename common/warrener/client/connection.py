@@ -5,13 +5,20 @@ from __future__ import annotations
 import json
 import warnings
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, TypeVar
 
 from warrener.client.gateway_address import GatewayAddress, parse_gateway_url
 from warrener.client.requests import TIMEOUT_S, HttpRequest, check_no_token
-from warrener.client.responses import HttpResponse, RequestRetrier, build_unavailable_error, parse_response, parse_view
+from warrener.client.responses import (
+    FIRST_DELAY_S,
+    HttpResponse,
+    RequestRetrier,
+    build_unavailable_error,
+    parse_response,
+    parse_view,
+)
 from warrener.core.errors import ClientClosedError, GatewayUnavailableError, OverloadedError, describe_error
 from warrener.core.json_utils import Json
 from warrener.core.users import is_api_token
@@ -21,6 +28,10 @@ if TYPE_CHECKING:
     from warrener.client.local_server import LocalServerSession
 
 T = TypeVar("T")
+RequestBody = bytes | Iterator[bytes]
+"""JSON, or the parts of a body whose type and length are in the headers. Reading a part may block."""
+TRANSFER_PATIENCE_S = 120.0
+_MAX_TRANSFER_DELAY_S = 5.0
 BusyCallback = Callable[[OverloadedError, float], None]
 """Receives the error of an overloaded gateway, and the seconds that the client will wait before it retries."""
 
@@ -98,7 +109,7 @@ class GatewayConnection(ABC):
         while True:
             try:
                 body = await self._pass_env(request, content)
-                response = await self._send_once(request.method, request.target, body, request.timeout_s)
+                response = await self._send_once(request.method, request.target, body, request.timeout_s, {})
                 if request.returns_text and response.is_success:
                     return response.body.decode(errors="replace")
                 return parse_response(response, self._address)
@@ -109,6 +120,30 @@ class GatewayConnection(ABC):
                 if isinstance(error, OverloadedError) and self._on_busy is not None:
                     self._on_busy(error, delay_s)
             await self.sleep(delay_s)
+
+    async def transfer(self, request: HttpRequest, body: RequestBody = b"") -> bytes:
+        """Send a request for the bytes of a file once, and return the body of the response."""
+        response = await self._send_once(request.method, request.target, body, request.timeout_s, request.headers)
+        if not response.is_success:
+            parse_response(response, self._address)
+        return response.body
+
+    async def keep_trying(self, step: Callable[[], Awaitable[T]], get_progress: Callable[[], object]) -> T:
+        """Repeat a step of a transfer while the gateway is unavailable, until there was no progress for two minutes."""
+        progress = None
+        waited_s = 0.0
+        while True:
+            try:
+                return await step()
+            except (GatewayUnavailableError, OverloadedError):
+                if progress != get_progress():
+                    progress = get_progress()
+                    waited_s = 0.0
+                if waited_s >= TRANSFER_PATIENCE_S:
+                    raise
+            delay_s = min(max(FIRST_DELAY_S, waited_s / 2), _MAX_TRANSFER_DELAY_S)
+            await self.sleep(delay_s)
+            waited_s += delay_s
 
     async def _pass_env(self, request: HttpRequest, content: bytes) -> bytes:
         """Pass this process's environment to a local server if the request starts or predicts runs. Return the body."""
@@ -128,18 +163,20 @@ class GatewayConnection(ABC):
         """Return the gateway's health report, which it also sends with an error status. There are no retries."""
         from warrener.api.admin import GatewayHealthView
 
-        response = await self._send_once("GET", "/health", b"", TIMEOUT_S)
+        response = await self._send_once("GET", "/health", b"", TIMEOUT_S, {})
         try:
             return parse_view(GatewayHealthView, json.loads(response.body))
         except ValueError as error:
             raise build_unavailable_error(self._address, error) from None
 
-    async def _send_once(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+    async def _send_once(
+        self, method: str, target: str, body: RequestBody, timeout_s: float, headers: Mapping[str, str]
+    ) -> HttpResponse:
         if self._is_closed:
             raise ClientClosedError
         await self._find_local_server()
         try:
-            response = await self.request(method, target, body, timeout_s)
+            response = await self.request(method, target, body, timeout_s, headers)
         except OSError as error:
             self._has_fleet_gateway = False
             if self.is_embedded:  # The next try restarts it.
@@ -171,14 +208,17 @@ class GatewayConnection(ABC):
             self._local_gateway = gateway
 
     @abstractmethod
-    async def request(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+    async def request(
+        self, method: str, target: str, body: RequestBody, timeout_s: float, headers: Mapping[str, str]
+    ) -> HttpResponse:
         """Send a request once to the current address. Only the caller knows whether it is safe to repeat it.
 
         Args:
             method: The HTTP method.
             target: The percent-encoded path and query.
-            body: JSON, or nothing.
+            body: The body, which may be empty.
             timeout_s: The longest time to wait for the server at each step.
+            headers: The headers besides those of the address.
 
         Raises:
             ConnectError: If the server cannot be reached.

@@ -75,8 +75,8 @@ class GatewayAddress:
         """The percent-encoded path below which a proxy serves the gateway. It is usually empty."""
         return quote(urlsplit(self.base_url).path, safe="/%@:+,=")
 
-    def build_headers(self, body: bytes) -> dict[str, str]:
-        """Return the headers of a request with this JSON body. A login in the URL takes the place of the token."""
+    def build_headers(self, body: object) -> dict[str, str]:
+        """Return the headers of a request with a JSON body. A login in the URL takes the place of the token."""
         headers = {
             "Authorization": build_basic_login(urlsplit(self.base_url)) or (self.token and f"Bearer {self.token}"),
             "Content-Type": "application/json" if body else "",

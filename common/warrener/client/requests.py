@@ -64,6 +64,8 @@ class HttpRequest:
     timeout_s: float = TIMEOUT_S
     returns_text: bool = False
     """Whether a successful response is plain text instead of JSON."""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    """Further headers."""
 
     @property
     def target(self) -> str:

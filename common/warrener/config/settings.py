@@ -28,7 +28,7 @@ from pydantic import (
     field_validator,
 )
 
-from warrener.config.base import PRESETS, ByteSize, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
+from warrener.config.base import PRESETS, CommaList, CommonSettings, OptionalName, OptionalPath, Retention
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.config.target_address import LOCAL_TYPE, TargetAddress, parse_target_address
 from warrener.config.transport_security import check_url
@@ -625,11 +625,11 @@ class GatewaySettings(CommonSettings):
 
     A higher value bridges longer scheduler outages, but the last runs in the backlog wait longer.
     """
-    upload_quota: ByteSize = 20 * 10**9
-    """The size of the files that clients may upload to each project. They are stored in the database.
+    content_dir: OptionalPath = None
+    """The directory for uploaded files, and for the published results that clients download. The default is
+    `<state>/contents`.
 
-    A file counts once, and for as long as a run or a deployment refers to it. A higher value allows larger inputs from
-    computers that share no file system with the workers, but the database and its backups grow.
+    Several gateways must share it, unless `storage` is set. It then has only incomplete uploads. No worker may use it.
     """
     max_workers: int = Field(default=5_000, ge=1, le=1_000_000)
     """The maximum number of workers that each scheduler tracks in each worker pool.

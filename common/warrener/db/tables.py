@@ -66,7 +66,7 @@ from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.run_commands import RunAuditEntry
 from warrener.db.rows.run_graphs import TaskGroupingRow
-from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, UploadRow, WorkflowDefinitionRow
+from warrener.db.rows.runs import RunRow, RunTagOrNoteRow, SentContentRow, UploadRow, WorkflowDefinitionRow
 from warrener.db.rows.schedules import ScheduleOccurrenceRow, ScheduleRow, WorkflowDeploymentRow
 from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.rows.shards import SchedulerHeartbeatRow, ShardLeaseRow
@@ -363,19 +363,9 @@ workflows = _build_table(
     _build_partial_index("workflows_package", text("package IS NOT NULL"), "package"),
 )
 
-uploads = _build_table(
-    "uploads", UploadRow, ["digest", "project"], Index("uploads_used_at", "used_at"), int_type=BigInteger
-)
+uploads = _build_table("uploads", UploadRow, ["digest", "project"])
 
-upload_chunks = Table(
-    "upload_chunks",
-    metadata,
-    Column("project", Text, primary_key=True),
-    Column("digest", Text, primary_key=True),
-    Column("start", BigInteger, primary_key=True, autoincrement=False),
-    Column("checksum", BigInteger, nullable=False),
-    Column("content", LargeBinary, nullable=False),
-)
+sent_contents = _build_table("sent_contents", SentContentRow, ["project", "sender", "digest"])
 
 runs = _build_table(
     "runs",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -118,6 +118,14 @@ class Storage(AsyncCloseable, ABC):
     @abstractmethod
     def get_store(self, project: str) -> ContentStore:
         """Return the store of a project."""
+
+    @abstractmethod
+    async def find_sizes(self, project: str, keys: Collection[str]) -> dict[str, int]:
+        """Return the sizes in bytes of those contents that a project has. The collector then counts them as new."""
+
+    @abstractmethod
+    def read_content(self, project: str, key: str, start: int) -> AsyncGenerator[bytes]:
+        """Yield a content from an offset, without verifying it. Raise `FileNotFoundError` if it is missing."""
 
     @abstractmethod
     async def list_projects(self) -> Sequence[str]:

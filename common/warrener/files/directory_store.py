@@ -192,6 +192,10 @@ class DirectoryStore:
 
     def sync(self, keys: Iterable[str]) -> None:
         """Flush contents to disk, so that they survive a power failure, and make the collector count them as new."""
+        sync_files(self.renew(keys))
+
+    def renew(self, keys: Iterable[str]) -> set[str]:
+        """Make the collector count contents as new, and return the paths that stand for them in the store."""
         paths = set[str]()
         for key in {*keys}:
             path = self.locate(key)
@@ -203,7 +207,7 @@ class DirectoryStore:
                     with open_regular_fd(path) as file, self.digests.keep_digest(file):
                         os.fchmod(file, stat.S_IMODE(stats.st_mode))
             paths.add(path)
-        sync_files(paths)
+        return paths
 
     def check_out(self, entry: Entry, path: Path | str) -> None:
         """Create a clone or a copy of an entry's content, with its mode and time. The errors are those of `copy`."""

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import time
-from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
@@ -15,10 +15,11 @@ from cachetools import LRUCache
 
 from warrener.core.errors import TaskFailedError
 from warrener.core.ids import RunId
-from warrener.files.base import MissingContentError
+from warrener.files.base import MissingContentError, ignore_wait
 from warrener.files.manifest import Entry, Manifest, compute_fast_digest, iter_parents
 from warrener.files.run_directory import set_run_directory_access, update_run_directory
 from warrener.files.run_files import RunFiles, SiteFiles
+from warrener.files.uploads import UploadStore
 from warrener.fs.permissions import FilePermissions, use_permissions
 from warrener.fs.safe_io import open_regular_fd
 from warrener.fs.threads import run_in_thread
@@ -28,7 +29,6 @@ from warrener.messages.run_files import (
     LAYER_PAGE,
     LISTED_FILE_BYTES,
     MAX_LISTED_PATHS,
-    MAX_PREVIEW_BYTES,
     PAGE_BYTES,
     PAGE_ENTRIES,
     AbsentFiles,
@@ -45,6 +45,7 @@ REPLY_INTERVAL_S = 3.0
 """How long a request waits before the response says that the result is still pending."""
 _ABANDONED_S = 60.0
 """The time after which a request that has not been repeated is cancelled."""
+_GATEWAY_TIMEOUT_S = 5.0
 _MAX_RUNNING = 32
 _MAX_PAGES = 300
 _MAX_LINK_HOPS = 16
@@ -54,14 +55,14 @@ _LOST_MESSAGE = "it is no longer stored; to create it again, rerun its task"
 _CLEANED_MESSAGE = "the run's files are no longer stored, as after `warrener clean`; run the workflow again"
 
 
-class _Tree(NamedTuple):
+class FileTree(NamedTuple):
     """The files of a run, and the sorted paths in each of its directories."""
 
     files: Manifest
     children: dict[str, list[str]]
 
     @classmethod
-    def build(cls, files: Manifest) -> _Tree:
+    def build(cls, files: Manifest) -> FileTree:
         children: dict[str, list[str]] = {"": []}
         parents = {parent for name in files.entries for parent in iter_parents(name)}
         for path in sorted(parents.union(files.entries)):
@@ -71,11 +72,37 @@ class _Tree(NamedTuple):
         return cls(files, children)
 
     def find_file(self, path: str) -> Entry | None:
+        """Return the regular file at a path, to which symbolic links may lead."""
         entry = self.files.entries.get(path)
         for _ in range(_MAX_LINK_HOPS):
             if entry is not None and entry.kind == "link":
                 entry = self.files.entries.get(entry.resolved_target)
         return entry if entry is not None and entry.kind == "file" else None
+
+    def describe(self, path: str, start: int, is_gone: Callable[[Entry], bool] = lambda _: False) -> RunFileResponse:
+        """Return the response to `find`. A directory's page starts at `start`, and omits the files that are gone."""
+        if path in self.children:
+            return self._list_directory(path, start, is_gone)
+        entry = self.find_file(path)
+        if entry is None:
+            is_link = path in self.files.entries
+            return RunFileResponse(error="it is a symbolic link" if is_link else "No such file or directory")
+        return RunFileResponse(size_bytes=entry.size_bytes, digest=entry.digest, key=entry.key)
+
+    def _list_directory(self, directory: str, start: int, is_gone: Callable[[Entry], bool]) -> RunFileResponse:
+        paths = self.children[directory]
+        end = start + PAGE_ENTRIES
+        entries = []
+        for path in paths[start:end]:
+            name = _make_printable(path.rpartition("/")[2])
+            file = self.find_file(path)
+            if not path.endswith(name) or (file is None and path not in self.children):
+                entries.append(DirectoryEntry(name=name, type="other"))
+            elif file is None:
+                entries.append(DirectoryEntry(name=name, type="directory"))
+            elif not is_gone(file):
+                entries.append(DirectoryEntry(name=name, type="file", size_bytes=file.size_bytes))
+        return RunFileResponse(entries=entries, next=end if end < len(paths) else None)
 
 
 class FileRequestHandler:
@@ -83,13 +110,15 @@ class FileRequestHandler:
 
     Args:
         stores: The stores that this process can reach.
+        is_gateway: Whether this process is the gateway, which reads the site's store itself and needs no pieces.
     """
 
-    def __init__(self, stores: SiteFiles) -> None:
+    def __init__(self, stores: SiteFiles, *, is_gateway: bool = False) -> None:
         self.stores = stores
+        self._is_gateway = is_gateway
         self._running: dict[tuple[str, str], tuple[asyncio.Task[RunFileResponse], float]] = {}
         self._pages = LRUCache[tuple[str, str], list[Layer]](_MAX_PAGES)
-        self._trees = LRUCache[tuple[str, tuple[Layer, ...]], _Tree](2)
+        self._trees = LRUCache[tuple[str, tuple[Layer, ...]], FileTree](2)
 
     async def aclose(self) -> None:
         """Cancel the requests that are still pending."""
@@ -137,7 +166,7 @@ class FileRequestHandler:
 
     async def _execute(self, request: RunFileRequest, examine_jobs: JobRequestHandler | None) -> RunFileResponse:
         try:
-            if request.action not in ("read", "view", "list"):
+            if request.action not in ("find", "fetch", "view", "list"):
                 return await examine_jobs(request) if examine_jobs else RunFileResponse(error="it has no job worker")
             files = self.stores.open(
                 request.project, run_site=RunSite(name=request.run_site) if request.run_site else None
@@ -148,14 +177,46 @@ class FileRequestHandler:
             tree = self._trees.get(key)
             if tree is None:
                 view = await files.load(request.layers)
-                tree = self._trees[key] = await run_in_thread(lambda: _Tree.build(view.combine()))
-            if request.action == "view":
-                return await run_in_thread(self._update_view, request, tree.files, files)
-            return await _read(tree, request.path, request.start, files, is_preview=request.is_preview)
+                tree = self._trees[key] = await run_in_thread(lambda: FileTree.build(view.combine()))
+            return await self._use_tree(request, tree, files)
         except MissingContentError:
             return RunFileResponse(error=_CLEANED_MESSAGE, is_unreachable=True)
         except (OSError, TaskFailedError) as error:
             return RunFileResponse(error=_make_printable(str(error)), is_unreachable=True)
+
+    async def _use_tree(self, request: RunFileRequest, tree: FileTree, files: RunFiles) -> RunFileResponse:
+        if request.action == "view":
+            return await run_in_thread(self._update_view, request, tree.files, files)
+        if request.action == "fetch":
+            return await self._fetch(request, tree.find_file(request.path), files)
+        return await run_in_thread(tree.describe, request.path, request.start, partial(_is_deleted, files))
+
+    async def _fetch(self, request: RunFileRequest, entry: Entry | None, files: RunFiles) -> RunFileResponse:
+        if entry is None or entry.digest != request.key[:64]:
+            return RunFileResponse(error="it has been replaced; try again")
+
+        def open_content() -> int:
+            if request.is_preview:
+                return stack.enter_context(open_regular_fd(files.local.get_path(entry.key)))
+            return stack.enter_context(files.local.open(entry.key))
+
+        with ExitStack() as stack:
+            try:
+                try:
+                    descriptor = await run_in_thread(open_content)
+                except FileNotFoundError:
+                    if request.is_preview:
+                        return RunFileResponse()
+                    await files.fetch([entry])
+                    descriptor = await run_in_thread(open_content)
+            except (MissingContentError, FileNotFoundError):
+                problem = "it is a temporary output, and has been deleted" if entry.tag else _LOST_MESSAGE
+                return RunFileResponse(error=problem, is_unreachable=bool(entry.store))
+            if request.piece is None or self._is_gateway:
+                return RunFileResponse(key=entry.key)
+            gateway = UploadStore(self.stores.gateway, None, ignore_wait, _GATEWAY_TIMEOUT_S)
+            await gateway.send_piece(request.piece, descriptor, request.start, request.start + request.size_bytes)
+        return RunFileResponse(size_bytes=request.size_bytes)
 
     def _update_view(self, request: RunFileRequest, manifest: Manifest, files: RunFiles) -> RunFileResponse:
         directory = self.stores.site.get_run_dir(RunId(request.run or "none"), request.project)
@@ -179,21 +240,9 @@ def _make_printable(text: str) -> str:
     return _UNSUPPORTED_CHARACTERS.sub("\ufffd", text)
 
 
-def _list_directory(tree: _Tree, directory: str, start: int, files: RunFiles) -> RunFileResponse:
-    """Return a page of a directory. It has only those temporary outputs that are in the site's store."""
-    paths = tree.children[directory]
-    end = start + PAGE_ENTRIES
-    entries = []
-    for path in paths[start:end]:
-        name = _make_printable(path.rpartition("/")[2])
-        file = tree.find_file(path)
-        if not path.endswith(name) or (file is None and path not in tree.children):
-            entries.append(DirectoryEntry(name=name, type="other"))
-        elif file is None:
-            entries.append(DirectoryEntry(name=name, type="directory"))
-        elif not (file.tag and files.local.find_missing([file.key])):
-            entries.append(DirectoryEntry(name=name, type="file", size_bytes=file.size_bytes))
-    return RunFileResponse(entries=entries, next=end if end < len(paths) else None)
+def _is_deleted(files: RunFiles, file: Entry) -> bool:
+    """Return whether a file is a temporary output that the site's store does not have."""
+    return bool(file.tag and files.local.find_missing([file.key]))
 
 
 async def _list_files(layers: Sequence[Layer], start: int, files: RunFiles) -> RunFileResponse:
@@ -209,39 +258,3 @@ async def _list_files(layers: Sequence[Layer], start: int, files: RunFiles) -> R
         digest = "" if entry.digest == compute_fast_digest(entry) else entry.digest
         listed.append(ListedFile(task, _make_printable(entry.path), entry.size_bytes, digest))
     return RunFileResponse(files=listed, tasks=[one.task for one in layers if one.manifest not in manifests], next=end)
-
-
-async def _read(tree: _Tree, path: str, start: int, files: RunFiles, *, is_preview: bool) -> RunFileResponse:
-    if path in tree.children:
-        return await run_in_thread(_list_directory, tree, path, start, files)
-    if (entry := tree.find_file(path)) is None:
-        is_link = path in tree.files.entries
-        return RunFileResponse(error="it is a symbolic link" if is_link else "No such file or directory")
-    is_partial = is_preview and entry.size_bytes > MAX_PREVIEW_BYTES
-
-    def read() -> bytes:
-        with (
-            open_regular_fd(files.local.locate(entry.key))
-            if is_partial and files.local.has_copy(entry.key)
-            else files.local.open(entry.key) as descriptor
-        ):
-            return os.pread(descriptor, PAGE_BYTES, start)
-
-    try:
-        try:
-            data = await run_in_thread(read)
-        except FileNotFoundError:
-            if is_partial:
-                return RunFileResponse(size_bytes=entry.size_bytes)
-            await files.fetch([entry])
-            data = await run_in_thread(read)
-    except (MissingContentError, FileNotFoundError):
-        problem = "it is a temporary output, and has been deleted" if entry.tag else _LOST_MESSAGE
-        return RunFileResponse(error=problem, is_unreachable=bool(entry.store))
-    return RunFileResponse(
-        content=b64encode(data).decode(),
-        size_bytes=entry.size_bytes,
-        digest=entry.digest,
-        next=start + len(data) if data and start + len(data) < entry.size_bytes else None,
-        local_path=str(files.local.get_path(entry.key).absolute()),
-    )

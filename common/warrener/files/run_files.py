@@ -109,7 +109,7 @@ class SiteFiles:
             site's job hosts need no such function.
         storage: Where runs keep their files, unless that is the site's directory.
         other_sites: The sites whose runs may have jobs on this worker.
-        gateway: The URL from which uploaded files are downloaded.
+        gateway: The URL of the gateway, which has the uploaded files and receives results.
         owner: Identifies the installation among those that share a directory. See `site_cleanup`.
     """
 
@@ -138,6 +138,10 @@ class SiteFiles:
     def open_store(self, project: str, name: str) -> ContentStore | None:
         """Return a project's store by its name, or None if this worker knows no such store."""
         return self._open_store(project, name) or open_relayed_store(self.site, project, name)
+
+    def open_local(self, project: str) -> DirectoryStore:
+        """Return a project's store in the directory of the site."""
+        return open_store(self.site, project)
 
     def open(
         self,
@@ -175,7 +179,7 @@ class RunFiles:
         local: The project's store in the directory of the worker's site.
         layout: The directories of that site.
         has_home: Whether the run's home store is another one.
-        uploads: The project's uploads, behind the gateway.
+        uploads: The project's store at the gateway.
     """
 
     def __init__(
@@ -333,7 +337,10 @@ class RunFiles:
         missing = list[Entry]()
         if uploaded := {entry.key: entry for entry in files if entry.store == UPLOAD_STORE}:
             on_progress = self._track("downloading files", [*uploaded.values()])
-            for key in await self.uploads.get(uploaded, self.local, on_progress):
+            keys = {*uploaded}
+            if self._site.storage is not None:  # The gateway keeps uploads there too.
+                keys = await self._site.storage.get_store(self._project).get(keys, self.local, on_progress)
+            for key in await self.uploads.get(keys, self.local, on_progress):
                 message = f"the gateway no longer has {uploaded[key].path}; submit the workflow again to upload it"
                 raise TaskFailedError(FailureCause.STAGE, message)
         for store, group in self._group_by_store(entry for entry in files if entry.key not in uploaded):
@@ -358,6 +365,17 @@ class RunFiles:
         try:
             paths = {entry.key: Path(entry.source or self.local.get_path(entry.key)) for entry in files}
             await store.put(paths, self._track("uploading files", files))
+        except (DigestMismatchError, FileNotFoundError):
+            await self.verify(files)
+            raise
+
+    async def send_to_gateway(self, entries: Sequence[Entry]) -> None:
+        """Give the gateway contents, so that it can serve them without a worker. The errors are those of `send`."""
+        files = _list_files(entries)
+        await self.fetch(files)
+        try:
+            paths = await run_in_thread(lambda: {entry.digest: self.local.get_path(entry.key) for entry in files})
+            await self.uploads.put(paths, self._track("sending results to the gateway", files))
         except (DigestMismatchError, FileNotFoundError):
             await self.verify(files)
             raise

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import posixpath
-import tempfile
+import shutil
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -96,8 +98,15 @@ def download_results(
     try:
         if not (directory / STATE_DIR_NAME).exists():
             create_state_dir(directory / STATE_DIR_NAME)
-        with tempfile.TemporaryDirectory(prefix="download-", dir=directory / STATE_DIR_NAME) as scratch:
-            return _deliver(client, run.id, directory.resolve(), Path(scratch), notify)
+        # The directory stays after an error or an interruption, so that the next command continues the download.
+        scratch = directory / STATE_DIR_NAME / "downloads"
+        with scratch.with_suffix(".lock").open("a") as lock:
+            with suppress(OSError):  # Some cluster file systems have no locks.
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            scratch.mkdir(mode=0o700, exist_ok=True)
+            published = _deliver(client, run.id, directory.resolve(), scratch, notify)
+            shutil.rmtree(scratch)
+            return published
     except (OSError, TaskFailedError, NotFoundError, InvalidSettingsError) as error:
         raise ConflictError(
             f"the results of run {run.id} cannot be published in {directory}: {error}; "
@@ -131,12 +140,11 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
             needed = {entry.digest: entry for entry in error.entries}
         progress = TransferProgress("Downloading", needed.values(), 0, notify)
         for digest, entry in needed.items():
-            client.download_file(run, results.locations[digest], download)
+            client.download_file(run, entry.path, download, on_progress=progress.add)
             try:
                 store.adopt(digest, download)
             except DigestMismatchError:
                 raise OSError(f"{entry.path} has been replaced among the run's files") from None
-            progress.add(entry.size_bytes)
     backups = {name: str(path) for name, path in delivery.backups.items()}
     others = list_matches(destination, results.run.patterns, LocalAccess(trusts_workflows=True))
     result = PublishResult(

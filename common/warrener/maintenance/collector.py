@@ -24,7 +24,7 @@ from typing import Protocol, runtime_checkable
 from warrener.core.ids import RunId
 from warrener.files.base import ContentStore, JobHost, Storage
 from warrener.files.directory_store import StoredContent
-from warrener.files.manifest import NO_TASK
+from warrener.files.manifest import NO_TASK, UPLOAD_STORE
 from warrener.files.run_files import LocalStore, RunFiles, SiteFiles
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
@@ -150,7 +150,8 @@ async def _free_published_copies(
 ) -> list[int]:
     """Delete the copies of those contents that a task can create again and that are published. Return their sizes."""
     keys = set[str]()
-    for role, apply in ((CleanupOrder.CACHED, keys.update), (CleanupOrder.UNCACHED, keys.difference_update)):
+    for role in (CleanupOrder.CACHED, CleanupOrder.UNCACHED, CleanupOrder.UPLOAD):
+        apply = keys.update if role == CleanupOrder.CACHED else keys.difference_update
         digests = [layer.manifest for layer in request.layers if layer.task == role]
         for start in range(0, len(digests), _BATCH_KEYS):
             manifests = await files.load_manifests(digests[start : start + _BATCH_KEYS])
@@ -192,7 +193,9 @@ async def _mark(layers: Sequence[Layer], files: RunFiles) -> tuple[set[str], lis
     for start in range(0, len(layers), _BATCH_KEYS):
         batch = layers[start : start + _BATCH_KEYS]
         found = await files.load_manifests({layer.manifest for layer in batch}, are_inputs=True)
-        await run_in_thread(kept.update, (entry.key for one in found.values() for entry in one.entries.values()))
+        entries = (entry for one in found.values() for entry in one.entries.values())
+        # A job's copy of an uploaded input is only a cache. It stays if the manifest of its upload is among the layers.
+        await run_in_thread(kept.update, (entry.key for entry in entries if entry.store != UPLOAD_STORE))
         missing.update(layer.task for layer in batch if layer.is_direct and layer.manifest not in found)
     return kept, [*islice(missing, _MAX_PROBLEMS)]
 

@@ -17,6 +17,7 @@ PAGE_BYTES = 512 * 1024
 MAX_PATH_LENGTH = 4_096
 PAGE_ENTRIES = 500
 MAX_PREVIEW_BYTES = 8 * 1024 * 1024
+MAX_PIECE_BYTES = 32 * 1024 * 1024
 LISTED_FILE_BYTES = 120
 """The size of a `ListedFile` in a page, without its path."""
 MAX_LISTED_PATHS = 20
@@ -67,7 +68,9 @@ class FreedSpace(NamedTuple):
 class RunFileRequest(MessageBody):
     """A gateway's request to a job worker. The response is published with the routing key `reply.<token>`.
 
-    - `read` returns a page of the file or directory `path` among the files of `layers`.
+    - `find` describes the file `path` among the files of `layers`, or returns a page of that directory.
+    - `fetch` brings that file into the site's store. With `piece`, a worker then sends `size_bytes` of it from `start`
+      to `PUT /api/v1/uploads/pieces/PIECE`, and responds with how many it has sent.
     - `view` makes the directory of `run` show the files of `layers`.
     - `list` returns a page of the files in each of `layers`, which may also be manifests of inputs.
     - `inputs` answers the first few `queries`.
@@ -85,7 +88,9 @@ class RunFileRequest(MessageBody):
     id: _RequestId = "0"
     """Stays the same when the gateway asks again for a result that was pending."""
     project: ProjectText
-    action: Literal["read", "view", "list", "inputs", "items", "deleted", "survey", "clean", "measure", "remember"]
+    action: Literal[
+        "find", "fetch", "view", "list", "inputs", "items", "deleted", "survey", "clean", "measure", "remember"
+    ]
     run: RunIdText | None = None
     run_site: LongString = ""
     """The site of the run, if that is not the worker's."""
@@ -93,8 +98,12 @@ class RunFileRequest(MessageBody):
     pages: dict[DigestText, Annotated[list[Layer], Field(max_length=MAX_LAYERS)]] = Field(default={}, max_length=1)
     path: _Path = ""
     start: int = Field(default=0, ge=0, le=2**50)
+    size_bytes: int = Field(default=0, ge=0, le=MAX_PIECE_BYTES)
+    key: str = Field(default="", max_length=200)
+    """The content that `fetch` expects at the path."""
+    piece: _RequestId | None = None
     is_preview: bool = False
-    """Whether `read` must neither verify nor download a file above `MAX_PREVIEW_BYTES`. It may then get no content."""
+    """Whether `fetch` must neither verify the file nor get it from another host. It may then send nothing."""
     queries: list[InputQuery] = Field(default=[], max_length=MAX_QUERIES)
     listing: dict[str, Json] | None = None
     """A `ListingSpec`."""
@@ -154,17 +163,17 @@ class RunFileResponse(MessageBody):
     """Why the request has failed."""
     is_unreachable: bool = False
     """Whether it has failed because of a store that another worker may be able to reach."""
-    content: str = Field(default="", max_length=2 * PAGE_BYTES)
-    """The bytes of a file, in Base64."""
     entries: list[DirectoryEntry] | None = Field(default=None, max_length=PAGE_ENTRIES)
     """The entries of a directory, sorted by name. It is `None` for a file."""
     size_bytes: _Size = 0
     digest: str = Field(default="", max_length=64)
-    """The SHA-256 digest of the whole file."""
+    """The SHA-256 digest of the file."""
+    key: str = Field(default="", max_length=200)
+    """The key under which stores have its content."""
     next: int | None = Field(default=None, ge=0, le=2**50)
     """The `start` of the following page, if there is one."""
     local_path: _Path = ""
-    """The absolute path of a file's stored content, or of the run directory, on the worker's host."""
+    """The absolute path of the run directory on the worker's host."""
     remote: AbsentFiles = AbsentFiles()
     """The files that are only in another store."""
     lost: AbsentFiles = AbsentFiles()

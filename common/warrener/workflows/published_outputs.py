@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -29,13 +29,11 @@ class ResultList(NamedTuple):
         to: The destination, relative to that directory.
         run: The run.
         entries: The results.
-        locations: For the digest of each of them, a path among the run's files that has this content.
     """
 
     to: str
     run: Publication
     entries: Sequence[Entry]
-    locations: Mapping[str, str]
 
     def to_bytes(self) -> bytes:
         entries = [entry[:7] for entry in self.entries]
@@ -47,8 +45,7 @@ class ResultList(NamedTuple):
         try:
             fields = json.loads(data)
             entries = [*Manifest(map(parse_entry, fields["entries"])).validate().entries.values()]
-            locations = {entry.digest: str(fields["locations"][entry.digest]) for entry in entries if entry.digest}
-            return cls(str(fields["to"]), Publication(**fields["run"]), entries, locations)
+            return cls(str(fields["to"]), Publication(**fields["run"]), entries)
         except (ValueError, TypeError, KeyError) as error:
             raise InvalidManifestError(f"the list of results is malformed: {error}") from error
 

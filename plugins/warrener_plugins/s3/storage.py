@@ -14,7 +14,7 @@ import asyncio
 import os
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from pathlib import Path
@@ -77,6 +77,23 @@ class S3Storage(Storage):
     def get_store(self, project: str) -> BucketStore:
         return BucketStore(self, project)
 
+    async def find_sizes(self, project: str, keys: Collection[str]) -> dict[str, int]:
+        store = self.get_store(project)
+        keys = [*keys]
+        found = await map_concurrently(lambda key: self.call(partial(store.find, key)), keys, _CONCURRENT_REQUESTS)
+        return {key: content.size_bytes for key, content in zip(keys, found, strict=True) if content is not None}
+
+    async def read_content(self, project: str, key: str, start: int) -> AsyncGenerator[bytes]:
+        try:
+            source = await self.client.head(self.get_store(project).get_url(key))
+            async with aclosing(self.client.read(source, start)) as parts:
+                async for part in parts:
+                    yield part
+        except S3NotFoundError:
+            raise FileNotFoundError(f"the bucket has no content {key}") from None
+        except S3Error as error:
+            raise OSError(str(error)) from error
+
     async def list_projects(self) -> Sequence[str]:
         found = await self.list_objects(f"{self.url}/store/", recursive=False)
         return [entry.url.split("/")[-2] for entry in found if entry.url.endswith("/")]
@@ -134,13 +151,15 @@ class BucketStore:
         return await self._select_missing(self._has, keys)
 
     async def _has(self, key: str) -> bool:
+        return await self.find(key) is not None
+
+    async def find(self, key: str) -> S3Object | None:
+        """Return a content's object, if it exists, and record that it is in use. Raises `S3Error`."""
         url = self.get_url(key)
         found = await self._client.stat(url)
-        if found is None:
-            return False
-        if time.time() - found.mtime_s > _MAX_UNMARKED_AGE_S:
+        if found is not None and time.time() - found.mtime_s > _MAX_UNMARKED_AGE_S:
             await self._client.put(url + _USED_SUFFIX, b"")
-        return True
+        return found
 
     async def put(self, files: Mapping[str, Path], on_progress: ProgressReporter) -> None:
         async def put(key: str) -> None:

@@ -15,7 +15,7 @@ import hashlib
 import json
 import os
 import time
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -36,7 +36,7 @@ from warrener.core.sizes import format_size
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.core.validation_messages import has_scheme
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import FileView, is_selected
+from warrener.files.manifest import Entry, FileView, is_selected
 from warrener.files.relay import RelayedStore
 from warrener.files.run_files import RunFiles, SiteFiles
 from warrener.files.transfers.base import (
@@ -65,7 +65,7 @@ from warrener.worker.transfers import TransferSuspension, keep_partial_files_for
 from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
-from warrener.workflows.published_outputs import PublishResult, describe_publication, list_requested
+from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, describe_publication, list_requested
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
@@ -282,7 +282,9 @@ class StageExecutor:
         to = spec.publish.destination
         publication = describe_publication(spec, assignment.dispatch.workflow, assignment.dispatch.chain_id)
         if spec.code is not None and not to.startswith("/") and not is_url(to):
-            return await offer_to_client(to, publication, upstream, run)
+            offered = await offer_to_client(to, publication, upstream, run)
+            files = _describe_results(entry for entry in offered if entry.kind != "directory")
+            return _build_output(files, result_list=run.outputs[RESULT_LIST].digest)
         if is_url(to):
             progress = StagingProgressTracker(assignment, 1)
             report_wait = assignment.report_wait
@@ -460,7 +462,11 @@ def _report_published(result: PublishResult, patterns: Sequence[str], assignment
     fields: dict[str, Json] = {"directory": result.destination}
     if leftovers:
         fields |= {"leftovers": [_to_printable(name)[:200] for name in leftovers[:5]], "leftover_count": len(leftovers)}
-    return _build_output([{"path": _to_printable(e.path), "size_bytes": e.size_bytes} for e in files], **fields)
+    return _build_output(_describe_results(files), **fields)
+
+
+def _describe_results(files: Iterable[Entry]) -> list[Json]:
+    return [{"path": _to_printable(file.path), "size_bytes": file.size_bytes} for file in files]
 
 
 def _to_printable(text: str) -> str:

@@ -20,7 +20,6 @@ from pathlib import Path
 from warrener.core.backoff import Backoff
 from warrener.core.concurrency import cancel_and_wait, map_concurrently
 from warrener.core.errors import FailureCause, StorageUnavailableError, TaskFailedError
-from warrener.core.json_utils import Json
 from warrener.files.base import WaitReporter
 from warrener.files.delivery import STATE_DIR_NAME, ContentNeededError, open_delivery
 from warrener.files.delivery_record import DeliveryRecord, Publication
@@ -96,22 +95,20 @@ async def publish_to_directory(
         raise TaskFailedError(FailureCause.STAGE, message) from error
 
 
-async def offer_to_client(to: str, run: Publication, outputs: FileView, task: TaskDirectoryTransfer) -> Json:
-    """Store the list of the results of a workflow whose directory only its client has, and return the task's output."""
+async def offer_to_client(to: str, run: Publication, outputs: FileView, task: TaskDirectoryTransfer) -> list[Entry]:
+    """Send results and their list to the gateway for the client, which alone has their directory, and return them."""
 
     def store() -> list[Entry]:
         entries = select_published(outputs, run.patterns)
-        keys = {entry.key for entry in entries}
-        files = (entry for entry in outputs.select(".") if entry.digest and entry.key in keys)
-        data = ResultList(to, run, entries, {entry.digest: entry.path for entry in files}).to_bytes()
+        data = ResultList(to, run, entries).to_bytes()
         digest = task.files.local.add_bytes(data)
         task.outputs[RESULT_LIST] = Entry(RESULT_LIST, "file", 0o644, time.time_ns(), len(data), digest)
         return entries
 
     entries = await run_in_thread(store)
-    await task.files.fetch(entries)  # A result that is gone must be created again now.
-    await task.commit()
-    return {"result_list": RESULT_LIST}
+    await task.commit()  # If the gateway's store is the run's bucket, this already puts the list there.
+    await task.files.send_to_gateway([*entries, task.outputs[RESULT_LIST]])
+    return entries
 
 
 class BucketPublisher:

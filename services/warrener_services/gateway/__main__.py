@@ -37,6 +37,7 @@ from warrener.runtime.ui_address import format_socket_url, open_ui_socket
 from warrener.targets.site_files import open_site_files
 from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
+from warrener_services.gateway.contents import GatewayStore
 from warrener_services.gateway.context import FullLogReader, GatewayContext, JobExaminer, LocalServer
 from warrener_services.gateway.listener import open_listen_socket
 from warrener_services.gateway.metrics import GatewayMetrics
@@ -74,10 +75,13 @@ async def run(
             open_store(settings.store_url, is_public=True) as store,
             use_or_open_broker(broker, settings.broker_url, name=name) as connection,
             open_site_files(settings, SiteLayout(settings.site, settings.site_dir, settings.run_storage)) as stores,
-            aclosing(FileRequestHandler(stores)) as files,
+            aclosing(FileRequestHandler(stores, is_gateway=True)) as files,
         ):
             members = GossipMemberRegistry(lambda: get_effective_settings(settings).max_workers)
             clock = DatabaseSyncedClock(SystemClock(), store.now)
+            has_workers = local_server is not None and settings.has_memory_broker
+            content_dir = settings.content_dir or settings.state / "contents"
+            content_site = stores.site if has_workers else SiteLayout("gateway", content_dir)
             gateway = GatewayContext(
                 store,
                 connection,
@@ -97,10 +101,8 @@ async def run(
                 read_full_log=read_full_log,
                 examine_jobs=examine_jobs,
                 local_server=local_server,
-                local_access=LocalAccess.from_settings(settings)
-                if local_server and settings.has_memory_broker
-                else None,
-                get_upload_quota=lambda: get_effective_settings(settings).upload_quota,
+                local_access=LocalAccess.from_settings(settings) if has_workers else None,
+                contents=GatewayStore(content_site, stores.storage, is_workers_site=has_workers),
                 metrics=GatewayMetrics(settings.gateway_metrics),
             )
             async with (

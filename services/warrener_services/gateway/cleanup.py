@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -19,9 +20,10 @@ import structlog
 from warrener.api.run_files import CleanupView, FreedSpaceView
 from warrener.config.dynamic import get_effective_settings
 from warrener.config.settings import Settings
-from warrener.core.errors import ConflictError, WarrenerError
+from warrener.core.errors import ConflictError, NotFoundError, WarrenerError
 from warrener.core.field_types import MAX_INT32
 from warrener.core.ids import RunId
+from warrener.core.json_utils import parse_json_object
 from warrener.core.run_states import RunState
 from warrener.core.shell_and_paths import is_url
 from warrener.core.task_kinds import TaskKind
@@ -34,12 +36,15 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.workers import WorkerRow
 from warrener.events.journal import EventJournal
 from warrener.files.manifest import NO_TASK
+from warrener.fs.threads import run_in_thread
 from warrener.maintenance.collector import register_bucket_owner
 from warrener.maintenance.site_cleanup import RunVerdict
 from warrener.messages.files import UNKNOWN_MANIFEST, Layer, parse_task_files
 from warrener.messages.run_files import MAX_CLEANED_RUNS, PUBLISHED_COPIES, CleanupOrder, RunFileResponse
 from warrener.scheduling.wait_state import parse_wait_state
+from warrener_services.gateway.contents import explain_store_errors
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.run_reader import load_result_list
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
 _MAX_MEASURED_OWNERS = 200
@@ -74,8 +79,8 @@ def select_kept_runs(runs: Sequence[RunSummary], publishers: Collection[RunId] =
         run.id for run in runs if run.is_selection and run.accepted_at >= latest.get(run.workflow, run.accepted_at)
     )
     for candidates in (finished, succeeded):
-        for time in ("accepted_at", "finished_at", "chain_accepted_at"):
-            kept.update({run.workflow: run.id for run in sorted(candidates, key=attrgetter(time))}.values())
+        for moment in ("accepted_at", "finished_at", "chain_accepted_at"):
+            kept.update({run.workflow: run.id for run in sorted(candidates, key=attrgetter(moment))}.values())
 
     # A linked run takes results from the earlier runs of its chain, until all of its own tasks have succeeded.
     incomplete = {run for run in kept if by_id[run].is_active or by_id[run].state != RunState.SUCCEEDED}
@@ -118,6 +123,7 @@ class _Roots:
         cached: The outputs of the cache entries that are kept.
         required: The outputs of the runs of `select_kept_runs`, each with one such run.
         uploads: The uploads of the kept runs and of deployments.
+        active_uploads: The uploads of the unfinished runs.
         cache_keys: The cache entries whose files are not kept.
         deleted: The runs that are being deleted.
     """
@@ -130,6 +136,7 @@ class _Roots:
     cached: set[str] = field(default_factory=set)
     required: dict[str, RunId] = field(default_factory=dict)
     uploads: set[str] = field(default_factory=set)
+    active_uploads: set[str] = field(default_factory=set)
     cache_keys: list[str] = field(default_factory=list)
     deleted: Collection[RunId] = ()
 
@@ -174,6 +181,7 @@ def _load_roots(
     kept -= {run.id for run in runs if run.id in deleted and not run.is_active}
     roots = _Roots(spared_at, {run.id: run for run in runs}, kept, deleted=deleted)
     roots.uploads = {run.package for run in runs if run.package and run.id in kept}
+    roots.active_uploads = {run.package for run in runs if run.package and run.is_active}
     roots.uploads |= tx.file_references.list_deployed_packages(project)
     for run, text, wait_state in tx.file_references.iter_task_files(kept):
         files = parse_task_files(text)
@@ -234,8 +242,11 @@ async def clean_project(
     if roots.cache_keys and not is_dry_run:
         roots = await gateway.write_journal(release)
     transact = gateway.read if is_dry_run else gateway.write
-    sizes = await transact(lambda tx: tx.uploads.delete_unused(project, roots.uploads, now, is_dry_run=is_dry_run))
-    freed = {("the database", "uploads"): (len(sizes), sum(sizes))} if sizes else {}
+    uploads = await transact(
+        lambda tx: tx.uploads.delete_unused(project, roots.uploads, now - margin, is_dry_run=is_dry_run)
+    )
+    uploads |= roots.uploads
+    freed = await _clean_own_store(gateway, project, roots, uploads, margin, is_dry_run=is_dry_run)
     owners = sorted({*roots.required.values()})
     warnings = list[str]()
     errors = list[str]()
@@ -256,7 +267,9 @@ async def clean_project(
             is_dry_run=is_dry_run,
             trimmed=roots.list_older(survey.runs, keep_since) if trims else [],
         )
-        layers = [Layer(CleanupOrder.UPLOAD, digest) for digest in roots.uploads]
+        # Workers with a store of their own download the other uploads again when they need them.
+        kept_uploads = uploads if gateway.contents.is_shared_with_workers else roots.active_uploads
+        layers = [Layer(CleanupOrder.UPLOAD, digest) for digest in kept_uploads]
         for digest in roots.manifests:
             run = None if force else roots.required.get(digest)
             is_here = run is not None and (worker is None or roots.runs[run].site == worker.site)
@@ -300,6 +313,35 @@ async def clean_project(
     )
 
 
+async def _clean_own_store(
+    gateway: GatewayContext,
+    project: str,
+    roots: _Roots,
+    uploads: Collection[str],
+    margin: timedelta,
+    *,
+    is_dry_run: bool,
+) -> dict[tuple[str, str], tuple[int, int]]:
+    """Delete what the gateway's directory no longer needs, and return the count and the size by place and kind."""
+    store = gateway.contents
+    if store.is_workers_site:
+        return {}
+    kept = set[str]()
+    if store.storage is None:
+        for digest in uploads:
+            with suppress(NotFoundError):
+                kept.update([digest], (entry.digest for entry in await store.read_manifest(project, digest)))
+        for run, text in await gateway.read(lambda tx: tx.file_references.list_publications(project)):
+            if run in roots.kept and (listing := parse_json_object(text).get("result_list")):
+                kept.update(entry.digest for entry in (await load_result_list(gateway, project, listing)).files)
+    age = gateway.clock.now() - roots.spared_at + margin
+    with explain_store_errors():
+        sizes = await run_in_thread(
+            store.clean, project, kept, time.time() - age.total_seconds(), is_dry_run=is_dry_run
+        )
+    return {("the gateway", kind): (len(found), sum(found)) for kind, found in sizes.items() if found}
+
+
 async def delete_run(gateway: GatewayContext, run: RunRow) -> CleanupView:
     """Delete all runs of a chain, with their logs, cached results, files and code.
 
@@ -337,7 +379,7 @@ async def measure_storage(
     project's quota.
     """
 
-    def load(tx: Transaction) -> tuple[list[str], list[tuple[RunId, int]], list[Layer], int]:
+    def load(tx: Transaction) -> tuple[list[str], list[tuple[RunId, int]], list[Layer]]:
         owners = tx.file_references.get_owners(project)
         names = [name for name, _ in Counter(owners.values()).most_common(_MAX_MEASURED_OWNERS if by_owner else 0)]
         numbers = {name: n for n, name in enumerate(names)}
@@ -348,9 +390,10 @@ async def measure_storage(
             if digest and owners[run] in numbers
         }
         runs = [(run, numbers.get(owner, NO_TASK)) for run, owner in owners.items()]
-        return names, runs, sorted(layers), tx.uploads.get_used_bytes(project)
+        return names, runs, sorted(layers)
 
-    names, runs, layers, uploaded_bytes = await gateway.read(load)
+    names, runs, layers = await gateway.read(load)
+    uploaded_bytes = await gateway.contents.measure(project)
     client = SiteFileClient(gateway, project)
     recipients = await _list_recipients(gateway, project)
     sizes = dict[tuple[str, str, int], int]()
@@ -465,7 +508,10 @@ async def clean_periodically(gateway: GatewayContext, settings: Settings) -> Non
         margin = min(_AUTOMATIC_MARGIN, retention or _AUTOMATIC_MARGIN)
         with suppress(WarrenerError):
             # A gateway with an empty database deletes nothing, because that may be the wrong one.
-            for project in await gateway.read(lambda tx: tx.file_references.list_projects()):
+            projects = {*await gateway.read(lambda tx: tx.file_references.list_projects())}
+            if projects and not gateway.contents.is_workers_site:
+                projects.update(await run_in_thread(gateway.contents.list_projects))
+            for project in sorted(projects):
                 done = await clean_project(gateway, project, keep_since, margin=margin)
                 for item in done.items:
                     log.info("deleted unused files", project=project, **item.model_dump())

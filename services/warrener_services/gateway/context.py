@@ -29,8 +29,9 @@ from warrener.db.rows.events import EVENT_PROCESSOR_SHARD
 from warrener.db.rows.pools import PoolDirectory
 from warrener.events.journal import EventJournal, open_journal
 from warrener.files.local_access import LocalAccess
-from warrener.files.requests import FileRequestHandler
+from warrener.files.requests import FileRequestHandler, FileTree
 from warrener.fs.permissions import FilePermissions
+from warrener.fs.site_layout import SiteLayout
 from warrener.messages.base import encode
 from warrener.messages.control import SchedulerWakeupMessage
 from warrener.messages.files import Layer
@@ -48,6 +49,7 @@ from warrener_services.gateway.cluster_status import (
     ScalingGroupRegistry,
     SchedulerDemandRegistry,
 )
+from warrener_services.gateway.contents import GatewayStore
 from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.live_pages import LivePageRegistry
 from warrener_services.gateway.long_polling import RunChangeWaiterRegistry
@@ -188,7 +190,9 @@ class GatewayContext:
     """The cached broker error. Health is cached because any client can request it at any rate."""
     manifest_check_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Ensures that only one uploaded manifest is in memory at a time."""
-    get_upload_quota: Callable[[], int] = field(default=lambda: Settings.model_fields["upload_quota"].default)
+    contents: GatewayStore = field(default_factory=lambda: GatewayStore(SiteLayout("gateway", Path("/nonexistent"))))
+    result_lists: LRUCache[tuple[str, str], FileTree] = field(default_factory=lambda: LRUCache(8))
+    """The published results that were read last, by project and the digest of their list."""
     local_access: LocalAccess | None = None
     """The files that the workers may use, if they run in this process."""
     _targets_cache: TtlCache[ActiveTargetsConfig] = field(default_factory=lambda: TtlCache(lambda _holding: 1.0))

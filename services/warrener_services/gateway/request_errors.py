@@ -71,7 +71,8 @@ def describe_error(error: Exception, path: str) -> ErrorDescription:
         case MalformedRequestError():
             return ErrorDescription(error.status, error.problems)
         case InvalidRequestError():
-            return ErrorDescription(_ERROR_STATUS.get(type(error), 422), [str(error)])
+            statuses = (status for kind, status in _ERROR_STATUS.items() if isinstance(error, kind))
+            return ErrorDescription(next(statuses, 422), [str(error)])
         case OverloadedError():
             return ErrorDescription(429, [str(error)], {"Retry-After": str(math.ceil(error.retry_after_s))})
         case UnavailableError():

@@ -17,7 +17,8 @@ from warrener.db.rows.audit import AuditEventFilter
 from warrener_services.gateway.app import build_openapi_document
 
 CANARY = "canary-7f3a9c"
-READ_ONLY = {f"/api/v1/{path}" for path in ("runs/results", "dry-runs", "uploads/missing", "uploads/chunks")}
+UPLOADS = ("missing", "chunks", "contents/x", "pieces/x", "manifests/x/missing", "manifests/x/contents/x")
+READ_ONLY = {"/api/v1/runs/results", "/api/v1/dry-runs", *(f"/api/v1/uploads/{path}" for path in UPLOADS)}
 EVERYTHING = AuditEventFilter(None, 1000)
 
 

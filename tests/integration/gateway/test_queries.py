@@ -183,9 +183,11 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
     methods = {name for name in dir(AsyncClient) if name[0] != "_"}
     without_client_method = {
         "download_chunks",
+        "download_content",
         "download_log",
         "download_run_value",
         "find_missing",
+        "find_missing_results",
         "get_directory_access",
         "get_file_page",
         "get_manifest",
@@ -197,6 +199,9 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
         "register_manifest",
         "stream_events",
         "upload_chunks",
+        "upload_content",
+        "upload_piece",
+        "upload_result",
     }
     with_common_verb = {
         f"{verb}_{kind.plural if verb == 'list' else kind.name}".replace("-", "_")

@@ -11,6 +11,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from fastapi import Request
 
 from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.run_files import read_directory
@@ -24,10 +25,12 @@ from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.db.rows.pools import PoolDirectory
 from warrener.files import requests
 from warrener.files.manifest import Entry, Manifest
+from warrener.files.uploads import UploadStore
 from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.files import MAX_LAYERS, InputQuery, Layer
-from warrener.messages.run_files import PAGE_BYTES
+from warrener_services.gateway import run_reader
+from warrener_services.gateway.contents import GatewayStore
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import run_files
 from warrener_services.gateway.site_files import SiteFileClient
@@ -43,6 +46,7 @@ class Fleet:
         self.run = SimpleNamespace(id=RUN, project="default", site=site.name, finished_at=None)
         clock = DatabaseSyncedClock(SystemClock(), None)
         self.gateway = GatewayContext(None, MemoryBroker(scheduler.broker.node), clock, Random(2), "gateway-1")
+        self.gateway.contents = GatewayStore(SiteLayout("gateway", site.root.with_name("contents")))
 
     def add_task(self, files: dict[str, bytes], *others: Entry) -> None:
         store = open_store(self.site, "default")
@@ -50,7 +54,7 @@ class Fleet:
         self.layers.append(Layer(len(self.layers), store.add_bytes(Manifest([*entries, *others]).to_bytes())))
 
     async def download(self, path: str) -> bytes:
-        response = await run_files.download_file(RUN, path, self.gateway)
+        response = await run_files.download_file(Request({"type": "http", "headers": []}), RUN, path, self.gateway)
         return b"".join([part async for part in response.body_iterator])
 
     async def list(self, path: str) -> list[tuple[str, str]]:
@@ -60,14 +64,19 @@ class Fleet:
 @pytest.fixture
 async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fleet]:
     async def read_without_store(_gateway, function):
-        references = SimpleNamespace(list_extended_runs=lambda _: [])
+        references = SimpleNamespace(list_extended_runs=lambda _: [], get_publication=lambda _: None)
         return function(SimpleNamespace(pools=SimpleNamespace(load=PoolDirectory), file_references=references))
+
+    async def send_without_http(_store, name, descriptor, start, end):  # `test_transfers.py` has the real way.
+        fleet.gateway.contents.locate_piece(name).write_bytes(os.pread(descriptor, end - start, start))
 
     scheduler, worker = FakeScheduler(), JobExecutorHarness(tmp_path, "w1")
     fleet = Fleet(worker.site, scheduler)
     monkeypatch.setattr(GatewayContext, "read", read_without_store)
-    monkeypatch.setattr(run_files, "find_run", lambda *_: fleet.run)
-    monkeypatch.setattr(run_files, "list_run_layers", lambda *_: fleet.layers)
+    monkeypatch.setattr(run_reader, "find_run", lambda *_: fleet.run)
+    monkeypatch.setattr(run_reader, "list_run_layers", lambda *_: fleet.layers)
+    monkeypatch.setattr(run_reader, "MAX_PIECE_BYTES", 1_000)
+    monkeypatch.setattr(UploadStore, "send_piece", send_without_http)
     monkeypatch.setattr(SiteFileClient, "_list_workers", lambda *_: [SimpleNamespace(name="w1", site=worker.site.name)])
     await scheduler.listen()
     async with WorkerHarness(scheduler, worker.executor, worker.site, clock=SystemClock()):
@@ -77,7 +86,7 @@ async def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 
 
 async def test_file_is_streamed_through_a_worker(fleet: Fleet) -> None:
-    content = os.urandom(2 * PAGE_BYTES + 1)
+    content = os.urandom(2_001)
     links = Entry("out/link", "link", target="big"), Entry("out/broken", "link", target="nothing")
     fleet.add_task({"out/big": b"old", "dropped": b""})
     fleet.add_task({"out/big": content, "d\ne": b"", os.fsdecode(b"e\xff"): b""}, *links, Entry("dropped", "removed"))

@@ -9,13 +9,11 @@ import os
 import time
 from base64 import b64encode
 from collections.abc import AsyncIterator, Collection, Mapping
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
-from sqlalchemy import update
 
 from tests.contract.suites.stores import ContentStoreTestSuite, Damage
 from tests.support.databases import POSTGRESQL
@@ -25,10 +23,8 @@ from warrener.api.uploads import CHUNK_BYTES
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import ConflictError, InvalidRequestError, InvalidWorkflowError, TaskFailedError
-from warrener.db.backup import back_up_store, restore_store
 from warrener.db.base import Store
 from warrener.db.store import open_store
-from warrener.db.tables import upload_chunks
 from warrener.files.base import ProgressReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.manifest import Entry, Manifest
@@ -107,34 +103,39 @@ class TestGatewayStore(ContentStoreTestSuite):
         return GatewayStore(client, database, settings.gateway_url, "other")
 
     @pytest.fixture
-    def damage(self, database: Store) -> Damage:
+    def damage(self, settings: Settings) -> Damage:
         async def damage(key: str, content: bytes) -> None:
-            change = update(upload_chunks).filter_by(digest=key, start=0).values(content=content[:CHUNK_BYTES])
-            await database.transact(lambda tx: tx.uploads._connection.execute(change).rowcount)
+            path = settings.state / "contents/store/default" / key[:2] / key
+            path.unlink()
+            path.write_bytes(content)
 
         return damage
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("backend", sample(["sqlite", POSTGRESQL], 1))
-async def test_referenced_files_survive_cleanup_and_restore_and_any_gateway_serves_them(
+async def test_cleanup_keeps_only_referenced_files_and_any_gateway_serves_them(
     backend: str, directory: Path, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     url = f"sqlite:///{tmp_path}/db" if backend == "sqlite" else request.getfixturevalue("postgresql_url")
-    async with run_gateway(make_settings(tmp_path / "a", store=url)) as client, open_store(url) as store:
-        await client.deploy(workflow := await client.prepare(WORKFLOW, code=directory))
-        await client.upload(unused := Upload.from_contents({"shared": DATA, "own": b"own"}))
-        link, later = await sign(store, digest := workflow["code"]["digest"]), datetime.now(UTC) + timedelta(days=2)
-        assert await store.transact(lambda tx: tx.uploads.collect(later - timedelta(days=3), later)) == 0
-        while await store.transact(lambda tx: tx.uploads.collect(later, later)):
-            pass
+    shared = {"store": url, "content_dir": tmp_path / "contents"}
+    settings = make_settings(tmp_path / "a", **shared)
+    async with run_gateway(settings) as client, open_store(url) as store, make_http_client(settings) as raw:
+        workflow = await client.prepare(WORKFLOW, code=directory)
+        await client.deploy(workflow)
+        unused = Upload.from_contents({"shared": DATA, "own": b"own"})
+        await client.upload(unused)
+        await send_chunk(raw, b"abandoned", 0, 5)
+        digest = workflow["code"]["digest"]
+        link = await sign(store, digest)
+        freed = {item.kind: item.count for item in (await client.clean()).items}
+        assert freed == {"abandoned uploads": 1, "uploads and published results": 2}
         assert {*await client.find_missing_uploads([digest, unused.digest, *unused.contents])} == {
             unused.digest,
             unused.manifest.entries["own"].digest,
         }
-    await back_up_store(url, directory)
-    await restore_store(url, directory)
-    async with run_gateway(other := make_settings(tmp_path / "b", store=url)):
+    other = make_settings(tmp_path / "b", **shared)
+    async with run_gateway(other):
         await asyncio.gather(*(open_files(tmp_path / "site", other, link).install_functions(digest) for _ in range(3)))
     assert (tmp_path / "site/code/default" / digest / "lib/data").read_bytes() == DATA
 
@@ -170,9 +171,10 @@ async def test_wrong_upload_does_not_block_the_right_one(
     client: AsyncClient, raw: httpx.AsyncClient, directory: Path
 ) -> None:
     upload = read_directory(directory)
-    await send_chunk(raw, bytes(len(DATA)), 0, 100, digest=DIGEST)
+    (directory / "lib/data").write_bytes(bytes(len(DATA)))
     with pytest.raises(InvalidRequestError, match="lib/data changed while it was uploaded"):
         await client.upload(upload)
+    (directory / "lib/data").write_bytes(DATA)
     await send_chunk(raw, bytes(1_000), 0, 100, digest=DIGEST)
     for make_request in (client.submit, client.deploy):
         with pytest.raises(InvalidRequestError, match="has not been uploaded"):
@@ -205,9 +207,11 @@ async def test_unsafe_or_incomplete_manifest_is_rejected_by_name(
 
 @pytest.mark.slow
 async def test_quota_counts_each_content_of_a_project_once(tmp_path: Path) -> None:
-    async with run_gateway(make_settings(tmp_path, upload_quota="1MB")) as client:
-        await client.upload(Upload.from_contents({"a": DATA, "b": DATA}))
-        with pytest.raises(ConflictError, match=r"quota for uploads of the project default.*WARRENER_UPLOAD_QUOTA"):
+    async with run_gateway(make_settings(tmp_path)) as client:
+        await client.apply({"projects": {"default": {"quotas": {"storage": "1MB"}}}})
+        for _ in range(2):
+            await client.upload(Upload.from_contents({"a": DATA, "b": DATA}))
+        with pytest.raises(ConflictError, match=r"storage quota of the project default.*quotas.storage"):
             await client.upload(more := Upload.from_contents({"c": DATA[1:]}))
         await client.apply({"projects": {"other": {}}})
         await client.upload(more, project="other")
@@ -229,13 +233,6 @@ async def test_worker_repairs_damaged_copies(
     assert copy.read_bytes() == DATA
     with pytest.raises(TaskFailedError, match="WARRENER_GATEWAY"):
         await UploadStore("http://127.0.0.1:1", link, print, timeout_s=0).get(["0" * 64], files.local, print)
-
-
-async def test_gateway_discards_a_file_with_a_token_across_two_chunks(raw: httpx.AsyncClient) -> None:
-    await send_chunk(raw, data := f"token: {API_TOKEN}".encode(), 0, 20)
-    digest = hashlib.sha256(data).hexdigest()
-    response = await send_chunk(raw, data, 20, len(data))
-    assert response == {"missing": {digest: 0}, "rejected": {digest: "contains a Warrener token"}}
 
 
 async def test_no_file_with_a_token_is_uploaded(directory: Path, tmp_path: Path) -> None:

@@ -34,7 +34,7 @@ class FakeGateway:
     def reply(self, *bodies: Any) -> None:
         self.responses += [HttpResponse(200, json.dumps(body).encode()) for body in bodies]
 
-    async def __call__(self, method: str, target: str, body: bytes, timeout_s: float) -> HttpResponse:
+    async def __call__(self, method: str, target: str, body: bytes, timeout_s: float, _headers) -> HttpResponse:
         self.requests.append((target, body))
         if self.responses:
             return self.responses.pop(0)

@@ -86,7 +86,7 @@ async def connect(request: pytest.FixtureRequest) -> AsyncIterator[Any]:
             async def send(*arguments: Any) -> HttpResponse:
                 return await asyncio.to_thread(lambda: get_result(blocking.request(*arguments)))
 
-        return lambda target="/", body=b"", timeout_s=30: send("POST", target, body, timeout_s)
+        return lambda target="/", body=b"", timeout_s=30: send("POST", target, body, timeout_s, {})
 
     async with AsyncExitStack() as stack:
         yield connect

@@ -43,7 +43,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 360),
+        ("gateway", 365),
         ("scheduler", 428),
         ("gossip", 297),
         ("job_submission", 263),

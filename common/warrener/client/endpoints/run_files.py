@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import json
 import os
 import posixpath
-from base64 import b64decode
+from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO
+from urllib.parse import quote
 
 from warrener.api.run_files import (
     DirectoryEntryView,
@@ -21,12 +24,13 @@ from warrener.api.run_files import (
     TaskInputsView,
 )
 from warrener.client.endpoints.base import ClientApiBase
-from warrener.client.requests import build_path
+from warrener.client.requests import LARGE_TIMEOUT_S, HttpRequest, build_path
 from warrener.core.errors import ConflictError
 from warrener.core.json_utils import Json
-from warrener.fs.safe_io import open_atomic_writer, open_directory, open_regular_file
+from warrener.files.digests import read_chunks
 
-_CHUNK_BYTES = 1024 * 1024
+_RANGE_BYTES = 16 * 1024 * 1024
+"""How much one request downloads. That is also how much memory a download needs."""
 
 
 class RunFileApi(ClientApiBase):
@@ -118,10 +122,11 @@ class RunFileApi(ClientApiBase):
         *,
         inputs_of: str | None = None,
         exception_of: str | None = None,
+        on_progress: Callable[[int], None] = lambda _: None,
     ) -> None:
         """Copy a file, or a directory with everything in it, from the outputs of a run.
 
-        Each file appears only when it is complete.
+        Each file appears only when it is complete and verified. An interrupted download of a large one continues.
 
         Args:
             run: The ID of the run.
@@ -129,6 +134,7 @@ class RunFileApi(ClientApiBase):
             destination: The path of the copy. An existing file is replaced.
             inputs_of: The name of a Python workflow's call, to copy from the files that it was given instead.
             exception_of: The name of a function that has failed, to copy from the values of its exception instead.
+            on_progress: Receives the number of bytes that have arrived since its last call.
 
         Raises:
             NotFoundError: If the run has no such path, or if it is a symbolic link that leads to no file.
@@ -138,30 +144,66 @@ class RunFileApi(ClientApiBase):
         destination = Path(destination)
         blocking = self._connection.run_blocking
         scope = {"inputs_of": inputs_of, "exception_of": exception_of}
-        first = page = await self._get_page(run, path, 0, **scope)
-        await blocking(
-            partial(os.makedirs, destination.parent if first.entries is None else destination, exist_ok=True)
-        )
+        page = await self._get_page(run, path, 0, **scope)
+        await blocking(partial(os.makedirs, destination.parent if page.entries is None else destination, exist_ok=True))
         while page.entries is not None:
             for name in (entry.name for entry in page.entries):
                 if name in ("", ".", "..") or "/" in name:
                     raise ConflictError(f"the worker has listed the invalid name {name!r} in {path}")
-                await self.download_file(run, posixpath.join(path, name), destination / name, **scope)
+                await self.download_file(
+                    run, posixpath.join(path, name), destination / name, **scope, on_progress=on_progress
+                )
             if page.next is None:
                 return
             page = await self._get_page(run, path, page.next, **scope)
-        with (
-            open_directory(os.path.realpath(destination.parent)) as directory,  # noqa: ASYNC240
-            open_atomic_writer(directory, destination.name, mode=0o666) as file,
-        ):
-            if await blocking(partial(_copy_local_content, first, file)):
-                return
-            await blocking(partial(file.write, b64decode(page.content)))
-            while page.next is not None:
-                page = await self._get_page(run, path, page.next, **scope)
-                if page.digest != first.digest:
-                    raise ConflictError(f"{path} of run {run} has changed during the download; try again")
-                await blocking(partial(file.write, b64decode(page.content)))
+        request = HttpRequest(
+            "GET", f"{build_path('runs', run, 'files')}/{quote(path)}", scope, timeout_s=LARGE_TIMEOUT_S
+        )
+        name = hashlib.sha256(os.fsencode(f"{destination.name} {page.digest}")).hexdigest()[:16]
+        incomplete = destination.with_name(f".warrener-{name}.part")
+        with await blocking(partial(_open_incomplete, incomplete)) as file:
+            try:
+                was_continued = file.tell() > 0
+                digest = await self._complete_download(request, file, page.size_bytes, on_progress)
+                if digest != page.digest and was_continued:
+                    file.truncate(file.seek(0))
+                    digest = await self._complete_download(request, file, page.size_bytes, on_progress)
+                if digest == page.digest:
+                    await blocking(partial(incomplete.replace, destination))
+                    return
+            except BaseException:
+                if file.tell() in (0, page.size_bytes):  # There is nothing to continue.
+                    incomplete.unlink(missing_ok=True)
+                raise
+            incomplete.unlink(missing_ok=True)
+        raise ConflictError(f"{path} of run {run} has changed or was damaged on its way; try again")
+
+    async def _complete_download(
+        self, request: HttpRequest, file: BinaryIO, size_bytes: int, on_progress: Callable[[int], None]
+    ) -> str:
+        """Append the rest of a download to a file, and return the digest of the whole."""
+        digest = hashlib.sha256()
+
+        def hash_start() -> None:
+            for part in read_chunks(file.fileno()):
+                digest.update(part)
+
+        def append(part: bytes) -> None:
+            digest.update(part)
+            file.write(part)
+            file.flush()
+
+        await self._connection.run_blocking(hash_start)
+        on_progress(file.tell())
+        while file.tell() < size_bytes:
+            last = min(file.tell() + _RANGE_BYTES, size_bytes) - 1
+            ranged = replace(request, headers={"Range": f"bytes={file.tell()}-{last}"})
+            part = await self._connection.keep_trying(partial(self._connection.transfer, ranged), file.tell)
+            if not part:
+                break
+            await self._connection.run_blocking(partial(append, part))
+            on_progress(len(part))
+        return digest.hexdigest()
 
     async def _get_page(self, run: str, path: str, start: int, **scope: str | None) -> RunFilePageView:
         while True:  # The gateway waits for several seconds before it returns a pending page.
@@ -172,17 +214,15 @@ class RunFileApi(ClientApiBase):
                 return page
 
 
-def _copy_local_content(page: RunFilePageView, destination: BinaryIO) -> bool:
-    """Copy a file of several pages straight from its store, and return whether this host has that content."""
-    digest = hashlib.sha256()
-    with suppress(OSError, ValueError):
-        if page.next is not None:
-            with open_regular_file(Path(page.local_path)) as source:
-                while source.tell() <= page.size_bytes and (chunk := source.read(_CHUNK_BYTES)):
-                    digest.update(chunk)
-                    destination.write(chunk)
-            if digest.hexdigest() == page.digest:
-                return True
-    destination.seek(0)
-    destination.truncate()
-    return False
+def _open_incomplete(path: Path) -> BinaryIO:
+    """Open the file of an incomplete download at its end, once no other process is writing it."""
+    while True:
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o666)
+        with suppress(OSError):  # Some cluster file systems have no locks.
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        with suppress(FileNotFoundError):
+            if os.path.samestat(os.fstat(descriptor), path.lstat()):  # That process may have completed it.
+                file = os.fdopen(descriptor, "r+b")
+                file.seek(0, os.SEEK_END)
+                return file
+        os.close(descriptor)

@@ -9,9 +9,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from io import BytesIO
 from itertools import islice
+from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
 from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import (
@@ -38,6 +40,8 @@ ProgressMessages = Callable[[str], None]
 ANY_PARAMS: Sequence[Mapping[str, Json] | None] = ({}, None)
 """The parameters of a deployed workflow's runs: the defaults, and any others."""
 _PROGRESS_INTERVAL_S = 5.0
+_PART_BYTES = 1024 * 1024
+_MAX_TOKEN_BYTES = 1024
 
 
 class TransferProgress:
@@ -183,15 +187,22 @@ class UploadApi(ClientApiBase):
         files = {entry.digest: entry for entry in upload.manifest if entry.kind == "file" and entry not in stored}
         listing = Entry("the list of files", "file", size_bytes=len(upload.manifest_bytes), digest=upload.digest)
         reader = _ContentReader(
-            {**files, upload.digest: listing}, {**upload.contents, upload.digest: upload.manifest_bytes}
+            {**files, upload.digest: listing},
+            {**upload.contents, upload.digest: upload.manifest_bytes},
+            self._connection.token,
         )
         missing = await self.find_missing_uploads(reader.files, project=project)
-        await self._connection.run_blocking(partial(reader.check_for_tokens, missing, self._connection.token))
         pending = [files[digest] for digest in missing if digest in files]
         progress = TransferProgress("Uploading", pending, sum(missing[file.digest] for file in pending), on_progress)
         await self._send_contents(reader, missing, project, progress)
         path = build_path("uploads", "manifests", upload.digest)
-        await self._send(object, HttpRequest("PUT", path, {"project": project}, {}, timeout_s=LARGE_TIMEOUT_S))
+        register = HttpRequest("PUT", path, {"project": project}, {}, timeout_s=LARGE_TIMEOUT_S)
+        try:
+            await self._send(object, register)
+        except InvalidRequestError:  # A cleanup may have deleted the first files meanwhile, or one was damaged.
+            missing = await self.find_missing_uploads(reader.files, project=project)
+            await self._send_contents(reader, missing, project, progress)
+            await self._send(object, register)
 
     async def find_missing_uploads(self, digests: Iterable[str], *, project: str | None = None) -> dict[str, int]:
         """Return the SHA-256 digests of the contents that a project lacks, each with how many bytes it has of them."""
@@ -212,27 +223,59 @@ class UploadApi(ClientApiBase):
         return Manifest(map(parse_entry, entries))
 
     async def _send_contents(
-        self, reader: _ContentReader, missing: dict[str, int], project: str | None, progress: TransferProgress
+        self, reader: _ContentReader, missing: Mapping[str, int], project: str | None, progress: TransferProgress
     ) -> None:
-        from warrener.api.uploads import MissingContentsResponse
+        from warrener.api.uploads import CHUNK_BYTES, MAX_CHUNKS, MissingContentsResponse
+        from warrener.messages.base import split_into_batches
 
-        while missing:
-            chunks = await self._connection.run_blocking(partial(reader.read_next, missing))
-            # The gateway verifies a file before it answers the request with its last chunk.
-            request = HttpRequest(
-                "POST", "/uploads/chunks", {"project": project}, {"chunks": chunks}, timeout_s=LARGE_TIMEOUT_S
-            )
-            response = await self._send(MissingContentsResponse, request)
-            for chunk in chunks:
-                file = reader.files[chunk["digest"]]
-                if file.digest in response.rejected:
-                    raise _build_changed_error(file, response.rejected[file.digest])
-                start = response.missing.get(file.digest, file.size_bytes)
-                progress.add(start - missing[file.digest])
-                if file.digest in response.missing:
-                    missing[file.digest] = start
-                else:
-                    del missing[file.digest]
+        files = [reader.files[digest] for digest in missing]
+        small = [file for file in files if file.size_bytes <= CHUNK_BYTES]
+        for batch in split_into_batches(small, attrgetter("size_bytes"), max_items=MAX_CHUNKS, max_size=CHUNK_BYTES):
+            body = {"chunks": await self._connection.run_blocking(partial(reader.read_chunks, batch))}
+            request = HttpRequest("POST", "/uploads/chunks", {"project": project}, body, timeout_s=LARGE_TIMEOUT_S)
+            for digest, problem in (await self._send(MissingContentsResponse, request)).rejected.items():
+                raise _build_changed_error(reader.files[digest], problem)
+            progress.add(sum(file.size_bytes - missing[file.digest] for file in batch))
+        for file in files:
+            if file.size_bytes > CHUNK_BYTES:
+                await self._stream_content(reader, file, missing[file.digest], project, progress)
+
+    async def _stream_content(
+        self, reader: _ContentReader, file: Entry, sent_bytes: int, project: str | None, progress: TransferProgress
+    ) -> None:
+        """Upload a large file, of which `progress` already counts `sent_bytes`."""
+        from warrener.api.uploads import MissingContentsResponse, format_content_range
+
+        def read(start: int) -> Iterator[bytes]:
+            nonlocal sent_bytes
+            for part in reader.read(file, start):
+                yield part
+                start += len(part)
+                progress.add(start - sent_bytes)
+                sent_bytes = start
+
+        async def put(start: int | None) -> MissingContentsResponse:
+            headers = {
+                "Content-Type": "application/octet-stream",
+                "Content-Range": format_content_range(start, file.size_bytes),
+                "Content-Length": str(0 if start is None else file.size_bytes - start),
+            }
+            path = build_path("uploads", "contents", file.digest)
+            # The gateway verifies the file before it responds.
+            request = HttpRequest("PUT", path, {"project": project}, timeout_s=LARGE_TIMEOUT_S, headers=headers)
+            body = await self._connection.transfer(request, b"" if start is None else read(start))
+            return MissingContentsResponse.model_validate_json(body)
+
+        async def send() -> None:
+            # Asking first also gets a refusal that could be lost while a large body is still being sent.
+            state = await put(None)
+            while file.digest in state.missing:
+                start = min(state.missing[file.digest], file.size_bytes)
+                state = await put(start)
+                if state.rejected and start == 0:  # Otherwise the part from an earlier command may be the wrong one.
+                    raise _build_changed_error(file, state.rejected[file.digest])
+
+        await self._connection.keep_trying(send, lambda: sent_bytes)
 
 
 class _ContentReader(NamedTuple):
@@ -240,49 +283,48 @@ class _ContentReader(NamedTuple):
 
     files: Mapping[str, Entry]
     contents: Mapping[str, bytes]
+    own_token: str
 
-    def read(self, file: Entry, start: int, size_bytes: int) -> bytes:
-        size_bytes = min(size_bytes, file.size_bytes - start)
-        if file.digest in self.contents:
-            return self.contents[file.digest][start : start + size_bytes]
+    def read(self, file: Entry, start: int) -> Iterator[bytes]:
+        """Yield a file from an offset, and stop before the end of any token in it."""
+        scanner = TokenScanner(self.own_token)
         try:
-            with Path(file.source).open("rb") as opened:
-                content = os.pread(opened.fileno(), size_bytes, start)
+            with self._open(file) as opened:
+                overlap_bytes = min(start, _MAX_TOKEN_BYTES)
+                opened.seek(start - overlap_bytes)
+                scanner.update(opened.read(overlap_bytes))
+                while start < file.size_bytes:
+                    part = opened.read(min(_PART_BYTES, file.size_bytes - start))
+                    if not part:
+                        raise _build_changed_error(file, "has become shorter")
+                    scanner.update(part)
+                    if scanner.has_token:
+                        raise _build_token_error(file)
+                    start += len(part)
+                    yield part
         except OSError as error:
             raise InvalidRequestError(f"{file.path} cannot be uploaded: {error.strerror}") from error
-        if len(content) < size_bytes:
-            raise _build_changed_error(file, "has become shorter")
-        return content
 
-    def read_next(self, missing: Mapping[str, int]) -> list[dict[str, Json]]:
-        """Return the chunks for one request, given where each upload continues."""
-        from warrener.api.uploads import CHUNK_BYTES, MAX_CHUNKS
+    def _open(self, file: Entry) -> BinaryIO:
+        return BytesIO(self.contents[file.digest]) if file.digest in self.contents else Path(file.source).open("rb")
 
-        chunks = list[dict[str, Json]]()
-        free_bytes = CHUNK_BYTES
-        for digest, start in islice(missing.items(), MAX_CHUNKS):
-            file = self.files[digest]
-            if chunks and file.size_bytes - start > free_bytes:
-                break
-            start = min(start, file.size_bytes)  # noqa: PLW2901
-            content = self.read(file, start, free_bytes)
-            free_bytes -= len(content)
-            fields = {"digest": digest, "size_bytes": file.size_bytes, "start": start}
-            chunks.append({**fields, "content": b64encode(content).decode()})
-        return chunks
+    def read_chunks(self, files: Iterable[Entry]) -> list[dict[str, Json]]:
+        """Return the `ContentChunk` of each of some small files."""
+        return [
+            {
+                "digest": file.digest,
+                "size_bytes": file.size_bytes,
+                "content": b64encode(b"".join(self.read(file, 0))).decode(),
+            }
+            for file in files
+        ]
 
-    def check_for_tokens(self, digests: Iterable[str], own_token: str) -> None:
-        from warrener.api.uploads import CHUNK_BYTES
 
-        for file in map(self.files.__getitem__, digests):
-            scanner = TokenScanner(own_token)
-            for start in range(0, file.size_bytes, CHUNK_BYTES):
-                scanner.update(self.read(file, start, CHUNK_BYTES))
-            if scanner.has_token:
-                raise InvalidRequestError(
-                    f"{file.path} contains a Warrener token, which every member of the project could read after an "
-                    "upload; move the file out of the directory, or exclude it from --dir in .warrenerignore"
-                )
+def _build_token_error(file: Entry) -> InvalidRequestError:
+    return InvalidRequestError(
+        f"{file.path} contains a Warrener token, which every member of the project could read after an upload; "
+        "move the file out of the directory, or exclude it from --dir in .warrenerignore"
+    )
 
 
 def _build_changed_error(file: Entry, problem: str) -> InvalidRequestError:

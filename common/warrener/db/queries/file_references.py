@@ -94,6 +94,12 @@ class FileReferenceQueries(BaseQueries):
         )
         return [(row.run, row.output) for row in self._connection.execute(query.order_by(tasks.c.finished_at.desc()))]
 
+    def get_publication(self, run: RunId) -> str | None:
+        """Return the output of a run's publish task, if that has succeeded."""
+        query = select(tasks.c.output).filter_by(run=run, role=TaskRole.PUBLISH, state=TaskState.SUCCEEDED)
+        output: str | None = self._connection.scalar(query)
+        return output
+
     def find_known_runs(self, ids: Collection[str]) -> set[str]:
         """Return those of some runs that any project has."""
         return {*self._connection.scalars(select(runs.c.id).where(self._is_in(runs.c.id, ids)))}

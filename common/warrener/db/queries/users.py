@@ -117,6 +117,12 @@ class ProjectQueries(BaseQueries):
         if auto_quota_bytes is not None:
             self._connection.execute(query.where(projects.c.has_auto_quota).values(max_stored_bytes=auto_quota_bytes))
 
+    def add_stored_bytes(self, name: str, size_bytes: int) -> None:
+        """Add to the recorded size of a project's files, or with a negative size, subtract from it."""
+        total = projects.c.stored_bytes + size_bytes
+        change = update(projects).where(projects.c.name == name, total >= 0)
+        self._connection.execute(change.values(stored_bytes=total))
+
     def set_member(self, row: ProjectMemberRow) -> None:
         """Add a member to a project, or change the member's role."""
         self._upsert(project_members, [asdict(row)])

@@ -219,28 +219,33 @@ class WorkflowDefinitionRow:
 
 @dataclass(frozen=True, slots=True)
 class UploadRow:
-    """A content that a client has uploaded to a project, or has started to upload."""
+    """The manifest of an upload whose contents the project has, so that its workflows can refer to it."""
 
     project: str
     digest: str
     key: str = field(repr=False)
-    """Signs the download URLs of a manifest. Only services with database access know it."""
-    size_bytes: int
+    """Signs the links with which workers use the gateway's store. Only services with database access know it."""
     used_at: datetime
-    """The last day on which it was uploaded or found to be needed."""
-    received_bytes: int = 0
-    is_verified: bool = False
-    is_manifest: bool = False
-    """Whether it is a valid manifest whose contents the project has, so that workflows can refer to it."""
+    """When a client has last uploaded it."""
 
     def sign(self, until_s: int, run: str = "") -> str:
-        """Return a signature that lets a worker download this manifest's files until the Unix time `until_s`.
+        """Return a signature that lets a worker use the project's store at the gateway until the Unix time `until_s`.
 
         With `run`, it allows downloading the parameters and the outputs of that run instead.
         """
         return hmac.new(
             self.key.encode(), f"{self.digest} {until_s}{run and f' {run}'}".encode(), "sha256"
         ).hexdigest()[:32]
+
+
+@dataclass(frozen=True, slots=True)
+class SentContentRow:
+    """A content that a user has uploaded who may not read the project's other files."""
+
+    project: str
+    sender: str
+    digest: str
+    at: datetime
 
 
 class RunTagOrNoteRow(NamedTuple):

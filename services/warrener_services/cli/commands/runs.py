@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -12,6 +13,7 @@ import typer
 from warrener.core.durations import format_elapsed
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
 from warrener.core.run_states import RunState, get_display_run_state
+from warrener.core.sizes import format_size
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
     from warrener.client.sync_client import Client
 
 
+_PROGRESS_INTERVAL_S = 5.0
 _RUNS_EPILOG = """
 [bold]Examples[/bold]
   warrener runs --failed --since 24h    # with the failed task and its error
@@ -254,7 +257,7 @@ def download(
     with open_client() as client:
         run_id = client.get_status(run, max_tasks=0).id
         try:
-            client.download_file(run_id, "/".join(Path(path).parts), output)
+            client.download_file(run_id, "/".join(Path(path).parts), output, on_progress=_create_download_reporter())
         except OSError as error:
             raise InvalidRequestError(
                 f"cannot write {output}: {error.strerror}; choose another path with -o"
@@ -468,3 +471,18 @@ def _explain_wait(name: str, task: str | None, *, as_json: bool) -> None:
             print_line(f"  … {len(earlier):,} earlier; --json lists all")
         for pilot in pilots[-MAX_LISTED_PILOTS:]:
             print_line(f"  {format_pilot(pilot)}")
+
+
+def _create_download_reporter() -> Callable[[int], None]:
+    """Return a function that counts bytes, and prints their total every few seconds."""
+    total_bytes = 0
+    printed_s = time.monotonic()
+
+    def report(size_bytes: int) -> None:
+        nonlocal total_bytes, printed_s
+        total_bytes += size_bytes
+        if time.monotonic() - printed_s > _PROGRESS_INTERVAL_S:
+            printed_s = time.monotonic()
+            print_stderr(f"Downloading: {format_size(total_bytes)}")
+
+    return report

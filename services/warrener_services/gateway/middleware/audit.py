@@ -32,8 +32,8 @@ from warrener_services.gateway.middleware.request_guard import (
 )
 
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-_UNRECORDED_POSTS = frozenset(
-    f"{API_PREFIX}/{path}" for path in ("runs/results", "dry-runs", "uploads/missing", "uploads/chunks")
+_UNRECORDED_PATH = re.compile(
+    rf"{API_PREFIX}/(runs/results|dry-runs|uploads/(manifests/\w+/)?(missing|chunks|(contents|pieces)/\w+))"
 )
 """These are not recorded. An upload has no effect before the request that completes it, which is."""
 _OIDC_CALLBACK_PATH = f"{LOGIN_PATH}/oidc/callback"
@@ -71,7 +71,7 @@ class AuditMiddleware:
 
         def record(status: int) -> None:
             nonlocal is_recorded
-            if not is_recorded and get_route_path(scope) not in _UNRECORDED_POSTS:
+            if not is_recorded and not _UNRECORDED_PATH.fullmatch(get_route_path(scope)):
                 is_recorded = True
                 self._record(scope, request, body, status)
 

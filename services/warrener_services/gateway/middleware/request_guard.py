@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, MutableMapping
 from contextlib import ExitStack
@@ -73,6 +74,9 @@ MAX_SUBMISSION_BYTES = 65 * 1024 * 1024
 BODY_TIMEOUT_S = 10.0
 MIN_BODY_BYTES_PER_S = 64 * 1024
 """The minimum upload rate. Each time this many bytes arrive, the body's timeout is extended by one second."""
+IS_HEAD_SCOPE_KEY = "warrener.is_head"
+"""The entry of the scope of a GET request which says that its body will be dropped."""
+_STREAMED_PATH = re.compile(rf"{API_PREFIX}/uploads/(manifests/\w+/)?(contents|pieces)/\w+")
 _PROJECT_HEADER = PROJECT_HEADER.lower().encode()
 _CLOSE_HEADER = (b"connection", b"close")
 """The header that closes the connection. A client that is still sending could then lose the response.
@@ -161,7 +165,7 @@ class RequestGuardMiddleware:
         scope.update({BROWSER_ACCESS_SCOPE_KEY: self._browsers, SESSION_SCOPE_KEY: None, CSRF_TOKEN_SCOPE_KEY: ""})
         if scope["method"] == "HEAD":
             # HEAD is GET without the body (RFC 9110, 9.3.2). The server drops the body, as its own scope says HEAD.
-            scope = {**scope, "method": "GET"}
+            scope = {**scope, "method": "GET", IS_HEAD_SCOPE_KEY: True}
         self._browsers.address.apply_base_path(scope)
         send_response = _add_common_headers(send, is_ui=is_ui_request(scope))
         try:
@@ -169,7 +173,7 @@ class RequestGuardMiddleware:
             is_authenticated = await self._authenticate(scope)
             with attribute_requests_to(_get_user(scope)), ExitStack() as stack:
                 body = await self._admit(scope, receive, stack, is_authenticated=is_authenticated)
-                await self._call_app(scope, replay_body(body, receive), send_response)
+                await self._call_app(scope, receive if body is None else replay_body(body, receive), send_response)
         except _RequestRejectedError as rejection:
             if rejection.reason:
                 self._rejections.record(rejection.reason, _get_client_address(scope))
@@ -251,8 +255,11 @@ class RequestGuardMiddleware:
         scope[CALLER_SCOPE_KEY] = session.caller
         return True
 
-    async def _admit(self, scope: Scope, receive: Receive, stack: ExitStack, *, is_authenticated: bool) -> bytes:
-        """Count a request against its limits until `stack` is closed, and return its body."""
+    async def _admit(self, scope: Scope, receive: Receive, stack: ExitStack, *, is_authenticated: bool) -> bytes | None:
+        """Count a request against its limits until `stack` is closed, and return its body, unless that is streamed."""
+        if is_streamed_upload(scope):
+            self._count(scope, stack, size_bytes=0)
+            return None
         if is_authenticated and is_event_stream_request(scope):
             session: Session | None = scope[SESSION_SCOPE_KEY]
             stack.enter_context(self._streams.admit(_get_user(scope) or (session and session.row.digest)))
@@ -290,14 +297,16 @@ class RequestGuardMiddleware:
     async def _read_admitted_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
         """Read a request's whole body, after checking that it is not too large and the gateway is not overloaded."""
         size_bytes = _get_declared_size(scope)
-        submission = is_submission(scope)
         max_bytes = _get_max_body_bytes(scope)
         if size_bytes > max_bytes:
             raise _build_too_large_error(scope, max_bytes)
+        self._count(scope, stack, size_bytes=min(size_bytes, MAX_BODY_BYTES))
+        return await self._read_body(scope, receive, stack, max_bytes) if size_bytes else b""
+
+    def _count(self, scope: Scope, stack: ExitStack, *, size_bytes: int) -> None:
         user = _get_user(scope)
         for limiter in [self._admission] if user is None else [self._user_admission[user], self._admission]:
-            stack.enter_context(limiter.admit(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
-        return await self._read_body(scope, receive, stack, max_bytes) if size_bytes else b""
+            stack.enter_context(limiter.admit(submission=is_submission(scope), size_bytes=size_bytes))
 
     async def _read_anonymous_body(self, scope: Scope, receive: Receive, stack: ExitStack) -> bytes:
         body = await self._read_body(scope, receive, stack, MAX_EVENT_BYTES)
@@ -408,6 +417,11 @@ def _get_client_address(scope: Scope) -> str:
 def is_event_stream_request(scope: Scope) -> bool:
     """Return whether a request asks for server-sent events, as a browser's `EventSource` does."""
     return bool(scope["method"] == "GET" and get_header(scope, b"accept") == _EVENT_STREAM)
+
+
+def is_streamed_upload(scope: Scope) -> bool:
+    """Return whether a request's body is a file, which its route reads itself after checking the sender."""
+    return bool(scope["method"] == "PUT" and _STREAMED_PATH.fullmatch(get_route_path(scope)))
 
 
 def is_submission(scope: Scope) -> bool:

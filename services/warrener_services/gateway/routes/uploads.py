@@ -1,4 +1,6 @@
-"""Routes to upload files to a project by digest, and for workers to download them."""
+"""Routes to upload files to a project by digest, and those with which workers use the gateway's store."""
+
+# ruff: noqa: FAST003 - `LinkDep` takes the parameter `digest`
 
 from __future__ import annotations
 
@@ -6,11 +8,12 @@ import asyncio
 import hashlib
 import json
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import PurePosixPath
 from typing import Annotated, Any
 
-from fastapi import APIRouter, Path, Query
+from fastapi import APIRouter, Depends, Path, Query, Request, Response
 from pydantic import Field
 
 from warrener.api.base import RequestModel
@@ -19,7 +22,6 @@ from warrener.api.run_files import JsonTextPage
 from warrener.api.uploads import (
     CHUNK_BYTES,
     MAX_DOWNLOADED_DIGESTS,
-    MAX_MANIFEST_BYTES,
     ContentChunk,
     DirectoryAccessView,
     DownloadedChunksResponse,
@@ -28,29 +30,39 @@ from warrener.api.uploads import (
     UploadChunksRequest,
 )
 from warrener.api.workflows import ParamFile
-from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
+from warrener.core.errors import InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import DEFAULT_POOL
-from warrener.core.sizes import format_size
 from warrener.core.task_kinds import TaskKind
-from warrener.core.users import TokenScanner
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import UploadRow
-from warrener.files.manifest import PARAM_FILES_DIR, VARIABLES_DIR, Entry, InvalidManifestError, Manifest, is_selected
+from warrener.files.manifest import PARAM_FILES_DIR, VARIABLES_DIR, Entry, Manifest, is_selected
 from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token
+from warrener.messages.run_files import MAX_PIECE_BYTES
 from warrener.messages.signing import is_same_token
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.directory import DirectoryPath
+from warrener_services.gateway.contents import explain_store_errors
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
+from warrener_services.gateway.transfers import (
+    Receiver,
+    build_content_response,
+    iter_body,
+    write_parts,
+)
 
 router = create_router(prefix="/uploads", tags=["uploads"])
 public_router = APIRouter(prefix=f"{API_PREFIX}/uploads", tags=["uploads"])
 
 ManifestParam = Annotated[DigestText, Path(description="The SHA-256 digest of the manifest.")]
+ContentParam = Annotated[DigestText, Path(description="The SHA-256 digest of the file.")]
+_SIGNED: dict[str, Any] = {"security": []}
+_BINARY_BODY: dict[str, Any] = {"requestBody": {"content": {"application/octet-stream": {}}}}
+_INVALID_LINK = "this URL is invalid or has expired; each dispatch message contains a new one"
 _MAX_RESPONSE_BYTES = 8 * CHUNK_BYTES
 
 
@@ -70,44 +82,27 @@ async def find_missing(
     request: FindMissingRequest, project: ProjectDep, gateway: GatewayDep
 ) -> MissingContentsResponse:
     """Return which of some contents the project lacks, and where an interrupted upload of each continues."""
-    rows = await gateway.write(lambda tx: tx.uploads.list_contents(project, request.digests, gateway.clock.now()))
-    return MissingContentsResponse(missing=_list_missing(request.digests, rows))
+    return MissingContentsResponse(missing=await Receiver(gateway, project).find_missing({*request.digests}))
 
 
-@router.post("/chunks", summary="Upload parts of files")
+@router.put("/contents/{content}", summary="Upload a file", openapi_extra=_BINARY_BODY)
+async def upload_content(
+    content: ContentParam, request: Request, project: ProjectDep, gateway: GatewayDep
+) -> MissingContentsResponse:
+    """Upload a file of any size as the request's body. It is discarded if it does not match its digest.
+
+    What has arrived is kept if the request breaks off. To continue, send no body with `Content-Range: bytes */SIZE`,
+    which returns the offset in `missing`, and then the rest with `Content-Range: bytes FIRST-LAST/SIZE`.
+    """
+    return await Receiver(gateway, project).receive_stream(content, request)
+
+
+@router.post("/chunks", summary="Upload small files")
 async def upload_chunks(
     request: UploadChunksRequest, project: ProjectDep, gateway: GatewayDep
 ) -> MissingContentsResponse:
-    """Upload the next chunk of each of some files. A chunk with any other `start` is ignored.
-
-    The request with the last chunk of a file returns once the file has been verified. A file is discarded if it does
-    not match its digest, or contains an API token.
-    """
-    chunks = {chunk.digest: chunk for chunk in request.chunks}
-    quota_bytes = gateway.get_upload_quota()
-    whole = {digest: chunk for digest, chunk in chunks.items() if len(chunk.content) == chunk.size_bytes}
-    rejected = {digest: found for digest, chunk in whole.items() if (found := _Verifier(chunk.content).check(digest))}
-
-    def store(tx: Transaction) -> dict[str, UploadRow]:
-        rows = tx.uploads.list_contents(project, chunks)
-        now = gateway.clock.now()
-        accepted = [chunk for chunk in chunks.values() if chunk.digest not in rejected]
-        for chunk in accepted:  # An earlier request may have claimed a wrong size.
-            if (row := rows.get(chunk.digest)) and not row.is_verified and row.size_bytes != chunk.size_bytes:
-                tx.uploads.delete(rows.pop(chunk.digest))
-        if new_bytes := sum(chunk.size_bytes for chunk in accepted if chunk.digest not in rows):
-            _check_quota(project, tx.uploads.get_used_bytes(project), new_bytes, quota_bytes)
-        for chunk in accepted:
-            if chunk.digest not in rows:
-                tx.uploads.start(UploadRow(project, chunk.digest, new_token(gateway.rng), chunk.size_bytes, now))
-            tx.uploads.append(project, chunk.digest, chunk.start, chunk.content, is_verified=chunk.digest in whole)
-        return tx.uploads.list_contents(project, chunks)
-
-    rows = await gateway.write(store)
-    if received := [row for row in rows.values() if row.received_bytes == row.size_bytes and not row.is_verified]:
-        rejected |= {row.digest: problem for row in received if (problem := await _verify(gateway, row))}
-        rows = await gateway.read(lambda tx: tx.uploads.list_contents(project, chunks))
-    return MissingContentsResponse(missing=_list_missing(chunks, rows), rejected=rejected)
+    """Upload several small files at once. A file is discarded if it does not match its digest."""
+    return await Receiver(gateway, project).receive_chunks(request.chunks)
 
 
 @router.put("/manifests/{digest}", summary="Complete an upload")
@@ -118,28 +113,29 @@ async def register_manifest(digest: ManifestParam, project: ProjectDep, gateway:
     `[path, "directory", mode, mtime_ns]` for each directory that has been uploaded completely.
     """
     async with gateway.manifest_check_lock:
-        row, manifest = await read_manifest(gateway, project, digest)
-        files = [entry for entry in manifest if entry.kind == "file"]
+        manifest = await gateway.contents.read_manifest(project, digest)
+        files = [entry for entry in manifest if entry.kind == "file" and not is_selected(entry.path, VARIABLES_DIR)]
+        with explain_store_errors():
+            sizes = await gateway.contents.find_sizes(project, {digest, *(file.digest for file in files)}, renews=True)
+        _check_uploaded(files, sizes, project)
+    row = UploadRow(project, digest, new_token(gateway.rng), gateway.clock.now())
+    await gateway.write(lambda tx: tx.uploads.register(row))
 
-        def register(tx: Transaction) -> None:
-            rows = tx.uploads.list_contents(project, {digest, *(file.digest for file in files)}, gateway.clock.now())
-            for file in (file for file in files if not is_selected(file.path, VARIABLES_DIR)):
-                found = rows.get(file.digest)
-                if found is None or not found.is_verified or found.size_bytes != file.size_bytes:
-                    raise InvalidRequestError(
-                        f"the manifest lists {file.path[:200]!r}, but the project {project} has no content with its "
-                        "digest and size; upload that first"
-                    )
-            tx.uploads.mark(row, is_manifest=True)
 
-        await gateway.write(register)
+def _check_uploaded(files: Iterable[Entry], sizes: Mapping[str, int], project: str) -> None:
+    for file in files:
+        if sizes.get(file.digest) != file.size_bytes:
+            raise InvalidRequestError(
+                f"the manifest lists {file.path[:200]!r}, but the project {project} has no content with its digest "
+                "and size; upload that first"
+            )
 
 
 @router.get("/manifests/{digest}", summary="List the files of an upload")
 async def get_manifest(digest: ManifestParam, project: ProjectDep, gateway: GatewayDep) -> list[list[Any]]:
     """Return the entries of an uploaded manifest."""
     async with gateway.manifest_check_lock:
-        return [[*entry[:6]] for entry in (await read_manifest(gateway, project, digest))[1]]
+        return [[*entry[:6]] for entry in await gateway.contents.read_manifest(project, digest)]
 
 
 async def attach_param_files(
@@ -151,17 +147,16 @@ async def attach_param_files(
     mtime_ns = int(gateway.clock.now().timestamp()) * 10**9
     params = params | {name: f"{PARAM_FILES_DIR}/{file.digest[:16]}/{file.name}" for name, file in files.items()}
     entries = [Entry(params[name], "file", 0o644, mtime_ns, one.size_bytes, one.digest) for name, one in files.items()]
+    receiver = Receiver(gateway, project)
+    _check_uploaded(entries, await receiver.find_sizes({entry.digest for entry in entries}), project)
     async with gateway.manifest_check_lock:
-        for entry in (await read_manifest(gateway, project, code["digest"]))[1] if code else ():
+        for entry in await gateway.contents.read_manifest(project, code["digest"]) if code else ():
             # The definition of an earlier run also has the files of that run's parameters.
             if not entry.path.startswith(f"{PARAM_FILES_DIR}/") or entry.path in params.values():
                 entries.append(entry)  # noqa: PERF401
     data = await asyncio.to_thread(Manifest(entries).to_bytes)
     digest = hashlib.sha256(data).hexdigest()
-    for start in range(0, len(data), CHUNK_BYTES):
-        content = data[start : start + CHUNK_BYTES]
-        chunk = ContentChunk.model_construct(digest=digest, size_bytes=len(data), start=start, content=content)
-        await upload_chunks(UploadChunksRequest(chunks=[chunk]), project, gateway)
+    await receiver.add_small({digest: data})
     await register_manifest(digest, project, gateway)
     # With a directory in `code`, the paths of parameters stay relative, and jobs look for them in the upload.
     code = {"directory": definition.get("directory") or f"/{PARAM_FILES_DIR}", **code, "digest": digest}
@@ -174,7 +169,7 @@ async def keep_param_files(gateway: GatewayContext, project: str, old: Json, new
     if not old.get("code") or f'"{PARAM_FILES_DIR}/' not in dump_json(params):
         return None
     async with gateway.manifest_check_lock:
-        _, manifest = await read_manifest(gateway, project, old["code"]["digest"])
+        manifest = await gateway.contents.read_manifest(project, old["code"]["digest"])
     files = {
         name: ParamFile.model_construct(name=path.rpartition("/")[2], digest=entry.digest, size_bytes=entry.size_bytes)
         for name, path in params.items()
@@ -183,53 +178,98 @@ async def keep_param_files(gateway: GatewayContext, project: str, old: Json, new
     return json.loads((await attach_param_files(gateway, files, project, dump_json(new), params))[0]) if files else None
 
 
-class DownloadRequest(RequestModel):
-    """A worker's request for uploaded contents."""
+async def _verify_link(
+    digest: ManifestParam, until_s: Annotated[int, Query(ge=0, le=2**53)], signature: Token, gateway: GatewayDep
+) -> UploadRow:
+    manifest = await _find_signed_manifest(gateway, digest, until_s, signature)
+    if manifest is None:
+        raise NotFoundError(_INVALID_LINK)
+    return manifest
 
-    content: list[DigestText] = Field(min_length=1, max_length=MAX_DOWNLOADED_DIGESTS, description="Their digests.")
-    start: int = Field(default=0, ge=0, le=2**50, description="How much of the first one has been downloaded.")
-    until_s: int = Field(ge=0, le=2**53)
-    signature: Token
+
+LinkDep = Annotated[UploadRow, Depends(_verify_link)]
+"""The manifest that has signed the URL from a worker's dispatch message, which replaces the bearer token."""
 
 
-@public_router.get("/manifests/{digest}/chunks", summary="Download uploaded files", openapi_extra={"security": []})
+@public_router.get("/manifests/{digest}/chunks", summary="Download small files as a worker", openapi_extra=_SIGNED)
 async def download_chunks(
-    digest: ManifestParam, request: Annotated[DownloadRequest, Query()], gateway: GatewayDep
+    link: LinkDep,
+    content: Annotated[list[DigestText], Query(max_length=MAX_DOWNLOADED_DIGESTS, description="Their digests.")],
+    gateway: GatewayDep,
 ) -> DownloadedChunksResponse:
-    """Download the first few chunks of some contents of the manifest's project.
+    """Download the first few small ones of some contents of the manifest's project, with a signed URL."""
+    with explain_store_errors():
+        sizes = await gateway.contents.find_sizes(link.project, content)
+        small = list[str]()
+        total_bytes = 0
+        for key, size_bytes in sizes.items():
+            if size_bytes <= CHUNK_BYTES and total_bytes < _MAX_RESPONSE_BYTES:
+                small.append(key)
+                total_bytes += size_bytes
+        found = await gateway.contents.read_small(link.project, small)
+    return DownloadedChunksResponse.model_construct(
+        chunks=[
+            ContentChunk.model_construct(digest=key, size_bytes=len(one), content=one) for key, one in found.items()
+        ],
+        large=[key for key, size_bytes in sizes.items() if size_bytes > CHUNK_BYTES],
+        missing=[key for key in content if key not in found and (key in small or key not in sizes)],
+    )
 
-    Workers call this route with the signed URL from their dispatch message, which replaces the bearer token.
-    """
-    if (manifest := await _find_signed_manifest(gateway, digest, request.until_s, request.signature)) is None:
-        raise NotFoundError("this URL is invalid or has expired; each dispatch message contains a new one")
-    chunks = list[ContentChunk]()
-    missing = list[str]()
-    damaged = list[UploadRow]()
 
-    def read(tx: Transaction) -> None:
-        rows = tx.uploads.list_contents(manifest.project, request.content)
-        size_bytes = 0
-        del chunks[:], missing[:]  # The transaction may be repeated.
-        for index, key in enumerate(request.content):
-            row = rows.get(key)
-            start = 0 if index else request.start
-            while size_bytes < _MAX_RESPONSE_BYTES:
-                if row is None or not row.is_verified or (content := tx.uploads.get_chunk(row, start)) is None:
-                    missing.append(key)
-                    damaged.extend([row] if row and row.is_verified and tx.uploads.is_chunk_start(row, start) else [])
-                    break
-                chunks.append(
-                    ContentChunk.model_construct(digest=key, size_bytes=row.size_bytes, start=start, content=content)
-                )
-                start = start + len(content)
-                size_bytes = size_bytes + len(content)
-                if start == row.size_bytes:
-                    break
+@public_router.get(
+    "/manifests/{digest}/contents/{content}", summary="Download a file as a worker", openapi_extra=_SIGNED
+)
+async def download_content(link: LinkDep, content: ContentParam, request: Request, gateway: GatewayDep) -> Response:
+    """Stream a content of the manifest's project, or a `Range` of it, with a signed URL."""
+    read = partial(gateway.contents.read, link.project, content)
+    with explain_store_errors(), suppress(FileNotFoundError, KeyError):
+        size_bytes = (await gateway.contents.find_sizes(link.project, [content]))[content]
+        return await build_content_response(
+            request, content, size_bytes, read, media_type="application/octet-stream", headers={}
+        )
+    raise NotFoundError(f"the project has no content {content[:12]}")
 
-    await gateway.read(read)
-    if damaged:  # The next upload replaces them.
-        await gateway.write(lambda tx: [*map(tx.uploads.delete, damaged)])
-    return DownloadedChunksResponse.model_construct(chunks=chunks, missing=missing)
+
+@public_router.post(
+    "/manifests/{digest}/missing", summary="Find the results to send as a worker", openapi_extra=_SIGNED
+)
+async def find_missing_results(
+    link: LinkDep, request: FindMissingRequest, gateway: GatewayDep
+) -> MissingContentsResponse:
+    """Do what `POST /uploads/missing` does, with a signed URL."""
+    receiver = Receiver(gateway, link.project, link.digest)
+    return MissingContentsResponse(missing=await receiver.find_missing({*request.digests}))
+
+
+@public_router.put(
+    "/manifests/{digest}/contents/{content}", summary="Send a result as a worker", openapi_extra=_SIGNED | _BINARY_BODY
+)
+async def upload_result(
+    link: LinkDep, content: ContentParam, request: Request, gateway: GatewayDep
+) -> MissingContentsResponse:
+    """Do what `PUT /uploads/contents/{content}` does, with a signed URL."""
+    return await Receiver(gateway, link.project, link.digest).receive_stream(content, request)
+
+
+@public_router.put(
+    "/pieces/{name}", summary="Pass on a part of a file as a worker", openapi_extra=_SIGNED | _BINARY_BODY
+)
+async def upload_piece(
+    name: Annotated[str, Path(pattern=r"^[0-9a-f]{32}$")], request: Request, gateway: GatewayDep
+) -> None:
+    """Send the bytes that a gateway has asked a worker for. Their secret name replaces the bearer token."""
+    with explain_store_errors():
+        try:
+            file = gateway.contents.locate_piece(name).open("r+b")
+        except FileNotFoundError:
+            raise NotFoundError(
+                "nobody is waiting for this; several gateways must share WARRENER_CONTENT_DIR"
+            ) from None
+        with file:
+            async for parts in iter_body(request):
+                await write_parts(file, parts, MAX_PIECE_BYTES)
+            if str(file.tell()) != request.headers.get("content-length"):
+                raise InvalidRequestError("the body is incomplete")
 
 
 class RunValueRequest(RequestModel):
@@ -242,7 +282,7 @@ class RunValueRequest(RequestModel):
 
 
 @public_router.get(
-    "/manifests/{digest}/run-values", summary="Download an argument of a function", openapi_extra={"security": []}
+    "/manifests/{digest}/run-values", summary="Download an argument of a function", openapi_extra=_SIGNED
 )
 async def download_run_value(
     digest: ManifestParam, request: Annotated[RunValueRequest, Query()], gateway: GatewayDep
@@ -252,7 +292,7 @@ async def download_run_value(
     Workers call this route with the signed URL from their dispatch message, which replaces the bearer token.
     """
     if await _find_signed_manifest(gateway, digest, request.until_s, request.signature, request.run) is None:
-        raise NotFoundError("this URL is invalid or has expired; each dispatch message contains a new one")
+        raise NotFoundError(_INVALID_LINK)
 
     def read(tx: Transaction) -> JsonTextPage:
         run = find_run(tx, request.run)
@@ -291,75 +331,3 @@ async def _is_directory_shared(gateway: GatewayContext, project: str, directory:
         if known and None not in known and not any(map(PurePosixPath(directory).is_relative_to, roots)):
             return False
     return True
-
-
-def _list_missing(digests: Iterable[str], rows: Mapping[str, UploadRow]) -> dict[str, int]:
-    found = {digest: rows.get(digest) for digest in digests}
-    return {digest: row.received_bytes if row else 0 for digest, row in found.items() if not (row and row.is_verified)}
-
-
-def _check_quota(project: str, used_bytes: int, new_bytes: int, quota_bytes: int) -> None:
-    if used_bytes + new_bytes > quota_bytes:
-        raise ConflictError(
-            f"another {format_size(new_bytes)} would exceed the quota for uploads of the project {project}, which uses "
-            f"{format_size(used_bytes)} of {format_size(quota_bytes)}; put large data where the workers can read it, "
-            "or ask an administrator to raise WARRENER_UPLOAD_QUOTA"
-        )
-
-
-class _Verifier:
-    """Checks a content that arrives in chunks."""
-
-    def __init__(self, first: bytes = b"") -> None:
-        self._digest = hashlib.sha256()
-        self._tokens = TokenScanner()
-        self.update(first)
-
-    def update(self, chunk: bytes) -> None:
-        self._digest.update(chunk)
-        self._tokens.update(chunk)
-
-    def check(self, digest: str) -> str:
-        """Return why the content cannot be stored under a digest, or else nothing."""
-        if self._digest.hexdigest() != digest:
-            return "does not match its digest"
-        return "contains a Warrener token" if self._tokens.has_token else ""
-
-
-async def _verify(gateway: GatewayContext, row: UploadRow) -> str:
-    """Accept a completely received content, or discard it and return why."""
-    verifier = _Verifier()
-    start = 0
-    while chunk := await gateway.read(partial(_get_chunk, row, start)):
-        await asyncio.to_thread(verifier.update, chunk)
-        start += len(chunk)
-    problem = verifier.check(row.digest)
-    await gateway.write(lambda tx: tx.uploads.delete(row) if problem else tx.uploads.mark(row))
-    return problem
-
-
-def _get_chunk(row: UploadRow, start: int, tx: Transaction) -> bytes | None:
-    return tx.uploads.get_chunk(row, start)
-
-
-async def read_manifest(gateway: GatewayContext, project: str, digest: str) -> tuple[UploadRow, Manifest]:
-    """Return an uploaded manifest. Raise `NotFoundError` if the project does not have it."""
-    row = (await gateway.read(lambda tx: tx.uploads.list_contents(project, [digest]))).get(digest)
-    if row is not None and row.size_bytes > MAX_MANIFEST_BYTES:
-        raise InvalidRequestError(f"the manifest is larger than {MAX_MANIFEST_BYTES >> 20} MiB; upload fewer files")
-    if row is None or not row.is_verified or (data := await gateway.read(lambda tx: tx.uploads.read(row))) is None:
-        raise NotFoundError(f"the manifest {digest[:12]} has not been uploaded to the project {project}")
-    try:
-        return row, await asyncio.to_thread(_parse_manifest, data)
-    except InvalidManifestError as error:
-        raise InvalidRequestError(str(error)) from None
-
-
-def _parse_manifest(data: bytes) -> Manifest:
-    manifest = Manifest.from_bytes(data).validate()
-    for entry in manifest:
-        if entry.kind not in ("file", "directory") or entry != Entry(*entry[:6]):
-            raise InvalidManifestError(
-                f"the manifest lists {entry.path[:200]!r}, which is not a plain file or directory"
-            )
-    return manifest

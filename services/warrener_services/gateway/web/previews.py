@@ -19,7 +19,7 @@ from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
 from warrener.messages.run_files import MAX_PREVIEW_BYTES
 from warrener.sdk.encoding import PREVIEW, VALUE, get_tag, to_plain, to_readable
-from warrener_services.gateway.routes.run_files import FileStart
+from warrener_services.gateway.run_reader import FileStart
 from warrener_services.gateway.web.documents import DocumentType, get_document_type
 from warrener_services.gateway.web.formatting import format_json, format_value
 

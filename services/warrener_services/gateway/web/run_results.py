@@ -12,9 +12,9 @@ from typing import NamedTuple
 from warrener.api.runs import RunView
 from warrener.core.errors import NotFoundError
 from warrener.core.json_utils import Json
-from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.routes import tasks
+from warrener_services.gateway.run_reader import open_run
 from warrener_services.gateway.web.documents import sort_reports
 from warrener_services.gateway.web.previews import Preview, preview_value
 
@@ -59,7 +59,8 @@ def build_run_results(output: Json, files: Sequence[PublishedFile]) -> RunResult
 
 async def list_published_files(gateway: GatewayContext, run: str) -> list[PublishedFile]:
     """Return the files that a run has published."""
-    return parse_published_files(await _load_output(gateway, run, PUBLISH_TASK_NAME))
+    reader = await open_run(gateway, run)
+    return [PublishedFile(file.path, file.size_bytes) for file in await reader.list_published()]
 
 
 def parse_published_files(output: Json) -> list[PublishedFile]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from warrener.core.errors import NotFoundError
@@ -10,7 +11,6 @@ from warrener.core.json_utils import Json
 from warrener.files.manifest import FUNCTIONS_DIR
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.permissions import current_access, is_allowed
-from warrener_services.gateway.routes.uploads import read_manifest
 
 _MAX_BYTES = 64 * 1024
 
@@ -31,7 +31,7 @@ async def load_source(gateway: GatewayContext, project: str, spec: Mapping[str, 
         return Source(problem="Only those who may submit runs to this project can read its code.")
     try:
         async with gateway.manifest_check_lock:
-            _, manifest = await read_manifest(gateway, project, spec.get("code", ""))
+            manifest = await gateway.contents.read_manifest(project, spec.get("code", ""))
     except NotFoundError:
         return Source(problem="No Python code is stored for this workflow.")
     modules = (entry for entry in manifest.select(FUNCTIONS_DIR) if entry.path.endswith(".py") and entry.size_bytes)
@@ -41,7 +41,8 @@ async def load_source(gateway: GatewayContext, project: str, spec: Mapping[str, 
     own = spec.get("function", "").partition(":")[0].replace(".", "/") + ".py"
     path = next(name for name in (path, own, *files) if name in files)
     file = files[path]
-    row = (await gateway.read(lambda tx: tx.uploads.list_contents(project, [file.digest]))).get(file.digest)
-    chunk = await gateway.read(lambda tx: tx.uploads.get_chunk(row, 0)) if row else None
-    head = (chunk or b"")[:_MAX_BYTES]
+    head = b""
+    with suppress(OSError):
+        parts = gateway.contents.read(project, file.digest, 0, min(file.size_bytes, _MAX_BYTES))
+        head = b"".join([part async for part in parts])
     return Source([*files], path, head.decode(errors="replace"), len(head) < file.size_bytes)

@@ -36,7 +36,6 @@ _MIN_PAUSE_S = 0.05
 _FIRST_SHARD = 0
 _MAX_COMPACTION_STEPS = 200
 _DEFINITION_PURGE_INTERVAL_S = 3600.0
-_UNUSED_UPLOAD_RETENTION = timedelta(days=7)
 _POLICY_SETTINGS = frozenset({"run_retention", "dead_letter_retention"})
 
 
@@ -108,10 +107,6 @@ class RetentionCleaner:
         await self._store.transact(lambda tx: tx.retention.purge_diagnostics(before, PURGE_BATCH_ROWS))
         if _FIRST_SHARD in epochs:
             await self._compact_occurrences(epochs[_FIRST_SHARD], now - COMPACT_AFTER)
-            while await _run_throttled(
-                self._store.transact(lambda tx: tx.uploads.collect(now - _UNUSED_UPLOAD_RETENTION, now))
-            ):
-                pass
             if self._policy.audit_retention is not None:
                 await self._purge_audit_events(now - self._policy.audit_retention)
         if self._policy.run_retention is not None:

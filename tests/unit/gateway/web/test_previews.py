@@ -18,7 +18,7 @@ from warrener.sdk.previews import add_previews
 from warrener.sdk.serialization import Encoder
 from warrener.sdk.storage import ConstantStore
 from warrener.targets.redaction import SecretRedactor
-from warrener_services.gateway.routes.run_files import FileStart
+from warrener_services.gateway.run_reader import FileStart
 from warrener_services.gateway.web.formatting import format_param
 from warrener_services.gateway.web.previews import Preview, preview_file, preview_value
 

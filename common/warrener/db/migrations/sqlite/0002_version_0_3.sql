@@ -29,6 +29,24 @@ SELECT
 FROM backfills
 WHERE finished_at IS NULL AND desired_state != 'cancelled' AND started + existing + rejected < total;
 DROP TABLE backfills;
+
+-- Uploaded contents are in the gateway's store. Those of earlier versions have to be uploaded again.
+DROP TABLE upload_chunks;
+DROP TABLE uploads;
+CREATE TABLE uploads (
+    project TEXT DEFAULT 'default' NOT NULL,
+    digest TEXT NOT NULL,
+    key TEXT NOT NULL,
+    used_at BIGINT NOT NULL,
+    PRIMARY KEY (digest, project)
+);
+CREATE TABLE sent_contents (
+    project TEXT DEFAULT 'default' NOT NULL,
+    sender TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (project, sender, digest)
+);
 ALTER TABLE runs ADD COLUMN is_backfill BOOLEAN;
 UPDATE runs SET waits_for = NULL, blocked = NULL WHERE origin_type = 'backfill' AND waits_for = 'origin';
 UPDATE runs SET is_backfill = TRUE, origin_type = NULL, origin_id = NULL, origin_max = NULL, origin_workflow = NULL

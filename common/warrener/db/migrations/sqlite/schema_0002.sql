@@ -674,6 +674,14 @@ CREATE TABLE secrets (
     PRIMARY KEY (project, name)
 );
 
+CREATE TABLE sent_contents (
+    project TEXT DEFAULT 'default' NOT NULL,
+    sender TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (project, sender, digest)
+);
+
 CREATE TABLE sessions (
     digest TEXT NOT NULL,
     expires_at BIGINT NOT NULL,
@@ -819,24 +827,11 @@ CREATE TABLE tasks (
     CONSTRAINT tasks_minus_path_s_check CHECK (minus_path_s <= 0)
 );
 
-CREATE TABLE upload_chunks (
-    project TEXT NOT NULL,
-    digest TEXT NOT NULL,
-    start BIGINT NOT NULL,
-    checksum BIGINT NOT NULL,
-    content BLOB NOT NULL,
-    PRIMARY KEY (project, digest, start)
-);
-
 CREATE TABLE uploads (
     project TEXT DEFAULT 'default' NOT NULL,
     digest TEXT NOT NULL,
-    "key" TEXT NOT NULL,
-    size_bytes BIGINT NOT NULL,
+    key TEXT NOT NULL,
     used_at BIGINT NOT NULL,
-    received_bytes BIGINT NOT NULL,
-    is_verified BOOLEAN NOT NULL,
-    is_manifest BOOLEAN NOT NULL,
     PRIMARY KEY (digest, project)
 );
 
@@ -970,8 +965,6 @@ CREATE TABLE workflows (
 );
 
 CREATE INDEX workflows_package ON workflows (package) WHERE package IS NOT NULL;
-
-CREATE INDEX uploads_used_at ON uploads (used_at);
 
 CREATE INDEX run_annotations_tag ON run_annotations (text, (substr(run, 6) || substr(run, 1, 5))) WHERE n > 0;
 

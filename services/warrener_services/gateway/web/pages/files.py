@@ -33,7 +33,7 @@ from warrener_services.gateway.permissions import ROUTE_PERMISSIONS, RequestAcce
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.request_errors import describe_error
 from warrener_services.gateway.routes.dependencies import GatewayDep
-from warrener_services.gateway.routes.run_files import open_run
+from warrener_services.gateway.run_reader import open_run
 from warrener_services.gateway.web.documents import get_document_type, get_media_type
 from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file
 from warrener_services.gateway.web.rendering import get_base_path, render

@@ -31,8 +31,9 @@ from warrener.messages.run_files import MAX_PATH_LENGTH
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explain.runs import list_pilots
 from warrener_services.gateway.request_errors import MalformedRequestError, parse_query
-from warrener_services.gateway.routes import run_files, run_graphs, runs, tasks
+from warrener_services.gateway.routes import run_graphs, runs, tasks
 from warrener_services.gateway.routes.dependencies import GatewayDep
+from warrener_services.gateway.run_reader import open_run
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
@@ -309,7 +310,7 @@ async def _load_tasks(request: Request, gateway: GatewayContext, run: str) -> di
 async def _load_files(gateway: GatewayContext, run: str, path: str, start: int) -> dict[str, Any]:
     """Return a page of a directory, or the preview of a file, or the reason why neither can be read."""
     try:
-        reader = await run_files.open_run(gateway, run)
+        reader = await open_run(gateway, run)
         page = await reader.read_start(path, START_BYTES, first_entry=start)
     except (NotFoundError, ConflictError) as error:
         return {"listing": None, "preview": Preview(problem=str(error))}

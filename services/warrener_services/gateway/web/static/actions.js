@@ -34,8 +34,6 @@
 const REQUEST_TIMEOUT_MS = 60_000;
 const STATUS_DURATION_MS = 6_000;
 const MAX_CONCURRENT_REQUESTS = 3; // A browser has six connections to a host, and other tabs need some of them.
-const CHUNK_BYTES = 512 * 1024;
-const MAX_UPLOAD_BYTES = 1024 ** 3; // A browser can hash a file only in memory.
 const BULK_RESULT_KEY = "warrener-bulk-result";
 const PLACEHOLDER = /\{([^{}]+)\}/g;
 
@@ -264,25 +262,18 @@ async function sendAll(requests, onProgress) {
 /** Upload the file of a field. The server says where to continue, so what it already has is not sent again. */
 async function upload(field, onProgress) {
   const [file] = field.files;
-  if (!crypto.subtle) throw new FieldError(field, "uploads need HTTPS or localhost; enter a path instead");
-  if (file.size > MAX_UPLOAD_BYTES) throw new FieldError(field, "the file is larger than 1 GiB; use `warrener run`");
-  const buffer = await file.arrayBuffer().catch(() => {
-    throw new FieldError(field, "the file has changed or cannot be read; choose it again");
-  });
-  const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", buffer));
-  const digest = Array.from(hash, (byte) => byte.toString(16).padStart(2, "0")).join("");
-  for (let start = 0; start !== undefined; ) {
-    onProgress(`Uploading ${file.name}: ${Math.floor((100 * start) / (file.size || 1))} %`);
-    const bytes = new Uint8Array(buffer.slice(start, start + CHUNK_BYTES));
-    const content = btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
-    const body = JSON.stringify({ chunks: [{ digest, size_bytes: file.size, start, content }] });
-    const outcome = await send({ method: "POST", url: field.dataset.uploadUrl, body });
-    if (outcome.state === "error") throw new FieldError(field, outcome.messages.join("; "));
-    if (outcome.body.rejected?.[digest]) throw new FieldError(field, `the file ${outcome.body.rejected[digest]}`);
-    start = outcome.body.missing[digest];
+  const report = (verb) => (bytes) => onProgress(`${verb} ${file.name}: ${Math.floor((100 * bytes) / (file.size || 1))} %`);
+  const { hashFile, uploadFile } = await import("./uploads.js");
+  try {
+    const digest = await hashFile(file, report("Reading"));
+    const url = new URL(field.dataset.uploadUrl, location.href);
+    url.pathname += `/${digest}`;
+    await uploadFile(file, digest, url, report("Uploading"));
+    const name = file.name.slice(-200).replace(/^\W|[^\w.-]/g, "_");
+    uploadedFiles.set(field, { name, digest, size_bytes: file.size });
+  } catch (error) {
+    throw new FieldError(field, error.message);
   }
-  const name = file.name.slice(-200).replace(/^\W|[^\w.-]/g, "_");
-  uploadedFiles.set(field, { name, digest, size_bytes: file.size });
 }
 
 // Showing results
