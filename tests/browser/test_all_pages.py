@@ -24,6 +24,8 @@ from warrener import Client
 pytestmark = [pytest.mark.nginx, pytest.mark.timeout(3600)]
 
 NOT_LINKED = {
+    "/applications/{name}",
+    "/application-runs/{run}",
     "/runs/{run}/content",
     "/reports/{run}/{scope}/{code}/{path}",
     "/runs/{run}/file",
@@ -32,7 +34,7 @@ NOT_LINKED = {
     "/login/oidc",
     "/login/oidc/callback",
 }
-"""The sample data publishes no report or image, only scripts request `/live`, and the others belong to a login."""
+"""The sample data has no application, report or image, only scripts request `/live`, and the rest is for logins."""
 HOSTILE_MARKER = "<x-hostile"
 
 

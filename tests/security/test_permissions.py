@@ -15,6 +15,11 @@ selects the project `lab`, and names real objects of that project. The columns a
     maintainer  is a maintainer
     admin       is an administrator, and a member of no project
 
+Two further callers are rejected, or find no object, unless a row has their statuses in `launchers`:
+
+    launcher    is a launcher
+    portal      is a service account and a maintainer, which acts for its own user `launcher`
+
 In a request, `~` stands for the API prefix, and `$name` for an object of `TwoProjects`.
 """
 
@@ -55,7 +60,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="module")]
 CALLERS = (
     "none", "wrong", "no-role", "outsider", "limited", "viewer", "mixed", "submitter", "owner", "maintainer", "admin",
 )  # fmt: skip
-STRANGERS = CALLERS[:5]
+STRANGERS = (*CALLERS[:5], "launcher", "portal")
 
 
 class Case(NamedTuple):
@@ -70,8 +75,15 @@ class Case(NamedTuple):
         return self.request
 
 
-def expect(permission: str, statuses: str, *requests: str | tuple[str, Any]) -> list[Case]:
+def expect(permission: str, statuses: str, *requests: str | tuple[str, Any], launchers: str = "") -> list[Case]:
     by_caller = dict(zip(CALLERS, map(int, statuses.split()), strict=True))
+    defaults = {
+        "any installation": f"{by_caller['viewer']} 403",
+        "any public": f"{by_caller['viewer']} {by_caller['viewer']}",
+    }
+    is_hidden = permission.endswith("object")
+    launchers = launchers or defaults.get(permission, "404 403" if is_hidden else "403 403")
+    by_caller = dict(zip(("portal", "launcher"), map(int, launchers.split()[::-1]), strict=True)) | by_caller
     pairs = ((request, {}) if isinstance(request, str) else request for request in requests)
     return [Case(request, body, permission, by_caller) for request, body in pairs]
 
@@ -88,7 +100,7 @@ MATRIX = [
         "GET ~/runs/$run", "GET ~/runs/$run/params", "GET ~/runs/$run/outputs", "GET ~/runs/$run/dependencies",
         "GET ~/runs/$waiting_run/explanation", "GET ~/runs/$run/graph", "GET ~/runs/$run/timeline",
         "GET ~/runs/$run/resources", "GET ~/runs/$run/provenance",
-        "GET ~/runs/$run/files/out.txt", "GET ~/runs/$run/file-pages?path=out.txt", "GET ~/runs/$run/directory",
+        "GET ~/runs/$run/file-pages?path=out.txt", "GET ~/runs/$run/directory",
         "GET ~/runs/$run/file-origin?path=out.txt", "GET ~/runs/$run/task-inputs?task=work",
         "GET ~/runs/$waiting_run/tasks?wait_reason=true", "GET ~/runs/$run/tasks/work",
         "GET ~/runs/$run/tasks/work/dependencies", "GET ~/runs/$run/tasks/work/output",
@@ -97,11 +109,29 @@ MATRIX = [
         "GET ~/runs/$run/tasks/work/logs/text", "GET ~/deleted-runs/$deleted_run",
         "GET ~/alerts/$alert", "GET /runs/$failed_run", "GET /runs/$waiting_run", "GET /runs/$deleted_run",
         *(f"GET /runs/$run?view={view}" for view in RUN_VIEWS), "GET /runs/$run/tasks/work", "GET /alerts/$alert"),
-    *expect("launcher object", "401 401 404 404 404 200 200 200 200 200 200",
-        "GET /runs/$run/content?path=out.gif", "GET /runs/$run/file?path=out.txt"),
     # These routes leave out the runs that they do not find.
     *expect("viewer object", "401 401 200 200 200 200 200 200 200 200 200",
-        ("POST ~/runs/results", {"runs": ["$failed_run"]})),
+        ("POST ~/runs/results", {"runs": ["$failed_run", "$launched_run"]}), launchers="200 403"),
+    *expect("viewer object", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET ~/runs/$launched_run", "GET ~/runs/$launched_run/tasks/work/logs", "GET /runs/$launched_run"),
+    *expect("launcher object", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET ~/runs/$run/files/out.txt", "GET ~/runs/$launched_run/files/out.txt",
+        "GET /runs/$run/content?path=out.gif", "GET /runs/$run/file?path=out.txt",
+        "GET /runs/$launched_run/file?path=out.txt", launchers="404 404"),
+    *expect("launcher object", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET ~/application-runs/$launched_run", "GET /application-runs/$launched_run",
+        "GET ~/runs/$launched_run/files/out.gif", "GET /runs/$launched_run/file?path=out.gif",
+        "GET /runs/$launched_run/content?path=out.gif", launchers="200 404"),
+    *expect("launcher object", "401 401 404 404 404 403 403 403 403 202 202",
+        "POST ~/application-runs/$new_launched_run/cancel", launchers="202 404"),
+    *expect("launcher list", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET ~/applications", "GET ~/application-runs", "GET /applications", "GET /", launchers="200 200"),
+    *expect("launcher project", "401 401 404 404 404 200 200 200 200 200 200",
+        "GET ~/applications/offered", "GET /applications/offered", ("POST ~/uploads/missing", {"digests": ["0" * 64]}),
+        ("POST ~/uploads/chunks", {"chunks": [{"digest": "0" * 64, "size_bytes": 5, "content": "Y29kZQ=="}]}),
+        ("PUT ~/uploads/contents/$digest", {}), launchers="200 200"),
+    *expect("launcher project", "401 401 404 404 404 202 202 202 202 202 202",
+        ("POST ~/applications/offered/runs", {"params": {"wait": True}}), launchers="202 202"),
     *expect("submitter object", "401 401 404 404 404 403 403 403 200 200 200",
         ("POST ~/runs/$new_run/check-inputs", {})),
     *expect("submitter object", "401 401 404 404 404 403 403 403 202 202 202",
@@ -125,7 +155,7 @@ MATRIX = [
         "GET ~/runs?wait_reason=true&progress=true", "GET ~/runs?tag=common", "GET ~/runs?workflow=nightly",
         "GET ~/runs?state=failed", "GET ~/runs?owner=outsider", "GET ~/runs?since=2000-01-01T00:00:00Z",
         "GET ~/tasks?state=running&state=ready&state=failed", "GET ~/stats", "GET ~/stats?workflow=nightly",
-        "GET ~/overview", "GET /", "GET /runs"),
+        "GET ~/overview", "GET /runs"),
     *expect("submitter list", "401 401 404 404 404 403 403 200 200 200 200", "GET /runs/cancel", "GET /runs/rerun"),
     *expect("maintainer list", "401 401 404 404 404 403 403 403 403 200 200",
         "GET ~/audit-events?limit=1000", "GET ~/usage?since=2020-01-01T00:00:00Z", "GET /audit"),
@@ -142,9 +172,7 @@ MATRIX = [
         "GET /workflows", "GET /workflows/nightly", "GET /workflows/nightly?view=versions", "GET /datasets",
         "GET /datasets/nightly", "GET /members"),
     *expect("submitter project", "401 401 404 404 404 403 403 200 200 200 200",
-        "GET ~/uploads/directory?path=/data", ("POST ~/uploads/missing", {"digests": ["0" * 64]}),
-        ("POST ~/uploads/chunks", {"chunks": [{"digest": "0" * 64, "size_bytes": 5, "content": "Y29kZQ=="}]}),
-        ("PUT ~/uploads/contents/$digest", {}),
+        "GET ~/uploads/directory?path=/data",
         ("PUT ~/uploads/manifests/$digest", {}), "GET ~/uploads/manifests/$digest",
         ("POST ~/announcements", {"announcements": [{"dataset": "$new_name"}]}),
         "GET /workflows/nightly/start"),
@@ -207,9 +235,11 @@ MATRIX = [
 
     # A stream of a page that the caller may not see starts too, but sends only the page's status.
     *expect("any installation", "401 401 200 200 200 200 200 200 200 200 200",
-        "GET ~/openapi.json", "GET ~/schema", "GET ~/me", "GET ~/tokens", "GET ~/projects", "GET ~/email-addresses",
-        "GET /tokens", "GET /static/$static/live.js", "GET /live?page=/runs", "STREAM /live?page=/runs/$failed_run",
+        "GET ~/schema", "GET ~/me", "GET ~/tokens", "GET ~/projects", "GET ~/email-addresses",
+        "GET /tokens", "GET /live?page=/runs", "STREAM /live?page=/runs/$failed_run",
         "GET /projects", "STREAM /live?page=/workers", "STREAM /live?page=/dead-letters"),
+    *expect("any installation", "401 401 200 200 200 200 200 200 200 200 200",
+        "GET ~/openapi.json", "GET /static/$static/live.js", launchers="200 200"),
     *expect("any installation", "401 401 201 201 201 201 201 201 201 201 201", "POST ~/login-codes"),
     *expect("any installation", "401 401 201 201 403 201 201 201 201 201 201", ("POST ~/tokens", {"name": "laptop"})),
     *expect("any installation", "401 401 404 404 404 404 404 404 200 404 200", "DELETE ~/tokens/$new_token"),
@@ -324,7 +354,7 @@ async def test_matrix_has_every_route_with_its_permission() -> None:
 async def test_no_response_shows_another_project(site: TwoProjects, case: Case) -> None:
     """Without a selected project, lists cover all projects of the caller, and names resolve in the caller's own."""
     request = await prepare(site, case)
-    for caller in ("no-role", "outsider", "limited", "viewer", "maintainer"):
+    for caller in ("no-role", "outsider", "limited", "launcher", "portal", "viewer", "maintainer"):
         status, text = await send(site, request, site.tokens[caller], project="")
         assert status in (200, 403, 404), text
         assert not find_leaks(site, caller, request, text)
@@ -380,7 +410,7 @@ async def check_case(site: TwoProjects, case: Case, credentials: dict[str, dict[
         assert status == expected, f"{caller}: {text[:500]}"
         assert not find_leaks(site, caller, request, text)
         if status == 403 and not case.permission.startswith("any"):
-            assert "needs the role" in text
+            assert "needs the role" in text or "can only use applications" in text
         if status < 400:  # A rejected request must leave its object as it was, for the next caller.
             request = None
 

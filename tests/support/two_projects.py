@@ -24,13 +24,14 @@ from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer, post_login_code, start_ui_server
 from warrener.api.login import LoginUrlView
 from warrener.core.pools import qualify_worker
-from warrener.core.users import PROJECT_HEADER
+from warrener.core.users import PROJECT_HEADER, USER_HEADER
 from warrener.db.base import Store, Transaction
 from warrener.db.changes import BrokerMessageChanges, ChangeSet, WorkerFailureChanges
 from warrener.db.rows.alerts import AlertFilter, EmailAddressRow
 from warrener.db.rows.logs_and_messages import DeadLetterRow
 from warrener.db.store import open_store
 from warrener.db.tables import run_outcomes
+from warrener.packaging.uploads import Upload
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener.scheduling.fleet.quarantine import HostQuarantine
 from warrener_services.gateway.web.static_files import get_static_version
@@ -41,6 +42,19 @@ ADMIN_MARKER = "frobozz"
 """Marks what only administrators may see."""
 DELETED_RUN = "0123456789abcdef"
 GATE = {"workflow": "gate", "tasks": {"gate": {"approve": True, "argv": ["true"]}}}
+APPLICATION = {
+    "workflow": "offered",
+    "application": {"title": "Offered", "params": ["wait"]},
+    "params": {"wait": False, "hidden": MARKER},
+    "publish": "out.gif",
+    "tasks": {
+        "gate": {"approve": True, "when": "params.wait", "argv": ["true"]},
+        "work": {
+            "shell": "echo {{ params.hidden }} | tee out.txt; echo GIF89a > out.gif",
+            "outputs": ["out.txt", "out.gif"],
+        },
+    },
+}
 SOURCE = {"map": {"signal": "paid"}}
 
 
@@ -94,6 +108,16 @@ class TwoProjects:
 
     async def new_run(self) -> str:
         return await self.submit(GATE, "deferred", max_parallel=5)
+
+    async def launch(self, caller: str, *, wait: bool) -> str:
+        """Start the application, and return the run's ID. Unless it is to `wait`, the run has then succeeded."""
+        run: str = (await self.call(caller, "POST /applications/offered/runs", {"params": {"wait": wait}}))["id"]
+        if not wait:
+            assert await self.call("admin", "POST /runs/results", {"runs": [run], "wait": 60})
+        return run
+
+    async def new_launched_run(self) -> str:
+        return await self.launch("launcher", wait=True)
 
     async def new_paused_run(self) -> str:
         await self.call("admin", f"POST /runs/{(run := await self.new_run())}/pause", {})
@@ -226,6 +250,7 @@ async def _add_callers(site: TwoProjects) -> None:
         "no-role": await create_user(store, "no-role"),
         "outsider": await create_user(store, "outsider", {OTHER_PROJECT: "maintainer"}),
         "limited": await create_user(store, "limited", both, is_admin=True, limited_to=OTHER_PROJECT),
+        "launcher": await create_user(store, "launcher", {PROJECT: "launcher"}),
         "viewer": await create_user(store, "viewer", {PROJECT: "viewer"}),
         "mixed": await create_user(store, "mixed", {PROJECT: "viewer", "idle": "maintainer"}),
         "submitter": await create_user(store, "submitter", {PROJECT: "submitter"}),
@@ -237,7 +262,10 @@ async def _add_callers(site: TwoProjects) -> None:
         site.tokens[caller] = bearer(token)
         login = LoginUrlView(**await site.call(caller, "POST /login-codes", {}))
         site.sessions[caller] = {"Cookie": await asyncio.to_thread(post_login_code, login)}
+    # The portal itself may do much more than its users, one of whom has the name of a member.
+    portal = await create_user(store, "portal", {PROJECT: "maintainer"}, is_service_account=True, can_impersonate=True)
     for credentials in (site.tokens, site.sessions):
+        credentials["portal"] = bearer(portal) | {USER_HEADER: "launcher"}
         credentials["none"] = {}
         credentials["wrong"] = {name: value[:-8] + "0" * 8 for name, value in credentials["admin"].items()}
 
@@ -300,7 +328,11 @@ async def _add_shared_objects(site: TwoProjects) -> None:
         "owner", "POST /uploads/chunks", {"chunks": [{"digest": digest, "size_bytes": 2, "content": "W10="}]}
     )
     verbose = {"workflow": "verbose", "tasks": {"work": {"argv": ["seq", "300000"]}}}
+    code = Upload.from_contents({"README": MARKER.encode()})
+    await site.server.client.upload(code, project=PROJECT)
+    await site.call("maintainer", "POST /deployments", {"workflow": APPLICATION | {"code": code.code}})
     site.names |= {
+        "launched_run": await site.launch("launcher", wait=False),
         "verbose_run": await site.submit(verbose, "succeeded"),
         "run": succeeded,
         "failed_run": failed,

@@ -34,6 +34,11 @@ def build_run_path(run: str) -> str:
     return f"/runs/{quote_segment(run)}"
 
 
+def build_application_run_path(run: str) -> str:
+    """Return the path of the page on which the user of an application sees a run and its results."""
+    return f"/application-runs/{quote_segment(run)}"
+
+
 def build_task_path(run: str, task: str, attempt: int | None = None) -> str:
     """Return the path of a task's page.
 

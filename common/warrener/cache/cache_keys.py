@@ -200,7 +200,9 @@ def compute_work_key(
         "task": [run.owner, run.workflow, _NO_CALLERS] if has_inputs and body.get("outputs") else [task_id, directory],
     }
     no_inputs = "" if has_inputs else False  # This keeps the results that version 0.2 has stored for functions valid.
-    digest = _compute_digest([run.project, cache["scope"], scopes[cache["scope"]], parts, no_inputs])
+    # The users of an application must not get each other's results, or learn what others have computed.
+    scope = "owner" if run.is_application and cache["scope"] == "project" else cache["scope"]
+    digest = _compute_digest([run.project, scope, scopes[scope], parts, no_inputs])
     return WorkKey(digest, task_id, parts, needs_input_digests(unresolved_spec, body), has_inputs)
 
 

@@ -20,6 +20,8 @@ USER_NAME_RULE = f"a user name has up to 64 characters of a-z, 0-9, _ and single
 MAX_TOKENS_PER_USER = 200
 PROJECT_HEADER = "Warrener-Project"
 """The request header with which a client selects its project."""
+USER_HEADER = "Warrener-User"
+"""The request header with which a portal, which is a service account, acts for one of its own users."""
 
 
 class Role(StrEnum):

@@ -111,7 +111,7 @@ class Transaction:
         are reached through one of these, such as a run's tasks and logs, need no check of their own. The counts behind
         quotas and shared capacity still include all projects. A worker is visible if its pool serves a visible project.
 
-        `own_runs` can be looked up too, but they appear in no other list or statistic than `RunQueries.list_owned`.
+        `own_runs` can be looked up too, but they appear in no other list or statistic than `RunQueries.list_launched`.
         """
         for queries in vars(self).values():
             if isinstance(queries, BaseQueries):

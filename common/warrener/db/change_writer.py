@@ -208,6 +208,8 @@ _SUBMISSION_COLUMNS = (
     "task_class",
     "when_full",
     "is_backfill",
+    "is_application",
+    "results_url",
     "notify_ended",
     "notify_failed",
     "notify_late",

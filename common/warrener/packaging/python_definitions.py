@@ -32,6 +32,7 @@ from warrener.packaging.python_parameters import (
 from warrener.packaging.run_state import RunState, capture_run_state
 from warrener.packaging.uploads import Upload
 from warrener.packaging.user_code import locate_function
+from warrener.sdk.conversion import describe_type
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import TAG, VALUE, SerializationError
@@ -180,6 +181,7 @@ class DefinitionBuilder:
         for name in computed:
             declarations[name] = {**declarations[name], "required": False}
             del declarations[name]["default"]
+        declarations |= self._declare_exposed_files(declarations) if arguments is None else {}
         params: dict[str, Json] = {}
         if arguments is not None:
             given = self.to_params({name: value for name, value in arguments.items() if name not in fixed})
@@ -222,6 +224,20 @@ class DefinitionBuilder:
             case ("workflow", *rest):
                 path = ("name", *rest)
         return f"{self._location}: {format_path(path)}" if path else self._location
+
+    def _declare_exposed_files(self, declarations: Mapping[str, Json]) -> dict[str, Json]:
+        """Return the paths that an application exposes as parameters of the type `file`, which users must upload."""
+        application = self._settings.get("application")
+        exposed = as_list(application.get("params")) if isinstance(application, Mapping) else []
+        files = {}
+        for name in (name for name in declarations if name in exposed):
+            hint = self._parameters[name].hint
+            if str(describe_type(get_main_type(hint))).startswith("pathlib"):
+                files[name] = {**declarations[name], "type": "file"}
+            elif "pathlib" in str(describe_type(hint)):
+                message = "an application can expose only a single Path; take further files as its attachments"
+                raise InvalidWorkflowError([f"{self._location}: parameter {name}: {message}"])
+        return files
 
     def _encode_constants(self, arguments: Mapping[str, Any], constants: ConstantStore) -> dict[str, Json]:
         """Return the encoded form of those arguments that cannot be parameters."""
@@ -299,6 +315,7 @@ class DefinitionBuilder:
             "publish": to_json(self._settings.get("publish")),
             "concurrency": None if concurrency is None else {"key": self._workflow.name, "max": concurrency},
             "max_parallel": self._settings.get("max_parallel"),
+            "application": to_json(self._settings.get("application")),
             "notify": to_json(self._settings.get("notify")),
         })  # fmt: skip
 

@@ -170,6 +170,8 @@ class WorkflowOptions(TypedDict, total=False):
     """The data sets whose announcements start the deployed workflow. A segment such as `{day}` sets that parameter."""
     publish: str | Sequence[str] | Mapping[str, str | Sequence[str]] | None
     """The output files and directories that are delivered to `results/`, or `{"to": …, "files": …}`."""
+    application: Mapping[str, str | Sequence[str]] | None
+    """Offers the deployed workflow as a form, as in `{"title": "Count words", "params": ["text"]}`."""
     concurrency: int | None
     """The maximum number of active runs of the workflow. Further runs wait."""
     max_parallel: int | None

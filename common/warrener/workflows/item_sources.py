@@ -199,7 +199,8 @@ def _check_table_inputs(
         ):
             continue
         if base is None or not access.resolve(base / name).exists():
-            hint = suggest_path(base, name) if base else "; to upload it with the workflow, use --dir" * bool(upload)
+            advice = "; upload it too, with --dir or as an attachment of an application"
+            hint = suggest_path(base, name) if base else advice * bool(upload)
             raise TaskFailedError(
                 FailureCause.ERROR, f"{origin}: {name} does not exist, and no upstream task has written it{hint}"
             )

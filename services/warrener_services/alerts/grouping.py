@@ -54,6 +54,8 @@ class RunReport:
     url: str = ""
     affected: list[RunReport] = field(default_factory=list)
     affected_count: int = 0
+    is_application: bool = False
+    """Whether the report is for the user of an application, who has no use for commands."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -343,7 +343,7 @@ class AlertProcessor(HealthListener):
         get_destinations = self._routes.include_recipients(recipients)
         if self._routes.destinations and not self._routes.is_single_user:
             raised = [change.row.alert for change in changes if not change.resolved]
-            unreachable = build_unreachable_owner_alerts(alert for alert in raised if not get_destinations(alert))
+            unreachable = build_unreachable_owner_alerts(tx, (alert for alert in raised if not get_destinations(alert)))
             if unreachable:
                 tx.write(ChangeSet(alerts=[(alert, now) for alert in unreachable]))
         groups = {

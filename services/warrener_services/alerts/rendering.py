@@ -38,6 +38,7 @@ _RESOLVED_COLOUR = "#15803d"
 _REPORT_FIELDS = ("run", "workflow", "logical_time", "params", "failed_task", "error", "url")
 _COMMAND_DETAILS = ("Investigate", "Acknowledge", "Open the page")
 _LINK_DETAIL = "Page"
+_RESULTS_DETAIL = "Results"
 _CHAT_ESCAPES = str.maketrans({"<": "\u2039", "@": "\uff20", "`": "'"})
 """Replaces the characters with which a task could mention a whole channel, or leave a code span, by similar ones."""
 _EMAIL_POLICY = SMTP.clone(max_line_length=76)
@@ -141,8 +142,11 @@ def _list_details(notification: NotificationWithAlerts, row: AlertRow) -> list[t
             for pair in (("Affected run", f"{it.run} of {it.workflow}"), (_LINK_DETAIL, it.url))
         ),
         ("More runs", f"{more:,}" if (more := report.affected_count - len(report.affected)) else ""),
-        (_LINK_DETAIL, report.url),
-        ("Open the page", f"warrener ui {report.run}" if report.run and not report.url else ""),
+        (_RESULTS_DETAIL if report.is_application else _LINK_DETAIL, report.url),
+        (
+            "Open the page",
+            f"warrener ui {report.run}" if report.run and not (report.url or report.is_application) else "",
+        ),
         ("Investigate", alert.suggested_command),
         ("Acknowledged", f"by {row.acked_by}: {row.note}" if row.acked_at else ""),
         (
@@ -170,6 +174,8 @@ def _format_omitted(notification: NotificationWithAlerts) -> str:
 
 
 def _format_footer(notification: NotificationWithAlerts) -> str:
+    if notification.alert_rows and all(notification.get_report(row).is_application for row in notification.alert_rows):
+        return "Sent by Warrener."
     opened = notification.row.opened_at
     due = notification.row.due_at
     gathered = f", with alerts collected from {_format_time(opened)} to {_format_time(due)}" if due > opened else ""
@@ -256,7 +262,7 @@ def _render_alert_html(notification: NotificationWithAlerts, row: AlertRow) -> s
 
 
 def _render_detail_value(name: str, value: str) -> str:
-    if name == _LINK_DETAIL:
+    if name in (_LINK_DETAIL, _RESULTS_DETAIL):
         return f'<a href="{escape(value)}">{escape(value)}</a>'
     return _CODE_TEMPLATE.format(code=escape(value)) if name in _COMMAND_DETAILS else escape(value)
 

@@ -11,7 +11,7 @@ from shlex import quote
 
 import structlog
 
-from warrener.api.links import build_run_path, build_task_path
+from warrener.api.links import build_application_run_path, build_run_path, build_task_path
 from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import RunId
 from warrener.core.json_utils import parse_json_object
@@ -21,6 +21,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertRow
 from warrener.db.rows.runs import RunRow
 from warrener.events.recipients import find_addresses
+from warrener.files.manifest import LAUNCH_FILES_DIR
 from warrener.scheduling.alerts import (
     MAX_LINE_LENGTH,
     OWNER_ALERT_KINDS,
@@ -31,7 +32,7 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
-from warrener.workflows.spec.notify import is_webhook
+from warrener.workflows.spec.notify import OWNER, is_webhook
 from warrener_services.alerts.grouping import IncidentChange, RunReport
 
 log = structlog.get_logger(__name__)
@@ -74,17 +75,21 @@ def add_run_reports(
             continue
         alert = replace(alert, project=run.project)  # The run decides whose secrets its recipients refer to.
         row = replace(change.row, alert=alert)
-        reported.append(replace(change, row=row, report=_add_task(tx, reports[run.id], run, alert, ui_url)))
+        report = _add_task(tx, reports[run.id], run, alert, ui_url)
+        if run.is_application and alert.kind in OWNER_ALERT_KINDS:  # Its user may see neither tasks nor logs.
+            report = replace(report, is_application=True, excerpt="", url=_build_results_url(run, ui_url))
+        reported.append(replace(change, row=row, report=report))
         if alert.kind in OWNER_ALERT_KINDS or (alert.kind in _DEADLINE_KINDS and run.notify_late):
-            recipients[alert] = _list_recipients(tx, run, is_trusted=is_trusted)
-        elif alert.kind in TASK_FAILURE_KINDS and run.owner in owners:
+            recipients[alert] = _list_recipients(tx, run, alert, is_trusted=is_trusted)
+        elif alert.kind in TASK_FAILURE_KINDS and run.owner in owners and not run.is_application:
             recipients[alert] = [owners[run.owner]]
     return reported, recipients
 
 
-def build_unreachable_owner_alerts(unsent: Iterable[Alert]) -> list[Alert]:
-    """Return one alert for each owner who has a failed task among these alerts, which have no destination."""
+def build_unreachable_owner_alerts(tx: Transaction, unsent: Iterable[Alert]) -> list[Alert]:
+    """Return one alert for each owner without an address who has a failed task among these unsent alerts."""
     owners = {alert.owner for alert in unsent if alert.owner and alert.kind in TASK_FAILURE_KINDS}
+    owners -= tx.email_addresses.get_by_owners(owners).keys() if owners else set()
     return [
         Alert(
             AlertKind.OWNER_UNREACHABLE,
@@ -123,11 +128,20 @@ def _was_interrupted(tx: Transaction, run: RunRow, ended: AlertRow) -> bool:
     return reasons[-1:] == [INTERRUPTED]
 
 
-def _list_recipients(tx: Transaction, run: RunRow, *, is_trusted: bool) -> list[str]:
-    addresses = find_addresses(tx, run.recipients, run.owner, is_trusted=is_trusted)
+def _build_results_url(run: RunRow, ui_url: str) -> str:
+    if run.results_url:
+        return run.results_url.replace("{run}", run.id)
+    return ui_url and ui_url + build_application_run_path(run.id)
+
+
+def _list_recipients(tx: Transaction, run: RunRow, alert: Alert, *, is_trusted: bool) -> list[str]:
+    recipients = run.recipients
+    if run.is_application and alert.kind in OWNER_ALERT_KINDS:
+        recipients = [OWNER, *(recipients if run.notifies_end else ())]
+    addresses = find_addresses(tx, recipients, run.owner, is_trusted=is_trusted)
     if unconfirmed := [recipient for recipient, address in addresses.items() if address is None]:
         log.warning("not notifying recipients without a confirmed address", run=run.id, recipients=unconfirmed)
-    return [*filter(None, addresses.values()), *filter(is_webhook, run.recipients)]
+    return [*filter(None, addresses.values()), *filter(is_webhook, recipients)]
 
 
 def _describe_run(run: RunRow, ui_url: str) -> RunReport:
@@ -135,7 +149,7 @@ def _describe_run(run: RunRow, ui_url: str) -> RunReport:
         run.id,
         run.workflow,
         run.logical_time.isoformat() if run.logical_time else None,
-        params=summarize_params(parse_json_object(run.params)),
+        params=summarize_params(parse_json_object(run.params.replace(f"{LAUNCH_FILES_DIR}/", ""))),
         url=ui_url and ui_url + build_run_path(run.id),
     )
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from warrener.core.errors import ForbiddenError, InvalidWorkflowError
+from warrener.core.errors import ForbiddenError, InvalidRequestError, InvalidWorkflowError
 from warrener.core.ids import DEFAULT_PROJECT, is_valid_name
-from warrener.core.users import BUILT_IN_USER, OWNER_SEPARATOR, Role
+from warrener.core.users import BUILT_IN_USER, OWNER_SEPARATOR, USER_HEADER, Role
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +23,7 @@ class ApiCaller:
         limited_to: The only project in which the caller's token works.
         selected_project: The project that the client has asked for. The caller may have no role in it.
         default_project: The project that is stored with the user. The caller may have no role in it.
+        portal: The service account whose own user the caller is, if the request has named one.
         token_id: The ID of the API token that the client has presented, or with which its session was started.
         expiry_warning: A text if that token expires soon.
     """
@@ -35,6 +36,7 @@ class ApiCaller:
     limited_to: str | None = None
     selected_project: str | None = None
     default_project: str | None = None
+    portal: str | None = None
     token_id: str | None = None
     expiry_warning: str = field(default="", compare=False)
 
@@ -75,6 +77,34 @@ class ApiCaller:
         if self.is_service_account and (self.can_impersonate or owner.startswith(self.user + OWNER_SEPARATOR)):
             return True
         return owner == self.user
+
+    def act_for(self, name: str) -> ApiCaller:
+        """Return one of a service account's own users, who is a launcher in each of the account's projects.
+
+        The user always gets the account's name as a prefix, even if the account can impersonate.
+
+        Raises:
+            ForbiddenError: If the caller is not a service account.
+            InvalidRequestError: If the name is invalid.
+        """
+        if not self.is_service_account:
+            raise ForbiddenError(f"only a service account can send the header {USER_HEADER}; omit it")
+        user = self.user + OWNER_SEPARATOR + name
+        if not (name[:1].isalnum() and is_valid_name(user)):
+            raise InvalidRequestError(
+                f"{USER_HEADER}: use a-z, 0-9, _ and -, and at most 64 characters together with "
+                f"the prefix {self.user}{OWNER_SEPARATOR}"
+            )
+        return ApiCaller(
+            user,
+            roles=dict.fromkeys(self.roles, Role.LAUNCHER),
+            limited_to=self.limited_to,
+            selected_project=self.selected_project,
+            default_project=self.default_project,
+            portal=self.user,
+            token_id=self.token_id,
+            expiry_warning=self.expiry_warning,
+        )
 
     def resolve_owner(self, requested: str | None) -> str:
         """Return the owner of something that the caller creates, given the owner that its request names, if any.

@@ -53,6 +53,7 @@ from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row, get_owner_rejection
 from warrener.workflows.sources import find_uses_without_directory
+from warrener.workflows.spec.application import APPLICATION_FIELD
 from warrener.workflows.spec.notify import get_notify_spec, hide_webhook_paths
 from warrener.workflows.spec.schedule import (
     describe_schedule,
@@ -288,6 +289,11 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
         raise conflict
     needs = list_directory_needs(definition)
     problems = [*format_problems(find_uses_without_directory(definition))]
+    if APPLICATION_FIELD in definition.definition and definition.directory is not None:
+        problems.append(
+            "directory: the users of an application must not share a directory; "
+            "remove this field, and `warrener deploy` uploads the files that the tasks name"
+        )
     if problems := problems + await gateway.read(lambda tx: find_unreachable_directory(tx, project, needs, now)):
         raise InvalidWorkflowError(problems)
     warnings = await _validate_next_run(gateway, version, definition)

@@ -175,6 +175,11 @@ async def _validate_linked_run(
 
 def _link(gateway: GatewayContext, row: RunRow, old: RunRow) -> None:
     """Make a new run continue another one, under the same limits."""
+    if old.is_application and not row.is_application:
+        raise ConflictError(
+            f"run {old.id} has the data of an application's user, so it cannot continue with another definition; "
+            "deploy the workflow, and let the user start it again"
+        )
     caller = current_access.get().caller
     row.submitted_by = None if caller.is_built_in or caller.user == old.owner else caller.user
     row.continues = old.id
@@ -187,6 +192,7 @@ def _link(gateway: GatewayContext, row: RunRow, old: RunRow) -> None:
     row.origin_max = old.origin_max
     row.waits_for = None if old.origin is None else "origin"
     row.is_backfill = old.is_backfill
+    row.results_url = old.results_url
     if old.is_backfill and row.concurrency in (None, old.concurrency):  # The backfill has chosen these.
         row.concurrency = old.concurrency
         row.max_runs = old.max_runs

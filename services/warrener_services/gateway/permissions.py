@@ -22,7 +22,7 @@ from typing import NamedTuple
 from warrener.api.kinds import KINDS, ObjectKind, Verb
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, NotFoundError
-from warrener.core.users import Role
+from warrener.core.users import USER_HEADER, Role
 from warrener.core.validation_messages import format_name
 from warrener.db.queries.base import OwnRuns
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
@@ -53,6 +53,7 @@ ANY_USER = Permission(None, RoleScope.INSTALLATION)
 ADMIN = Permission(Role.ADMIN, RoleScope.INSTALLATION)
 LAUNCH_PROJECT = Permission(Role.LAUNCHER, RoleScope.PROJECT)
 LAUNCH_OBJECT = Permission(Role.LAUNCHER, RoleScope.OBJECT)
+LAUNCH_LIST = Permission(Role.LAUNCHER, RoleScope.LIST)
 VIEW_PROJECT = Permission(Role.VIEWER, RoleScope.PROJECT)
 USE_PROJECT = Permission(Role.SUBMITTER, RoleScope.PROJECT)
 MAINTAIN_PROJECT = Permission(Role.MAINTAINER, RoleScope.PROJECT)
@@ -107,7 +108,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/runs/{run}/graph": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/timeline": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/resources": VIEW_OBJECT,
-    "GET /api/v1/runs/{run}/files/{path}": VIEW_OBJECT,
+    "GET /api/v1/runs/{run}/files/{path}": LAUNCH_OBJECT,
     "GET /api/v1/runs/{run}/file-pages": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/file-origin": VIEW_OBJECT,
     "GET /api/v1/runs/{run}/task-inputs": VIEW_OBJECT,
@@ -142,9 +143,9 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "DELETE /api/v1/deployments/{workflow}": MAINTAIN_PROJECT,
     "POST /api/v1/deployments/{workflow}/backfills": MAINTAIN_PROJECT,
     "GET /api/v1/uploads/directory": USE_PROJECT,
-    "POST /api/v1/uploads/missing": USE_PROJECT,
-    "POST /api/v1/uploads/chunks": USE_PROJECT,
-    "PUT /api/v1/uploads/contents/{content}": USE_PROJECT,
+    "POST /api/v1/uploads/missing": LAUNCH_PROJECT,
+    "POST /api/v1/uploads/chunks": LAUNCH_PROJECT,
+    "PUT /api/v1/uploads/contents/{content}": LAUNCH_PROJECT,
     "PUT /api/v1/uploads/manifests/{digest}": USE_PROJECT,
     "GET /api/v1/uploads/manifests/{digest}": USE_PROJECT,
     "GET /api/v1/uploads/manifests/{digest}/chunks": PUBLIC,
@@ -153,6 +154,13 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/uploads/manifests/{digest}/missing": PUBLIC,
     "GET /api/v1/uploads/manifests/{digest}/run-values": PUBLIC,
     "PUT /api/v1/uploads/pieces/{name}": PUBLIC,
+    # Applications
+    "GET /api/v1/applications": LAUNCH_LIST,
+    "GET /api/v1/applications/{name}": LAUNCH_PROJECT,
+    "POST /api/v1/applications/{name}/runs": LAUNCH_PROJECT,
+    "GET /api/v1/application-runs": LAUNCH_LIST,
+    "GET /api/v1/application-runs/{run}": LAUNCH_OBJECT,
+    "POST /api/v1/application-runs/{run}/cancel": LAUNCH_OBJECT,
     # Datasets, events and the cache
     "GET /api/v1/datasets": VIEW_PROJECT,
     "GET /api/v1/dataset": VIEW_PROJECT,
@@ -215,7 +223,10 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /logout": ANY_USER,
     "GET /static/{version}/{name}": ANY_USER,
     "GET /live": ANY_USER,
-    "GET /": VIEW_LIST,
+    "GET /": LAUNCH_LIST,
+    "GET /applications": LAUNCH_LIST,
+    "GET /applications/{name}": LAUNCH_PROJECT,
+    "GET /application-runs/{run}": LAUNCH_OBJECT,
     "GET /runs": VIEW_LIST,
     "GET /runs/cancel": SUBMIT_LIST,
     "GET /runs/rerun": SUBMIT_LIST,
@@ -298,6 +309,8 @@ class RequestAccess:
         """
         (role, scope) = self.permission
         caller = self.caller
+        if caller.portal is not None and role is not Role.LAUNCHER:
+            raise ForbiddenError(f"a portal's user can only use applications; omit the header {USER_HEADER}")
         if role is None or caller.is_admin:
             return
         if scope is RoleScope.INSTALLATION:

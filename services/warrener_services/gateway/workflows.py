@@ -179,7 +179,8 @@ async def start_run(
         raise ConflictError(
             f"{name} is not deployed, and has no recent run of its own to repeat; submit or deploy its file"
         )
-    params = await asyncio.to_thread(_parse_params, request, (await _get_summary(gateway, digest)).params)
+    declared = (await _get_summary(gateway, digest)).params
+    params = await asyncio.to_thread(parse_param_texts, request.params, request.param_texts, declared)
     params = merge_params(_get_copied_params(request, source.run), params)
     definition = await gateway.read(lambda tx: _get_definition(tx, digest))
     if attach_files:
@@ -312,14 +313,16 @@ def _get_copied_params(request: StartRunRequest, source_run: RunRow | None) -> d
     return merge_params(*(build_layer(name, value) for name, value in values.items()))
 
 
-def _parse_params(request: StartRunRequest, declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
-    """Return the request's `params` together with its parsed `param_texts`."""
-    params = dict(request.params)
+def parse_param_texts(
+    values: Mapping[str, Json], texts: Mapping[str, str], declared: Mapping[str, ParamSpec]
+) -> dict[str, Json]:
+    """Return a request's `params` together with its parsed `param_texts`, or raise `InvalidWorkflowError`."""
+    params = dict(values)
     parser = ParamTextParser(declared)
     problems = list[str]()
-    for name, text in request.param_texts.items():
+    for name, text in texts.items():
         label = format_path(("params", name))
-        if name in request.params:
+        if name in values:
             problems.append(f"{label}: is given in both `params` and `param_texts`; remove one")
         try:
             params = merge_params(params, parser.parse(name, text, label))

@@ -45,7 +45,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
     [
         ("gateway", 365),
         ("scheduler", 428),
-        ("gossip", 297),
+        ("gossip", 298),
         ("job_submission", 263),
         ("env_setup", 172),
         ("data_staging", 211),

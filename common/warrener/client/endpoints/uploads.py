@@ -148,11 +148,18 @@ class UploadApi(ClientApiBase):
         workflow = await self._connection.run_blocking(partial(self._add_project_environment, workflow, target))
         definition = workflow.definition.definition
         upload = workflow.package
-        if not await self._is_directory_shared(definition, project):
+        param_sets = [*(param_sets or [workflow.params])]
+        # The users of a deployed application must not share a directory, so it always gets its files as an upload.
+        is_offered = "application" in definition and None in param_sets and "directory_inode" in definition
+        if is_offered:
+            from warrener.workflows.spec.application import list_example_params
+
+            param_sets += list_example_params(workflow.definition.params, definition["application"].get("params", ()))
+        if is_offered or not await self._is_directory_shared(definition, project):
             from warrener.packaging.uploads import replace_directory
 
             definition, upload = await self._connection.run_blocking(
-                partial(replace_directory, workflow.definition, param_sets or [workflow.params], upload)
+                partial(replace_directory, workflow.definition, param_sets, upload)
             )
         if upload is not None and not dry_run:
             await self.upload(upload, project=project, on_progress=on_progress if upload.paths else None)

@@ -207,16 +207,15 @@ class RunQueries(BaseQueries):
 
     def _is_run_visible(self, run: RunRow) -> bool:
         own = self.visible_own_runs
-        return self.is_visible(run.project) or (
-            own is not None and run.owner == own.owner and run.project in own.projects
-        )
+        is_own = own is not None and run.owner == own.owner and run.project in own.projects
+        return self.is_visible(run.project) or bool(is_own and run.is_application)
 
     def _filter_visible_runs(self, query: Select[Any]) -> Select[Any]:
         """Limit a query to the runs for which `_is_run_visible` is true."""
         own = self.visible_own_runs
         if own is None:
             return self._filter_visible(query, runs.c.project)
-        is_own = (runs.c.owner == own.owner) & runs.c.project.in_(sorted(own.projects))
+        is_own = (runs.c.owner == own.owner) & runs.c.is_application & runs.c.project.in_(sorted(own.projects))
         return query.where(is_own | runs.c.project.in_(sorted(self.visible_projects or ())))
 
     def get_definition(self, digest: str) -> str | None:
@@ -445,6 +444,15 @@ class RunQueries(BaseQueries):
         for column, value in ((runs.c.owner, owner), (runs.c.project, project)):
             query = query if value is None else query.where(build_filter_key(column) == value)
         return self._fetch_first(_to_run_row, query.order_by(build_filter_key(_CREATED).desc()))
+
+    def list_launched(self, owner: str, before: RunId | None, limit: int) -> Sequence[RunRow]:
+        """Return an owner's newest runs of applications that are older than the run `before`. A chain counts once."""
+        is_launched = build_filter_key(runs.c.owner) == owner, runs.c.is_application, runs.c.latest_run.is_(None)
+        query = self._filter_visible_runs(select(*_COLUMNS).where(*is_launched))
+        created = build_filter_key(_CREATED)
+        if before is not None:
+            query = query.where(created < get_creation_key(before))
+        return self._fetch_all(_to_run_row, query.order_by(created.desc()).limit(limit))
 
     def get_latest_finished(self) -> RunRow | None:
         """Return the newest finished run, unless very many unfinished ones are newer."""

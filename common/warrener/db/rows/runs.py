@@ -129,6 +129,10 @@ class RunRow:
     """Whether a backfill has submitted the run. Such a run reads its workflow's state, but never saves it."""
     copied_bytes: int | None = None
     """How much is copied into the private directories of the jobs that have missed the cache so far."""
+    is_application: bool | None = None
+    """Whether a user has started the run as an application. Its cached results are then only for its owner."""
+    results_url: str | None = None
+    """The page of a portal to which the run's email links, with `{run}` in place of the run's ID."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 
@@ -155,6 +159,11 @@ class RunRow:
     def recipients(self) -> list[str]:
         """The recipients in the workflow's `notify`."""
         return [] if self.notify_to is None else [*dict.fromkeys(json.loads(self.notify_to))]
+
+    @property
+    def notifies_end(self) -> bool:
+        """Whether the `recipients` want to be told that the run has ended in its present state."""
+        return bool(self.notify_ended or (self.notify_failed and self.state == RunState.FAILED))
 
     @property
     def group_limits(self) -> dict[str, int]:

@@ -357,6 +357,10 @@ def _parse_definition(
     graph = None
     if workflow is not None:
         workflow = replace(workflow, tasks=infer_item_rules(workflow.tasks, problems))
+        if workflow.application is not None:
+            from warrener.workflows.planning.user_data import restrict_user_data
+
+            workflow = replace(workflow, tasks=restrict_user_data(workflow, problems))
         graph = _build_graph(workflow, definition, problems)
     tasks = () if graph is None else _link_tasks(graph, problems)
     if not accepted:
@@ -669,6 +673,8 @@ def _parse_for_each(n: int, graph: _DeclaredGraph) -> ParsedForEach | None:
         in_run = bool(graph.edges[n] or files.writers or task.policy.is_finally)
         stored["source"] = ItemSourceSpec(**source, in_run=in_run).to_payload()
     stored |= _build_item_fields(n, graph)
+    if for_each.table and graph.workflow.launch and graph.workflow.launch.attachments:
+        stored["attachments"] = [*graph.workflow.launch.attachments]
     if graph.workflow.selection and (selection := graph.workflow.selection.items.get(task.name)):
         stored["selection"] = selection.model_dump()
     touch = graph.workflow.selection and graph.workflow.selection.touch

@@ -31,7 +31,7 @@ from jinja2 import nodes
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import suggest_name
-from warrener.files.manifest import is_inner_path, iter_parents
+from warrener.files.manifest import LAUNCH_FILES_DIR, is_inner_path, iter_parents
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex, PatternIndex
 from warrener.workflows.planning.map_items import (
@@ -348,7 +348,10 @@ class _ItemBuilder:
         headers = ", ".join(f"{file}:1" for file, _ in files)
         self._check_columns(MapItem("", dict.fromkeys((name, *names)), origin=headers))
         limit = MAX_ITEM_EDGES if "group_by" in self._fields else self._fields.get("max_items", DEFAULT_MAX_ITEMS)
-        for count, (cells, origin) in enumerate(table.rows, 1):
+        attachments = {file: f"{LAUNCH_FILES_DIR}/{file}" for file in self._fields.get("attachments", ())}
+        for count, (written, origin) in enumerate(table.rows, 1):
+            # In an application, a cell that ends with the name of an uploaded file stands for that file.
+            cells = {column: attachments.get(cell.rpartition("/")[2], cell) for column, cell in written.items()}
             if count > limit:
                 raise TemplateError(
                     f"{origin}: there are more than {limit:,} rows; raise max_items if this is intended"

@@ -27,6 +27,7 @@ from warrener.messages.submissions import RunSubmission
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.notify import get_notify_spec
+from warrener.workflows.spec.task_kinds import LAUNCH_FIELD
 
 if TYPE_CHECKING:
     from warrener.db.base import Transaction
@@ -141,6 +142,7 @@ def build_run_row(
         expires_at=request.expires,
         force=request.force or request.check_inputs or None,
         check_inputs=request.check_inputs or None,
+        is_application=LAUNCH_FIELD in definition.definition or None,
     )
 
 

@@ -38,7 +38,7 @@ from warrener.workflows.planning.item_paths import UNKNOWN, ItemSelector
 from warrener.workflows.planning.job_templates import GATHERED_KEY, GRANTED_KEY, INPUT_SIZE_KEY, JobRenderer
 from warrener.workflows.planning.map_items import MapItem
 from warrener.workflows.planning.target_settings import apply_target_settings, parse_target_settings
-from warrener.workflows.spec.task_kinds import KIND_SPECS, LITERAL_FIELDS, get_spec_path
+from warrener.workflows.spec.task_kinds import KIND_SPECS, LAUNCH_FIELD, LITERAL_FIELDS, get_spec_path
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition, render_value
 from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget, to_text
@@ -266,13 +266,21 @@ def render_spec(
     literal = LITERAL_FIELDS[kind]
     budget = TemplateOutputBudget()
     if kind is TaskKind.JOB:
-        return JobRenderer(spec, context, budget, path, problems, keep_deferred).render()
-    return {
-        name: value
-        if name in literal
-        else render_value(value, context, budget, (*path, name), problems, keep_deferred=keep_deferred)
-        for name, value in spec.items()
-    }
+        renderer = JobRenderer(spec, context, budget, path, problems, keep_deferred)
+        rendered = renderer.render()
+        context = renderer.context
+    else:
+        rendered = {
+            name: value
+            if name in literal
+            else render_value(value, context, budget, (*path, name), problems, keep_deferred=keep_deferred)
+            for name, value in spec.items()
+        }
+    if rendered.pop(LAUNCH_FIELD, None) is not None:
+        from warrener.workflows.planning.user_data import find_escapes
+
+        problems.extend(find_escapes(kind, spec, context, context.get(GATHERED_KEY, {}), path))
+    return rendered
 
 
 def validate_spec(

@@ -232,15 +232,19 @@ DIRECTORY_FIELDS = frozenset(
 )
 """The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
 
+LAUNCH_FIELD: Final = "launch"
+"""Marks the definition and the unrendered specs of a run that a user has started as an application."""
+
 LITERAL_FIELDS = {
     TaskKind.ENV: {"target", "init", "config", "pinned", "pinned_digest"},
-    TaskKind.STAGE: {*DIRECTORY_FIELDS, "required_results"},
+    TaskKind.STAGE: {*DIRECTORY_FIELDS, "required_results", LAUNCH_FIELD},
     TaskKind.JOB: {
         "files",
         "target",
         "program",
         "file_layout",
         "file_groups",
+        LAUNCH_FIELD,
         "rule",
         "upstream_outputs",
         "companion_outputs",
@@ -252,7 +256,7 @@ LITERAL_FIELDS = {
         "python",
         *DIRECTORY_FIELDS,
     },
-    TaskKind.CALL: {"reference", "changed_variables", "upstream_outputs", "python", *DIRECTORY_FIELDS},
+    TaskKind.CALL: {"reference", "changed_variables", "upstream_outputs", "python", LAUNCH_FIELD, *DIRECTORY_FIELDS},
     TaskKind.SWITCH: {"on", "cases", "default"},  # These hold expressions without braces.
     TaskKind.APPROVE: {"fields"},
     TaskKind.WAIT: {"question", "fields"},

@@ -31,6 +31,7 @@ from warrener.scheduling.joins import JoinMode
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.sdk.encoding import wrap_templates
+from warrener.workflows.spec.application import ApplicationSpec, LaunchSpec, find_exposure_problems
 from warrener.workflows.spec.base import (
     NameSyntaxRule,
     SpecModel,
@@ -240,6 +241,10 @@ class WorkflowFieldsSpec(SpecModel):
     """The outputs to deliver to `results/` in the workflow's directory, or `{to: DIRECTORY, files: […]}`."""
     notify: NotifySpec | None = None
     """The email addresses and webhooks that are notified when a run fails, ends or is late."""
+    application: ApplicationSpec | None = None
+    """Offers the deployed workflow as a form, also to users who may do nothing else in its project."""
+    launch: SkipJsonSchema[LaunchSpec | None] = None
+    """Set by the gateway in the definition of a run that a user has started as an application."""
     site: SiteName = ""
     """The site that holds the run directory. Defaults to the site of the first task."""
     task_class: ClassName = ""
@@ -282,6 +287,8 @@ class WorkflowSpec:
     default_cache: Json = None
     """The value of `defaults.cache`, as written."""
     selection: FileSelection | None = None
+    application: ApplicationSpec | None = None
+    launch: LaunchSpec | None = None
 
 
 def parse_workflow_spec(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> WorkflowSpec | None:
@@ -306,6 +313,9 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
         and isinstance(param.default, str)
         and not (param.default.startswith("/") or is_url(param.default))
     )
+    if header.application is not None:
+        problems.extend(find_exposure_problems(header.application, params))
+        problems.extend(_find_shared_destination(header.publish))
     for n, name in enumerate(header.finally_tasks):
         if name not in header.tasks:
             problems.append(ValidationProblem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
@@ -334,8 +344,17 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     groups |= parser.map_groups
     return WorkflowSpec(
         header.workflow, header.version, params, tasks, header.finally_tasks, on_failure, groups, header.concurrency,
-        default_cache=default_cache, selection=header.selection,
+        default_cache=default_cache, selection=header.selection, application=header.application, launch=header.launch,
     )  # fmt: skip
+
+
+def _find_shared_destination(publish: Json) -> list[ValidationProblem]:
+    """Return a problem unless an application publishes results, and each run keeps them to itself."""
+    if publish is None:
+        return [ValidationProblem(("application",), "users see only published results; list them in `publish`")]
+    to = str(publish.get("to", "results")) if isinstance(publish, dict) else "results"
+    message = "all users of an application would share this place; remove `to`, or copy the files with a stage task"
+    return [ValidationProblem(("publish", "to"), message)] if is_external_path(to) or is_url(to) else []
 
 
 def _mark_confinable(tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:

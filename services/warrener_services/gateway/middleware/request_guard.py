@@ -25,9 +25,9 @@ from urllib.parse import quote
 
 from warrener.api.base import attribute_requests_to
 from warrener.api.links import API_PREFIX
-from warrener.core.errors import OverloadedError, UnavailableError
+from warrener.core.errors import ForbiddenError, InvalidRequestError, OverloadedError, UnavailableError
 from warrener.core.ids import is_project_name
-from warrener.core.users import PROJECT_HEADER, is_api_token
+from warrener.core.users import PROJECT_HEADER, USER_HEADER, is_api_token
 from warrener.workflows.spec.triggers import MAX_EVENT_BYTES
 from warrener_services.gateway.callers import BUILT_IN_ADMIN, ApiCaller
 from warrener_services.gateway.middleware.auth import (
@@ -78,6 +78,7 @@ IS_HEAD_SCOPE_KEY = "warrener.is_head"
 """The entry of the scope of a GET request which says that its body will be dropped."""
 _STREAMED_PATH = re.compile(rf"{API_PREFIX}/uploads/(manifests/\w+/)?(contents|pieces)/\w+")
 _PROJECT_HEADER = PROJECT_HEADER.lower().encode()
+_USER_HEADER = USER_HEADER.lower().encode()
 _CLOSE_HEADER = (b"connection", b"close")
 """The header that closes the connection. A client that is still sending could then lose the response.
 
@@ -198,6 +199,12 @@ class RequestGuardMiddleware:
             if not is_project_name(project):
                 raise _RequestRejectedError(422, "", _INVALID_PROJECT)
             scope[CALLER_SCOPE_KEY] = replace(scope[CALLER_SCOPE_KEY], selected_project=project)
+        # An empty header is an error too, because the request would otherwise have all of the portal's rights.
+        if any(name == _USER_HEADER for name, _ in scope["headers"]):
+            try:
+                scope[CALLER_SCOPE_KEY] = scope[CALLER_SCOPE_KEY].act_for(get_header(scope, _USER_HEADER))
+            except (ForbiddenError, InvalidRequestError) as error:
+                raise _RequestRejectedError(403 if isinstance(error, ForbiddenError) else 422, "", str(error)) from None
         return True
 
     async def _authenticate_token(self, scope: Scope) -> bool:

@@ -36,6 +36,7 @@ ROUTE_MODULES = {
     "apply": r"apply",
     "dry_runs": r"dry-runs",
     "workflows": r"workflows",
+    "applications": r"application",
     "deployments": r"deployments",
     "uploads": r"uploads",
     "email_addresses": r"email-addresses",

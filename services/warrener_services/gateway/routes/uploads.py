@@ -139,13 +139,23 @@ async def get_manifest(digest: ManifestParam, project: ProjectDep, gateway: Gate
 
 
 async def attach_param_files(
-    gateway: GatewayContext, files: Mapping[str, ParamFile], project: str, text: str, params: dict[str, Json]
+    gateway: GatewayContext,
+    files: Mapping[str, ParamFile],
+    project: str,
+    text: str,
+    params: dict[str, Json],
+    *,
+    directory: str = "",
 ) -> tuple[str, dict[str, Json]]:
-    """Return a definition whose upload also has some files, as JSON, and a run's parameters with their paths."""
+    """Return a definition whose upload also has some files, as JSON, and a run's parameters with their paths.
+
+    With `directory`, all files are put there. Otherwise each gets a directory of its own.
+    """
     definition = await asyncio.to_thread(json.loads, text)
     code = definition.get("code") or {}
     mtime_ns = int(gateway.clock.now().timestamp()) * 10**9
-    params = params | {name: f"{PARAM_FILES_DIR}/{file.digest[:16]}/{file.name}" for name, file in files.items()}
+    parents = {name: directory or f"{PARAM_FILES_DIR}/{file.digest[:16]}" for name, file in files.items()}
+    params = params | {name: f"{parents[name]}/{file.name}" for name, file in files.items()}
     entries = [Entry(params[name], "file", 0o644, mtime_ns, one.size_bytes, one.digest) for name, one in files.items()]
     receiver = Receiver(gateway, project)
     _check_uploaded(entries, await receiver.find_sizes({entry.digest for entry in entries}), project)

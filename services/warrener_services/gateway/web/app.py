@@ -22,6 +22,7 @@ from warrener_services.gateway.routes.dependencies import authorize, list_permis
 from warrener_services.gateway.web import live, login, static_files
 from warrener_services.gateway.web.pages import (
     alerts,
+    applications,
     datasets,
     files,
     overview,
@@ -42,6 +43,7 @@ _PAGE_ROUTERS: Sequence[APIRouter] = (
     files.router,
     task.router,
     workflows.router,
+    applications.router,
     datasets.router,
     workers.router,
     queues.router,

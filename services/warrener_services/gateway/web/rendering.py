@@ -30,7 +30,7 @@ from markupsafe import Markup, escape
 
 from warrener.api.admin import count_used_slots
 from warrener.api.descriptions.audit_log import format_audit_action
-from warrener.api.links import API_PREFIX, build_run_path, build_task_path, quote_segment
+from warrener.api.links import API_PREFIX, build_application_run_path, build_run_path, build_task_path, quote_segment
 from warrener.api.tasks import ReferenceView
 from warrener.core.durations import format_duration
 from warrener.core.ids import DEFAULT_PROJECT
@@ -71,7 +71,10 @@ NAVIGATION = (
     NavigationItem("Dead letters", "/dead-letters", "letter", "l"),
 )
 """The links in the sidebar. A template selects its own with `{% set section = "Runs" %}`."""
+APPLICATIONS_LINK = NavigationItem("Applications", "/applications", "play", "s")
+"""The only link that a launcher gets."""
 USER_NAVIGATION = (
+    APPLICATIONS_LINK,
     NavigationItem("Projects", "/projects", "folder", "p"),
     NavigationItem("Members", "/members", "user", "m"),
     NavigationItem("Secrets", "/secrets", "key", "e"),
@@ -90,7 +93,7 @@ _PROJECT_PATHS = (
     f"{API_PREFIX}/deployments",
 )
 """The prefixes of the paths that concern the one project which the query parameter `project` names."""
-_LIST_PATHS = frozenset({"/", "/runs", "/runs/cancel", "/runs/rerun", "/audit"})
+_LIST_PATHS = frozenset({"/", "/applications", "/runs", "/runs/cancel", "/runs/rerun", "/audit"})
 """The paths that cover all of the viewer's projects unless they get that parameter."""
 _INSTALLATION_PATHS = ("/workers", "/queues", "/limits", "/alerts", "/dead-letters", "/tokens")
 """The prefixes of the pages that ignore that parameter, but pass it on so that the project stays selected."""
@@ -230,6 +233,14 @@ def _render_run_markdown(text: str, run: str, path: str) -> Markup:
     )
 
 
+def _build_application_url(name: str, /, **query: Any) -> str:
+    return build_url(f"/applications/{quote_segment(name)}", **query)
+
+
+def _build_application_run_url(run: str) -> str:
+    return build_url(build_application_run_path(run))
+
+
 def _build_task_url(run: str, task: str, /, **query: Any) -> str:
     return build_url(build_task_path(run, task), **query)
 
@@ -250,6 +261,9 @@ def _can(route: str, project: str | None = None, owner: str | None = None) -> bo
 
 def _list_navigation(project: str, *, is_shared: bool) -> dict[NavigationItem, str]:
     """Return the links of the sidebar that the viewer may follow, with URLs that keep a project selected."""
+    viewer = _viewer.get()
+    if viewer.roles and not is_allowed(viewer, "GET /runs", project or None):
+        return {APPLICATIONS_LINK: build_url(APPLICATIONS_LINK.path, project=project)}
     links = {}
     for item in NAVIGATION + (USER_NAVIGATION if is_shared else ()):
         selected = project or (choose_project(_viewer.get()) if item.path in _PROJECT_PATHS else None)
@@ -289,6 +303,8 @@ def get_environment() -> Environment:
         static_url=_build_static_url,
         icon_url=_build_icon_url,
         run_url=_build_run_url,
+        application_url=_build_application_url,
+        application_run_url=_build_application_run_url,
         task_url=_build_task_url,
         page_url=_build_page_url,
         reference_url=_build_reference_url,

@@ -127,18 +127,17 @@ def _build_deadline_alerts(row: TaskRow, run: RunRow) -> list[Alert]:
 
 
 def build_run_end_alerts(run: RunRow) -> list[Alert]:
-    """Return the alert for a finished run, if its `notify` requests one. The subject ends with the run's ID."""
+    """Return the alert for a finished run, if anybody is to be told. The subject ends with the run's ID."""
     failed = run.state == RunState.FAILED
-    if not run.notify_ended and not (failed and run.notify_failed):
+    if not (run.notifies_end or run.is_application):
         return []
     outcome = "was cancelled" if run.state == RunState.CANCELLED else f"has {run.state}"
     tasks = f"; {run.failed:,} of {run.tasks:,} tasks failed" if run.failed else ""
     kind = AlertKind.RUN_FAILED if failed else AlertKind.RUN_ENDED
     subject = f"{run.workflow} {run.id}"
     text = f"Run {run.id} of {run.workflow} {outcome}{tasks}."
-    return [
-        Alert(kind, subject, text, owner=run.owner, project=run.project, suggested_command=f"warrener status {run.id}")
-    ]
+    command = "" if run.is_application else f"warrener status {run.id}"
+    return [Alert(kind, subject, text, owner=run.owner, project=run.project, suggested_command=command)]
 
 
 def build_run_rejected_alert(run: RunRow, reason: str) -> Alert:

@@ -186,7 +186,7 @@ class TickRuns:
         self._state.runs.forget(run.id)
         self.ended.append(run)
         self._activity.ended_runs.append((run, run.state, get_run_start(run)))
-        if run.notify_to is not None:
+        if run.notify_to is not None or run.is_application:
             self._changes.alerts.extend((alert, self._now) for alert in build_run_end_alerts(run))
         self._outbox.add_run_event(run)
 

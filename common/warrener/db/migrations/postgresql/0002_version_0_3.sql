@@ -246,6 +246,8 @@ ALTER TABLE runs ADD COLUMN latest_run TEXT;
 ALTER TABLE runs ADD COLUMN rerun_mode TEXT;
 ALTER TABLE runs ADD COLUMN skip_output TEXT;
 ALTER TABLE runs ADD COLUMN copied_bytes BIGINT;
+ALTER TABLE runs ADD COLUMN is_application BOOLEAN;
+ALTER TABLE runs ADD COLUMN results_url TEXT;
 UPDATE runs SET rerun_mode = 'from' WHERE selected_tasks IS NOT NULL;
 CREATE INDEX runs_chain ON runs (first_run) WHERE first_run IS NOT NULL;
 CREATE INDEX runs_continued ON runs (finished_at, state) WHERE latest_run IS NOT NULL;

@@ -6,8 +6,10 @@ from fastapi import APIRouter, Request, Response
 
 from warrener.api.runs import RunView
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener_services.gateway.permissions import is_allowed
 from warrener_services.gateway.routes import alerts, monitoring, runs, workflows
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
+from warrener_services.gateway.web.pages import applications
 from warrener_services.gateway.web.rendering import choose_project, get_selected_project, render
 
 router = APIRouter()
@@ -20,7 +22,12 @@ _LISTED_ALERTS = 4
 
 @router.get("/")
 async def show_overview(request: Request, caller: CallerDep, gateway: GatewayDep) -> Response:
-    """Show the overview or, if there are no runs at all, the deployed workflows or how to write one."""
+    """Show the overview or, if there are no runs at all, the deployed workflows or how to write one.
+
+    A launcher gets the applications instead.
+    """
+    if not is_allowed(caller, "GET /runs", get_selected_project() or None):
+        return await applications.show_applications(request, caller, gateway)
     overview = await monitoring.get_overview(gateway)
     query = runs.ListRunsRequest(state=_UNFINISHED_STATES, progress=True, wait_reason=True, limit=_EXAMINED_RUNS)
     unfinished = (await runs.list_runs(query, gateway)).runs

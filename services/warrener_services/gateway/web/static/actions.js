@@ -259,9 +259,8 @@ async function sendAll(requests, onProgress) {
   return outcomes;
 }
 
-/** Upload the file of a field. The server says where to continue, so what it already has is not sent again. */
-async function upload(field, onProgress) {
-  const [file] = field.files;
+/** Upload and describe a file. The server says where to continue, so what it already has is not sent again. */
+async function upload(field, file, onProgress) {
   const report = (verb) => (bytes) => onProgress(`${verb} ${file.name}: ${Math.floor((100 * bytes) / (file.size || 1))} %`);
   const { hashFile, uploadFile } = await import("./uploads.js");
   try {
@@ -270,7 +269,7 @@ async function upload(field, onProgress) {
     url.pathname += `/${digest}`;
     await uploadFile(file, digest, url, report("Uploading"));
     const name = file.name.slice(-200).replace(/^\W|[^\w.-]/g, "_");
-    uploadedFiles.set(field, { name, digest, size_bytes: file.size });
+    return { name, digest, size_bytes: file.size };
   } catch (error) {
     throw new FieldError(field, error.message);
   }
@@ -423,7 +422,9 @@ async function submit(form, submitter) {
     (name) => getOption(form, submitter, name),
   );
   for (const field of form.querySelectorAll("[data-upload-url]")) {
-    if (field.files.length) await upload(field, (message) => showResult(form, "pending", message));
+    const files = [];
+    for (const file of field.files) files.push(await upload(field, file, (text) => showResult(form, "pending", text)));
+    uploadedFiles.set(field, field.multiple ? files : files[0]);
     clearResult(form);
   }
   const requests = buildRequests(form, submitter);

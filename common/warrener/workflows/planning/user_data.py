@@ -1,0 +1,282 @@
+"""Keeps the data of an application's user from choosing what a task runs, reads or overwrites.
+
+*User data* is whatever a user can have influenced freely: the text of an exposed parameter, an item variable such as a
+cell of a sheet, and the output of a task. Quoting already keeps it from being run as code, and nothing is rendered
+twice. But a command would still open `/etc/passwd`, or take `-rf` for an option. Two rules prevent that:
+
+1. User data may appear only in the fields of `_CHECKED_FIELDS` and `_DATA_FIELDS`. This is checked with the definition.
+2. In `_CHECKED_FIELDS`, each word that contains user data must stay in the directory that the author has written before
+   it. Without such a directory, it must be a plain relative name that is neither a file of the deployment nor an
+   output with a fixed name. That leaves the user's own uploads, and the outputs that are named after user data. This is
+   checked whenever a task of a launched run is rendered.
+
+What a program does with a variable, or with the content of a file, is up to the application's own code.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+from urllib.parse import unquote
+
+from jinja2 import nodes
+
+from warrener.core.json_utils import Json
+from warrener.core.shell_and_paths import normalize_path
+from warrener.core.task_kinds import TaskKind
+from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value, has_scheme
+from warrener.files.manifest import iter_parents, matches_glob
+from warrener.workflows.spec.application import is_free_text
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LAUNCH_FIELD, LITERAL_FIELDS
+from warrener.workflows.templates import TEMPLATE_OPEN
+from warrener.workflows.templates.compiler import Template, compile_template, iter_strings
+from warrener.workflows.templates.evaluator import evaluate
+from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget, to_text
+from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
+
+if TYPE_CHECKING:
+    from warrener.workflows.spec.task import TaskSpec
+    from warrener.workflows.spec.workflow import WorkflowSpec
+
+_COMMAND_FIELDS: Final = ("shell", "argv", "args", "before", "after")
+_CHECKED_FIELDS: Final = {
+    TaskKind.JOB: frozenset({"inputs", "outputs", "log", "kwargs", *_COMMAND_FIELDS}),
+    TaskKind.STAGE: frozenset({"items"}),
+    TaskKind.CALL: frozenset({"args"}),
+}
+"""The fields in which a word may be taken for a path, a URL or an option."""
+_DATA_FIELDS: Final = {
+    TaskKind.JOB: frozenset(
+        {"env", "params", "config", "wildcards", "resources", "timeout", "produced", "temporary", "optional"}
+    ),
+    TaskKind.STAGE: frozenset({"variants"}),
+    TaskKind.WAIT: frozenset({"question"}),
+}
+"""The fields whose values only the application's own code interprets, or that repeat a checked field."""
+_WORD_SEPARATOR_PATTERN = re.compile(r"[\s=<>|;&()]")
+_QUOTES_PATTERN = re.compile("['\"]")
+_URL_PATTERN = re.compile(r"\A(?:[A-Za-z][\w+.-]*://|file:)", re.IGNORECASE)
+_OPTION_PATTERN = re.compile(r"\A-(?![0-9.]+(?:[eE][-+]?[0-9]+)?\Z)")
+
+
+@dataclass(frozen=True, slots=True)
+class _UserData:
+    """Tells which expressions of one task use user data.
+
+    Attributes:
+        text_params: The parameters that have a text of the user's.
+        own_variables: The item variables whose values the author has chosen.
+    """
+
+    text_params: Collection[str]
+    own_variables: Collection[str]
+
+    def is_in(self, template: Template) -> bool:
+        used = template.references
+        has_param = any(name in used.params or "*" in used.params for name in self.text_params)
+        variables = used.names.difference(JOB_VARIABLES, self.own_variables, ["defer_token"])
+        return bool(has_param or variables or used.tasks)
+
+    def is_in_text(self, text: str) -> bool:
+        with suppress(TemplateError):  # It is reported when the graph is built.
+            return TEMPLATE_OPEN in text and self.is_in(compile_template(text))
+        return False
+
+
+def restrict_user_data(workflow: WorkflowSpec, problems: list[ValidationProblem]) -> tuple[TaskSpec, ...]:
+    """Check where an application uses user data. Return its tasks, with what `find_escapes` needs in a launched run."""
+    assert workflow.application is not None
+    exposed = (name for name in workflow.application.params if name in workflow.params)
+    text_params = [name for name in exposed if is_free_text(workflow.params[name])]
+    outputs = {normalize_path(text) for task in workflow.tasks for text in task.spec.get("outputs", ())}
+    fixed_outputs = {path for text in outputs for path in (text, *iter_parents(text)) if TEMPLATE_OPEN not in path}
+    tasks = []
+    for task in workflow.tasks:
+        own_variables = _list_own_variables(task)
+        user_data = _UserData(text_params, own_variables)
+        message = (
+            "in an application, a user's text, an item or a task's output cannot choose this; "
+            "write it literally, or use a parameter with choices"
+        )
+        problems += (ValidationProblem(path, message) for path, text in _iter_fixed(task) if user_data.is_in_text(text))
+        problems += _find_evaluated_arguments(task, user_data)
+        checked = _iter_checked(task.kind, task.spec)
+        if workflow.launch is None or not any(user_data.is_in_text(text) for _, text in checked):
+            tasks.append(task)
+            continue
+        launch = {
+            "text_params": [*workflow.launch.text_params],
+            "own_variables": own_variables,
+            "deployed_names": [*workflow.launch.deployed_names],
+            "fixed_outputs": sorted(fixed_outputs),
+        }
+        tasks.append(replace(task, spec={**task.spec, LAUNCH_FIELD: launch}))
+    return tuple(tasks)
+
+
+def _list_own_variables(task: TaskSpec) -> list[str]:
+    """Return the variables whose values are written in the task's `for_each`, or are paths in a directory it names."""
+    globs = {variable.name: variable.glob for variable in task.item_rule.variables if variable.glob}
+    names = [name for name, glob in globs.items() if "/" in glob.partition("*")[0] and "{" not in glob]
+    for_each = task.for_each
+    if for_each is None or task.inherits_items or for_each.files or for_each.templated_lists:
+        return names
+    is_written_out = not any(isinstance(source, str) for source in (for_each.over, *for_each.matrix.values()))
+    return [*names, for_each.name] if is_written_out else names
+
+
+def _iter_fixed(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
+    """Yield the texts of a task that user data must not appear in."""
+    open_fields = {*_CHECKED_FIELDS.get(task.kind, ()), *_DATA_FIELDS.get(task.kind, ()), *LITERAL_FIELDS[task.kind]}
+    for name, value in task.spec.items():
+        for location, text in iter_strings(value, (name,)):
+            is_program = location[-2:] == ("argv", 0) or location in (("before",), ("after",))
+            is_command = name in _COMMAND_FIELDS and (is_program or location[-1] == "argv")
+            if name not in open_fields or is_command:
+                yield (*task.spec_path, *location), text
+    yield from iter_strings(task.data.get("awaits"), (*task.task_path, "awaits"))
+    if task.for_each is not None:
+        sources = [task.for_each.glob or "", *(file for _, file in task.for_each.files)]
+        yield from (((*task.task_path, "for_each"), text) for text in sources)
+
+
+def _find_evaluated_arguments(task: TaskSpec, user_data: _UserData) -> Iterator[ValidationProblem]:
+    """Hold `argv` to the rules for scripts, so that user data is not code for `sh -c`, `python -c` or the like."""
+    for location in (("argv",), ("before", "argv"), ("after", "argv")):
+        command = task.spec if len(location) == 1 else task.spec.get(location[0])
+        argv = command.get("argv") if isinstance(command, dict) else None
+        try:
+            scan_script(" ".join(_quote_argument(str(argument), user_data) for argument in argv or ()))
+        except UnsafeTemplateError as error:
+            yield ValidationProblem((*task.spec_path, *location), f"in this application, a user's value {error}")
+
+
+def _quote_argument(text: str, user_data: _UserData) -> str:
+    """Return an argument as a word of a script, with a placeholder for each of its templates if it has user data."""
+    if not user_data.is_in_text(text):
+        return shlex.quote(text)
+    pieces = compile_template(text).pieces
+    return "".join(shlex.quote(piece) if isinstance(piece, str) else PLACEHOLDER for piece in pieces)
+
+
+def _iter_checked(kind: TaskKind, spec: Mapping[str, Json]) -> Iterator[tuple[JsonPath, str]]:
+    for name in sorted(_CHECKED_FIELDS.get(kind, frozenset())):
+        yield from (pair for pair in iter_strings(spec.get(name), (name,)) if TEMPLATE_OPEN in pair[1])
+
+
+def find_escapes(
+    kind: TaskKind,
+    spec: Mapping[str, Json],
+    context: Mapping[str, Json],
+    gathered: Mapping[str, Sequence[Mapping[str, Json]]],
+    path: JsonPath,
+) -> Iterator[ValidationProblem]:
+    """Yield a problem for each field of a launched task in which user data leads outside the run.
+
+    Args:
+        kind: The kind of the task.
+        spec: Its unrendered spec, which has the field `launch`.
+        context: The values of its templates.
+        gathered: For each entry of `inputs` that gathers files, the further values for each file.
+        path: The location of the spec in the definition.
+    """
+    launch = spec[LAUNCH_FIELD]
+    user_data = _UserData(launch["text_params"], launch["own_variables"])
+    for location, text in _iter_checked(kind, spec):
+        field = str(location[0])
+        variants = gathered.get(text, [{}]) if field == "inputs" else [{}]
+        words = (word for values in variants for word in _iter_words(text, field, {**context, **values}, user_data))
+        # A template that cannot be evaluated either fails the task, or is checked again once its values are known.
+        with suppress(TemplateError):
+            for word in words:
+                if reason := _explain_escape(word, field, launch):
+                    yield ValidationProblem((*path, field), f"{describe_value(word.text)} {reason}")
+                    break
+
+
+@dataclass(frozen=True, slots=True)
+class _Word:
+    """A rendered word that contains user data. Its `prefix` and its `suffix` are the author's."""
+
+    prefix: str
+    middle: str
+    suffix: str
+
+    @property
+    def text(self) -> str:
+        return self.prefix + self.middle + self.suffix
+
+
+def _iter_words(text: str, field: str, context: Mapping[str, Json], user_data: _UserData) -> Iterator[_Word]:
+    """Yield the words of a template that contain user data. A list gives one word for each of its items."""
+    budget = TemplateOutputBudget()
+    # A part of a word is either the author's text, or the alternatives that user data gives.
+    words: list[list[str | list[str]]] = [[]]
+    for piece in compile_template(text).pieces:
+        if isinstance(piece, str):
+            is_command = field in _COMMAND_FIELDS
+            first, *others = _WORD_SEPARATOR_PATTERN.split(_QUOTES_PATTERN.sub("", piece)) if is_command else [piece]
+            words[-1].append(first)
+            words += ([other] for other in others)
+            continue
+        value = evaluate(piece, context, budget)
+        items = value if isinstance(value, (list, tuple)) else [value]
+        is_data = user_data.is_in(Template.from_expression(piece))
+        own_texts = _list_own_texts(piece, context, user_data) if is_data else set()
+        texts = [item if isinstance(item, str) else _describe(item) for item in items]
+        words[-1].append(texts if is_data and not own_texts.issuperset(texts) else "".join(texts[-1:]))
+    for parts in words:
+        positions = [n for n, part in enumerate(parts) if isinstance(part, list)]
+        for index in range(max((len(parts[n]) for n in positions), default=0)):
+            texts = [part if isinstance(part, str) else part[index % len(part)] for part in parts]
+            start = positions[0]
+            end = positions[-1] + 1
+            yield _Word("".join(texts[:start]), "".join(texts[start:end]), "".join(texts[end:]))
+
+
+def _describe(value: Json) -> str:
+    """Return the text of a value that is not a string. It is empty if the value has no text."""
+    with suppress(TemplateError):
+        return to_text(value, TemplateOutputBudget())
+    return ""
+
+
+def _list_own_texts(expression: nodes.Expr, context: Mapping[str, Json], user_data: _UserData) -> set[str]:
+    """Return the author's texts among which an expression such as `params.genomes[item.species]` can choose."""
+    constants = [node.value for node in nodes.Output([expression]).find_all(nodes.Const)]
+    names = Template.from_expression(expression).references.params.difference(user_data.text_params)
+    values = [*constants, *(context["params"].get(name) for name in names)]
+    return {text for _, text in iter_strings(values, ()) if text.strip("./")}
+
+
+def _explain_escape(word: _Word, field: str, launch: Mapping[str, Json]) -> str | None:
+    """Return why a word is not allowed, as the rest of a sentence, or None if it is."""
+    directory = word.prefix.rpartition("/")[0]
+    if any(".." in unquote(text).split("/") for text in (word.text.removeprefix(directory), word.middle + word.suffix)):
+        return "leads to a parent directory; remove the '..'"
+    has_directory = bool(_URL_PATTERN.sub("", f"{directory}/", count=1).strip("./"))
+    if has_directory:
+        return None
+    # A program may also strip the prefix, as in `-o/etc` or `@/etc`.
+    stripped = replace(word, prefix="")
+    return _explain_bare_name(word, field, launch) or _explain_bare_name(stripped, field, launch)
+
+
+def _explain_bare_name(word: _Word, field: str, launch: Mapping[str, Json]) -> str | None:
+    """Do what `_explain_escape` does, for a word that the author has not confined to a directory."""
+    if word.text.startswith("/") or _URL_PATTERN.match(word.text) or (field == "items" and has_scheme(word.text)):
+        return "is an absolute path or a URL, which an application does not accept; upload the file, and use its name"
+    if _OPTION_PATTERN.match(word.text) and not word.prefix:
+        return "starts with '-', so a program would take it for an option; choose another value"
+    path = normalize_path(word.text)
+    is_deployed = any(matches_glob(path.partition("/")[0], name) for name in launch["deployed_names"])
+    is_whole_directory = bool(word.text) and not path
+    if is_deployed or is_whole_directory or any(matches_glob(path, name) for name in launch["fixed_outputs"]):
+        return "is a name that the application uses itself; choose another"
+    if field in ("outputs", "log") and not word.suffix:
+        return "would let a user choose the whole name of a file; the application must add a directory or an extension"
+    return None

@@ -1,0 +1,284 @@
+"""Routes for the users of applications, who may be launchers or the users of a portal.
+
+An application's run gets a copy of the deployed definition that has the user's files and the field `launch`. See
+`warrener.workflows.planning.user_data` for the rules that this field turns on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Annotated, NamedTuple
+
+from cachetools import LRUCache
+from fastapi import Path, Query
+
+from warrener.api.base import MAX_PAGE_SIZE
+from warrener.api.runs import RunProgressView
+from warrener.api.workflows import ParamView
+from warrener.core.control_characters import strip_control_characters
+from warrener.core.errors import ConflictError, ForbiddenError, InvalidWorkflowError, NotFoundError
+from warrener.core.field_types import SanitizeForStorage
+from warrener.core.ids import RunId
+from warrener.core.json_utils import Json, parse_json_object
+from warrener.core.redaction import redact_secrets
+from warrener.core.run_states import RunState
+from warrener.core.validation_messages import format_name, format_path
+from warrener.db.base import Transaction
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
+from warrener.files.manifest import LAUNCH_FILES_DIR
+from warrener.messages.base import RunIdText
+from warrener.workflows.loader import format_param_text
+from warrener.workflows.spec.application import APPLICATION_FIELD, ApplicationSpec, LaunchSpec, is_free_text
+from warrener.workflows.spec.params import ParamSpec, parse_workflow_params
+from warrener.workflows.spec.task_kinds import LAUNCH_FIELD
+from warrener_services.gateway.application_models import (
+    ApplicationRunDetailView,
+    ApplicationRunPage,
+    ApplicationRunView,
+    ApplicationView,
+    ResultFileView,
+    StartApplicationRequest,
+)
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.email_addresses import store_email_address
+from warrener_services.gateway.permissions import current_access
+from warrener_services.gateway.queries.runs import find_latest_run, format_run_not_found
+from warrener_services.gateway.routes import runs
+from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep, RunIdParam, create_router
+from warrener_services.gateway.routes.uploads import attach_param_files
+from warrener_services.gateway.run_reader import open_run
+from warrener_services.gateway.submission_admission import admit_submission, validate_submission
+from warrener_services.gateway.workflows import MAX_WORKFLOWS, parse_param_texts
+
+router = create_router(tags=["applications"])
+
+ApplicationNameParam = Annotated[
+    str, Path(max_length=200, description="The name of the application's workflow."), SanitizeForStorage
+]
+
+
+class _Application(NamedTuple):
+    """What a definition offers. `params` has only the exposed parameters."""
+
+    spec: ApplicationSpec
+    description: str
+    params: Mapping[str, ParamSpec]
+
+
+_applications: LRUCache[str, _Application | None] = LRUCache(MAX_WORKFLOWS)
+"""What each definition offers, by its digest."""
+
+
+@router.get("/applications", summary="List applications")
+async def list_applications(caller: CallerDep, gateway: GatewayDep) -> list[ApplicationView]:
+    """List the applications of the selected project, or else of all of the caller's projects."""
+    selected = current_access.get().selected_project
+
+    def read(tx: Transaction) -> list[ScheduleRow]:
+        projects = [selected] if selected else [row.name for row in tx.projects.list_all() if caller.get_role(row.name)]
+        return [row for project in projects for row in tx.schedules.list_by_project(project, "", MAX_WORKFLOWS)]
+
+    rows = await gateway.read(read)
+    return [_build_view(row, found) for row in rows if (found := await _load_application(gateway, row))]
+
+
+@router.get("/applications/{name}", summary="Get an application and its parameters")
+async def get_application(name: ApplicationNameParam, project: ProjectDep, gateway: GatewayDep) -> ApplicationView:
+    """Return an application with the parameters that it exposes."""
+    return _build_view(*await _find_application(gateway, project, name))
+
+
+@router.post("/applications/{name}/runs", status_code=202, summary="Start an application")
+async def start_application(
+    name: ApplicationNameParam,
+    request: StartApplicationRequest,
+    project: ProjectDep,
+    caller: CallerDep,
+    gateway: GatewayDep,
+) -> ApplicationRunView:
+    """Start a run that belongs to the caller. Each problem with a parameter starts with `params.NAME`."""
+    if caller.portal is None and (request.email or request.results_url):
+        raise ForbiddenError("only a portal can set email and results_url; an administrator sets a user's address")
+    row, application = await _find_application(gateway, project, name)
+    if problems := [*_find_unoffered_values(request, application)]:
+        raise InvalidWorkflowError(problems)
+    params = await asyncio.to_thread(parse_param_texts, request.params, request.param_texts, application.params)
+    if problems := [*_find_nested_values(params, application)]:
+        raise InvalidWorkflowError(problems)
+    definition, params = await _build_definition(gateway, row, application, request, params)
+    body = json.dumps({"workflow": definition, "params": params, "key": request.key})
+    submission = await validate_submission(gateway, project, body.encode())
+    submission.rows[0].submitted_by = caller.portal
+    submission.rows[0].results_url = request.results_url
+    if (email := request.email) is not None:
+        await gateway.write(lambda tx: store_email_address(tx, caller.user, email, gateway.clock.now()))
+    (submitted,) = (await admit_submission(gateway, submission)).runs
+    return await gateway.read(lambda tx: _build_run_views(tx, [_find_launched_run(tx, submitted.id)])[0])
+
+
+@router.get("/application-runs", summary="List the caller's runs of applications")
+async def list_application_runs(
+    caller: CallerDep,
+    gateway: GatewayDep,
+    before: Annotated[RunIdText | None, Query(description="Pass `next` from the previous page.")] = None,
+    limit: Annotated[int, Query(ge=1, le=MAX_PAGE_SIZE)] = 50,
+) -> ApplicationRunPage:
+    """List the runs that the caller has started as applications, newest first."""
+    cursor = None if before is None else RunId(before)
+    views = await gateway.read(lambda tx: _build_run_views(tx, tx.runs.list_launched(caller.user, cursor, limit)))
+    return ApplicationRunPage(runs=views, next=views[-1].id if len(views) == limit else None)
+
+
+@router.get("/application-runs/{run}", summary="Get a run of an application, with its results")
+async def get_application_run(run: RunIdParam, gateway: GatewayDep) -> ApplicationRunDetailView:
+    """Return a run's state and results. If a maintainer has continued the run, the latest run is described."""
+    (view,) = await gateway.read(lambda tx: _build_run_views(tx, [_find_launched_run(tx, run)]))
+    files = await (await open_run(gateway, view.id)).list_published() if view.finished_at else []
+    return ApplicationRunDetailView(**dict(view), results=[*map(ResultFileView.from_row, files)])
+
+
+@router.post("/application-runs/{run}/cancel", status_code=202, summary="Cancel a run of an application")
+async def cancel_application_run(run: RunIdParam, gateway: GatewayDep) -> ApplicationRunView:
+    """Cancel a run. Its `finally` tasks still run, also if the request is repeated."""
+    (view,) = await gateway.read(lambda tx: _build_run_views(tx, [_find_launched_run(tx, run)]))
+    if view.finished_at is not None:
+        raise ConflictError(f"run {view.id} has already finished ({view.state})")
+    await runs.cancel(view.id, gateway, keep_finally=True)
+    return view
+
+
+async def _find_application(gateway: GatewayContext, project: str, name: str) -> tuple[ScheduleRow, _Application]:
+    """Return an application's deployment. A workflow that is not offered looks like one that does not exist."""
+    key = build_schedule_name(project, name)
+    row = (await gateway.read(lambda tx: tx.schedules.load([key]))).get(key)
+    if row is None or (application := await _load_application(gateway, row)) is None:
+        raise NotFoundError(f"the project {project} offers no application '{format_name(name)}'")
+    return row, application
+
+
+async def _load_application(gateway: GatewayContext, row: ScheduleRow) -> _Application | None:
+    digest = row.deployed.digest
+    if digest is None:
+        return None
+    if digest not in _applications:
+        text = await _read_definition(gateway, row)
+        _applications[digest] = await asyncio.to_thread(_parse_application, text)
+    return _applications[digest]
+
+
+async def _read_definition(gateway: GatewayContext, row: ScheduleRow) -> str:
+    return await gateway.read(lambda tx: tx.runs.get_definition(row.deployed.digest or "")) or "{}"
+
+
+def _parse_application(text: str) -> _Application | None:
+    fields = parse_json_object(text)
+    if fields.get(APPLICATION_FIELD) is None:
+        return None
+    spec = ApplicationSpec.model_validate(fields[APPLICATION_FIELD])
+    params = parse_workflow_params(fields, [])
+    return _Application(spec, fields.get("description") or "", {name: params[name] for name in spec.params})
+
+
+def _build_view(row: ScheduleRow, application: _Application) -> ApplicationView:
+    params = [
+        ParamView.from_row(
+            param,
+            name=name,
+            default=None if param.default is None else format_param_text(param, param.default),
+            choices=param.choices and [format_param_text(param, choice) for choice in param.choices],
+        )
+        for name, param in application.params.items()
+    ]
+    return ApplicationView(
+        name=row.deployed.workflow,
+        project=row.deployed.project,
+        title=application.spec.title,
+        description=application.description,
+        params=params,
+        attachments=application.spec.attachments,
+    )
+
+
+def _find_unoffered_values(request: StartApplicationRequest, application: _Application) -> Iterator[str]:
+    """Yield a problem for each value that the application does not take, or not in this way."""
+    for name in (*request.params, *request.param_texts, *request.param_files):
+        label = format_path(("params", name))
+        param = application.params.get(name)
+        if param is None:
+            yield f"{label}: the application has no such parameter; it has {', '.join(application.params) or 'none'}"
+        elif param.type != "file" or param.choices is not None:
+            if name in request.param_files:
+                yield f"{label}: this parameter takes no file; give it a value"
+        elif name in request.params or name in request.param_texts:
+            yield f"{label}: this parameter takes no path; upload a file"
+    if request.attachments and not application.spec.attachments:
+        yield "attachments: the application takes no further files"
+    files = {(file.name, file.digest) for file in (*request.param_files.values(), *request.attachments)}
+    counts = Counter(name for name, _ in files)
+    yield from (f"two different files have the name {name}; rename one" for name in counts if counts[name] > 1)
+
+
+def _find_nested_values(params: Mapping[str, Json], application: _Application) -> Iterator[str]:
+    for name, value in params.items():
+        items = value if isinstance(value, list) and is_free_text(application.params[name]) else ()
+        if any(isinstance(item, (list, dict)) for item in items):
+            yield f"{format_path(('params', name))}: the items of this list must be texts or numbers"
+
+
+async def _build_definition(
+    gateway: GatewayContext,
+    row: ScheduleRow,
+    application: _Application,
+    request: StartApplicationRequest,
+    params: dict[str, Json],
+) -> tuple[dict[str, Json], dict[str, Json]]:
+    """Return the definition of a run, and its parameters with the paths of the user's files."""
+    project = row.deployed.project
+    text = await _read_definition(gateway, row)
+    deployed_names = set[str]()
+    if code := json.loads(text).get("code"):
+        async with gateway.manifest_check_lock:
+            manifest = await gateway.contents.read_manifest(project, code["digest"])
+        deployed_names = {entry.path.partition("/")[0] for entry in manifest}
+    launch = LaunchSpec(
+        text_params=tuple(name for name in params if is_free_text(application.params[name])),
+        attachments=tuple(sorted({file.name for file in request.attachments})),
+        deployed_names=tuple(sorted(deployed_names)),
+    )
+    if files := {file.name: file for file in (*request.param_files.values(), *request.attachments)}:
+        text, paths = await attach_param_files(gateway, files, project, text, {}, directory=LAUNCH_FILES_DIR)
+        params = params | {name: paths[file.name] for name, file in request.param_files.items()}
+    return {**json.loads(text), LAUNCH_FIELD: launch.model_dump(mode="json")}, params
+
+
+def _find_launched_run(tx: Transaction, name: str) -> RunRow:
+    run = find_latest_run(tx, name)
+    if not run.is_application:
+        raise NotFoundError(format_run_not_found(name))
+    return run
+
+
+def _build_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[ApplicationRunView]:
+    progress = tx.monitoring.count_progress(rows)
+    failures = tx.monitoring.find_failures([run.id for run in rows if run.state == RunState.FAILED])
+
+    def build(run: RunRow) -> ApplicationRunView:
+        failure = failures.get(run.id)
+        error = ": ".join(filter(None, (failure.task, failure.error))) if failure else ""
+        params = {
+            name: value.removeprefix(f"{LAUNCH_FILES_DIR}/") if isinstance(value, str) else value
+            for name, value in parse_json_object(run.params).items()
+        }
+        return ApplicationRunView.from_row(
+            run,
+            application=run.workflow,
+            params=params,
+            progress=RunProgressView.from_row(progress[run.id]),
+            error=redact_secrets(strip_control_characters(error)).replace(f"{LAUNCH_FILES_DIR}/", ""),
+        )
+
+    return [*map(build, rows)]

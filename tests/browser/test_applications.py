@@ -1,0 +1,88 @@
+"""A launcher's way from logging in to the report of an application."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from playwright.async_api import Page, expect
+
+from tests.browser.test_user_pages import check_layout, confirm
+from tests.support.browser import log_in
+from tests.support.users import create_user
+from tests.support.web_ui import UiServer
+from warrener.client.async_client import AsyncClient
+from warrener.db.store import open_store
+
+WORKFLOW = """
+workflow: count
+description: Counts the lines of the files that a sample sheet names, and writes a report.
+application: {title: Count lines, params: [sample_sheet, heading, wait], attachments: Files that the sheet names}
+params:
+  sample_sheet: {type: file, description: A CSV file with the columns sample and file.}
+  heading: {type: string, default: Lines}
+  wait: false
+publish: report.html
+tasks:
+  count:
+    for_each: {table: "{{ params.sample_sheet }}"}
+    inputs: "{{ file }}"
+    outputs: "{{ sample }}.count"
+    shell: wc -l < {{ inputs }} > {{ outputs }}
+  gate: {when: params.wait, approve: true, argv: ["true"]}
+  report:
+    inputs: "{{ sample }}.count"
+    outputs: report.html
+    shell: (echo '<h1>' {{ params.heading }}; cat {{ inputs }}) > {{ outputs }}
+"""
+
+
+async def log_in_as_launcher(page: Page, ui_server: UiServer, directory: Path) -> str:
+    """Deploy the application, open its form, choose its files, and return the launcher's token."""
+    files = {"count.yaml": WORKFLOW, "sheet.csv": "sample,file\na,a.txt\nb,b.txt\n", "a.txt": "1\n", "b.txt": "1\n2\n"}
+    for name, text in files.items():
+        (directory / name).write_text(text)
+    async with open_store(ui_server.settings.store_url) as store:
+        token = await create_user(store, "ada", {"lab": "launcher"})
+    await ui_server.client.deploy(directory / "count.yaml", project="lab")
+    async with AsyncClient(ui_server.settings.listen_url, token=token) as client:
+        await log_in(page, client)
+    await expect(page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Applications"])
+    await check_layout(page)
+    await page.get_by_role("link", name="Count lines").click()
+    await page.get_by_label("Sample sheet").set_input_files(directory / "sheet.csv")
+    await page.get_by_label("Files that the sheet names").set_input_files([directory / "a.txt", directory / "b.txt"])
+    return token
+
+
+async def test_start_an_application_and_return_to_its_report(
+    anonymous_page: Page, ui_server: UiServer, tmp_path: Path
+) -> None:
+    page = anonymous_page
+    token = await log_in_as_launcher(page, ui_server, tmp_path)
+    await check_layout(page)
+    await page.get_by_role("button", name="Start").click()
+    report = page.frame_locator(".report-frame").get_by_role("heading")
+    await expect(report).to_have_text("Lines 1 2")
+    link = page.url
+    await page.get_by_role("link", name="Applications").first.click()
+    await expect(page.locator("#own-runs tbody tr")).to_contain_text("sheet.csv")
+
+    # The link in the email is kept while its user logs in.
+    await page.context.clear_cookies()
+    await page.goto(link)
+    async with AsyncClient(ui_server.settings.listen_url, token=token) as client:
+        code = (await client.create_login_url()).url.partition("#")[2]
+    await page.goto(f"{page.url}#{code}")
+    await expect(report).to_have_text("Lines 1 2")
+
+
+async def test_cancel_a_run(anonymous_page: Page, ui_server: UiServer, tmp_path: Path) -> None:
+    page = anonymous_page
+    await log_in_as_launcher(page, ui_server, tmp_path)
+    await page.get_by_label("Wait").select_option("Yes")
+    await page.get_by_role("button", name="Start").click()
+    await expect(page.get_by_text("steps done")).to_be_visible()
+    await check_layout(page)
+    await page.get_by_role("button", name="Cancel the run").click()
+    await confirm(page, "Cancel the run")
+    await expect(page.locator("#application-run .badge")).to_have_text("Cancelled")
