@@ -236,10 +236,11 @@ class RunGraphQueries(BaseQueries):
         return [(name, parent is None) for name, parent in self._connection.execute(query)]
 
     def list_result_numbers(self, run: RunId, steps: Collection[str]) -> list[int]:
-        """Return the numbers of the items of some maps or, without any, of the other tasks that have an output."""
+        """Return the numbers of the items of some maps or, without any, of the workflow's other tasks with outputs."""
         is_wanted = _IS_ITEM & _cut_at(self._dialect, tasks.c.name, "[").in_(sorted(steps)) & IS_COUNTED
         if not steps:  # The first task may be a workflow function, which is not counted.
-            is_wanted = ~_IS_ITEM & (IS_COUNTED | (tasks.c.n == 0)) & (tasks.c.output != "null")
+            is_own = ~_IS_ITEM & (tasks.c.role == TaskRole.TASK.value)
+            is_wanted = is_own & (IS_COUNTED | (tasks.c.n == 0)) & (tasks.c.output != "null")
         query = select(_build_array(self._dialect, tasks.c.n)).where(tasks.c.run == run, is_wanted, _IS_VISIBLE)
         return sorted(self._connection.scalar(query) or ())
 

@@ -18,6 +18,7 @@ from warrener_services.gateway.routes.run_graphs import get_graph
 from warrener_services.gateway.run_graphs.graph import STATE_PRECEDENCE
 from warrener_services.gateway.run_graphs.snapshots import BlockItems
 from warrener_services.gateway.web.formatting import FAILED_STATES
+from warrener_services.gateway.web.internal_tasks import hide_in_graph
 
 SAMPLES_PER_PAGE = 50
 _MAX_COLUMNS = 24
@@ -116,7 +117,7 @@ async def load_run_grid(gateway: GatewayContext, page: RunPage) -> tuple[Grid, s
     rows = list[Row]()
     task_count = 0
     for run in page.runs:
-        graph = await get_graph(run.id, gateway)
+        graph = hide_in_graph(await get_graph(run.id, gateway))
         cells = {
             one.name: Cell(Counter(one.counts or [one.state]), None if one.has_items else one.task)
             for one in graph.groups

@@ -6,7 +6,7 @@ import base64
 import hashlib
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from importlib.metadata import version
 from typing import Any, TypeVar
@@ -24,6 +24,7 @@ from warrener.core.task_states import TaskState
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
+from warrener_services.gateway.web.internal_tasks import hide_in_graph, hide_in_timeline
 from warrener_services.gateway.web.rendering import render_template
 from warrener_services.gateway.web.static_files import load_static_files
 
@@ -61,6 +62,7 @@ class RunReport:
 
 def render_report(report: RunReport) -> str:
     """Return the HTML document for a report."""
+    report = replace(report, graph=hide_in_graph(report.graph), timeline=hide_in_timeline(report.timeline))
     files = load_static_files()
     style = "\n".join(files[name].decode() for name in ("app.css", "charts.css", "report.css"))
     failed = sum(report.graph.counts.get(state, 0) for state in (TaskState.FAILED, TaskState.EXPIRED))

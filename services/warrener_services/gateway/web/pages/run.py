@@ -39,6 +39,7 @@ from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
 from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated, list_reruns
 from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid
+from warrener_services.gateway.web.internal_tasks import hide_in_graph, hide_in_timeline, is_hidden_task
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import load_log_tail
 from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file
@@ -100,7 +101,7 @@ async def show_run(
         # A live page for `last` would turn into the page of another run, together with its buttons.
         query = f"?{request.url.query}" if request.url.query else ""
         return RedirectResponse(get_base_path(request) + build_run_path(detail.id) + query)
-    graph = await run_graphs.get_graph(run, gateway)
+    graph = hide_in_graph(await run_graphs.get_graph(run, gateway))
     if not detail.is_finished:
         explanation = await runs.explain_run(run, gateway, max_tasks=0)
         detail = detail.model_copy(update={"wait_reason": explanation.wait_reason})
@@ -246,19 +247,12 @@ async def _load_view(  # noqa: PLR0911 - one case for each view
     base_path = get_base_path(request)
     match selection.view:
         case "graph":
-            # The published files stand for the task that has copied them.
-            hidden = {
-                one.name for one in graph.groups if one.task == PUBLISH_TASK_NAME and one.state == TaskState.SUCCEEDED
-            }
-            groups = [group for group in graph.groups if group.name not in hidden]
-            edges = [edge for edge in graph.edges if hidden.isdisjoint((edge.upstream, edge.downstream))]
-            shown = graph.model_copy(update={"groups": groups, "edges": edges}) if groups else graph
-            return {"chart": render_graph(shown, base_path)}
+            return {"chart": render_graph(graph, base_path)}
         case "timeline":
             zoom = parse_query(run_graphs.TimelineRequest, _read_query(request, "group", "from_s", "to_s"))
             is_deferred = _is_timeline_deferred(request, gateway, graph, zoom.group)
             timeline = None if is_deferred else await run_graphs.get_timeline(run, zoom, gateway)
-            return {"chart": timeline and render_timeline(timeline, base_path)}
+            return {"chart": timeline and render_timeline(hide_in_timeline(timeline), base_path)}
         case "resources":
             return {"chart": render_resources(await run_graphs.get_resources(run, gateway), base_path)}
         case "tasks":
@@ -304,6 +298,8 @@ async def _load_tasks(request: Request, gateway: GatewayContext, run: str) -> di
     except MalformedRequestError as error:
         return {"filters": filters, "problems": error.problems, "page": None}
     page = await tasks.list_tasks(run, query, gateway)
+    shown = [task for task in page.tasks if not is_hidden_task(task.name, task.state)]
+    page = page.model_copy(update={"tasks": shown})
     return {"filters": filters, "problems": (), "page": page, "offset": query.offset, "page_size": query.limit}
 
 

@@ -1,0 +1,35 @@
+"""Leave out the tasks that Warrener adds to a workflow, to build software and to publish, unless they have failed.
+
+Their own pages remain, and the reason for a wait or the critical path may link to them.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from warrener.api.run_graphs import RunGraphView, RunTimelineView
+from warrener.core.task_kinds import GENERATED_TASK_PREFIX
+from warrener_services.gateway.web.formatting import FAILED_STATES
+
+
+def is_hidden_task(name: str | None, state: str) -> bool:
+    """Return whether the pages leave out a task in this state."""
+    return name is not None and name.startswith(GENERATED_TASK_PREFIX) and state not in FAILED_STATES
+
+
+def hide_in_graph(graph: RunGraphView) -> RunGraphView:
+    """Return a graph without the hidden tasks, which are not counted either."""
+    hidden = {group.name: group for group in graph.groups if is_hidden_task(group.task, group.state)}
+    groups = [group for group in graph.groups if group.name not in hidden]
+    edges = [edge for edge in graph.edges if edge.upstream not in hidden and edge.downstream not in hidden]
+    counts = Counter(graph.counts)
+    for group in hidden.values():
+        counts -= Counter(group.counts)
+    cached = sum(group.cached for group in groups)
+    return graph.model_copy(update={"groups": groups, "edges": edges, "counts": dict(counts), "cached": cached})
+
+
+def hide_in_timeline(timeline: RunTimelineView) -> RunTimelineView:
+    """Return a timeline without the rows of the hidden tasks. Its critical path still has their times."""
+    rows = [row for row in timeline.rows if not is_hidden_task(row.task, row.state)]
+    return timeline.model_copy(update={"rows": rows})
