@@ -71,9 +71,18 @@ def _get_cells(task: TaskValues, *, is_item: bool) -> dict[str, Json]:
     with suppress(ValueError):
         result = simplify_value(json.loads(task.output or "null"))
     kwargs = drop_hidden_arguments(spec.get("template", spec).get("kwargs") or {})
-    arguments = simplify_value(spec.get("item") or kwargs)
+    arguments = simplify_value(_drop_repeated_row(spec.get("item") or {}) or kwargs)
     cells = dict(_flatten("argument", arguments, depth=2))
     return cells if result in (None, {"exit_code": 0}) else cells | dict(_flatten("result", result, depth=2 * is_item))
+
+
+def _drop_repeated_row(variables: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return an item's variables without the fields of `item` that are also variables, as those of a table are."""
+    row = variables.get("item")
+    if not isinstance(row, dict):
+        return variables
+    own_fields = {name: value for name, value in row.items() if name == "item" or variables.get(name) != value}
+    return {**variables, "item": own_fields}
 
 
 def _flatten(name: str, value: Json, depth: int) -> Iterator[tuple[str, Json]]:
