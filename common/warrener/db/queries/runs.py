@@ -38,6 +38,7 @@ from sqlalchemy import (
     or_,
     select,
     true,
+    tuple_,
     union_all,
 )
 
@@ -579,6 +580,31 @@ class RunQueries(BaseQueries):
     def list(self, criteria: RunFilter) -> Sequence[RunRow]:
         """Return the newest runs with the given states, owner and workflow. Unlike `search`, it may read all runs."""
         return self._fetch_all(_to_run_row, self._filter_visible(_build_select_filtered(criteria), runs.c.project))
+
+    def list_by_logical_time(self, workflow: str, before: RunRow | None, limit: int) -> Sequence[RunRow]:
+        """Return a workflow's runs, the latest logical time first. A run without one has the time of its submission.
+
+        Args:
+            workflow: The name of the workflow.
+            before: The last run of the previous page.
+            limit: The maximum number of runs.
+        """
+        latest = select(*_COLUMNS).where(runs.c.workflow == workflow, runs.c.latest_run.is_(None)).limit(limit)
+        found: Sequence[RunRow] = []
+        # Unlike one query that sorts by `coalesce`, each of these can use an index.
+        for time, condition in (
+            (runs.c.logical_time, runs.c.logical_time.is_not(None)),
+            (runs.c.accepted_at, runs.c.logical_time.is_(None)),
+        ):
+            query = latest.where(condition).order_by(time.desc(), runs.c.accepted_at.desc(), runs.c.id.desc())
+            if before is not None:
+                query = query.where(tuple_(time, runs.c.accepted_at, runs.c.id) < _get_logical_position(before))
+            found = [*found, *self._fetch_all(_to_run_row, self._filter_visible_runs(query))]
+        return sorted(found, key=_get_logical_position, reverse=True)[:limit]
+
+
+def _get_logical_position(run: RunRow) -> tuple[datetime, datetime, RunId]:
+    return run.logical_time or run.accepted_at, run.accepted_at, run.id
 
 
 def _build_select_filtered(criteria: RunFilter) -> Select[Any]:

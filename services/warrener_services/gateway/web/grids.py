@@ -9,11 +9,12 @@ from dataclasses import dataclass, field
 from itertools import chain, compress
 from typing import NamedTuple
 
-from warrener.api.runs import RunPage, RunView
+from warrener.api.runs import RunView
 from warrener.core.task_kinds import get_map_name
 from warrener.core.task_states import TaskState
+from warrener.db.base import Transaction
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.queries.runs import find_run
+from warrener_services.gateway.queries.runs import build_listed_run_views, find_run
 from warrener_services.gateway.routes.run_graphs import get_graph
 from warrener_services.gateway.run_graphs.graph import STATE_PRECEDENCE
 from warrener_services.gateway.run_graphs.snapshots import BlockItems
@@ -21,6 +22,7 @@ from warrener_services.gateway.web.formatting import FAILED_STATES
 from warrener_services.gateway.web.internal_tasks import hide_in_graph
 
 SAMPLES_PER_PAGE = 50
+_RUNS_PER_PAGE = 30
 _MAX_COLUMNS = 24
 _MAX_COUNTED_TASKS = 100_000
 """A page of runs ends once they have this many tasks, because each may have to be counted."""
@@ -112,11 +114,17 @@ def _group_items(blocks: Sequence[BlockItems], samples: Collection[str]) -> dict
     return cells
 
 
-async def load_run_grid(gateway: GatewayContext, page: RunPage) -> tuple[Grid, str | None]:
-    """Return the groups of tasks in some runs, and the cursor for the older runs."""
+async def load_run_grid(gateway: GatewayContext, workflow: str, before: str | None) -> tuple[Grid, str | None]:
+    """Return the groups of tasks in a workflow's runs, the latest day first, and the `before` of the next page."""
+
+    def list_runs(tx: Transaction) -> list[RunView]:
+        last = find_run(tx, before) if before else None
+        return build_listed_run_views(tx, tx.runs.list_by_logical_time(workflow, last, _RUNS_PER_PAGE + 1))
+
+    runs = await gateway.read(list_runs)
     rows = list[Row]()
     task_count = 0
-    for run in page.runs:
+    for run in runs[:_RUNS_PER_PAGE]:
         graph = hide_in_graph(await get_graph(run.id, gateway))
         cells = {
             one.name: Cell(Counter(one.counts or [one.state]), None if one.has_items else one.task)
@@ -126,4 +134,4 @@ async def load_run_grid(gateway: GatewayContext, page: RunPage) -> tuple[Grid, s
         if (task_count := task_count + sum(graph.counts.values())) >= _MAX_COUNTED_TASKS:
             break
     columns = [name for row in sorted(rows, key=lambda row: -len(row.cells)) for name in row.cells]
-    return Grid(rows, columns), page.next if len(rows) == len(page.runs) else rows[-1].run.id
+    return Grid(rows, columns), None if len(rows) == len(runs) else rows[-1].run.id

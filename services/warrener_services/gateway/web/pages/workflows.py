@@ -8,7 +8,6 @@ from fastapi import APIRouter, Path, Request, Response
 
 from warrener.core.field_types import SanitizeForStorage, UtcDatetime
 from warrener.db.rows.schedules import build_schedule_name
-from warrener_services.gateway.request_errors import parse_query
 from warrener_services.gateway.routes import deployments, runs, workflows
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 from warrener_services.gateway.web.grids import load_run_grid
@@ -40,7 +39,7 @@ async def show_workflow(
     *,
     view: Literal["runs", "grid", "source", "history", "versions", "definition"] = "runs",
     before: UtcDatetime | None = None,
-    before_run: str | None = None,
+    before_run: Annotated[str, SanitizeForStorage] | None = None,
     path: str = "",
 ) -> Response:
     """Show a workflow with its schedule and one of its tabs.
@@ -52,8 +51,7 @@ async def show_workflow(
     query = runs.ListRunsRequest(workflow=name, limit=_LISTED_RUNS, progress=is_listed, wait_reason=is_listed)
     history = grid = older = source = None
     if view == "grid":
-        listed = parse_query(runs.ListRunsRequest, {"workflow": name, "limit": _LISTED_RUNS, "before": before_run})
-        grid, older = await load_run_grid(gateway, await runs.list_runs(listed, gateway))
+        grid, older = await load_run_grid(gateway, name, before_run)
     if view == "source" and not is_live_render(request):
         spec = (workflow.definition or {}).get("tasks", {}).get("workflow", {})
         source = await load_source(gateway, project, {**spec, "code": workflow.code.get("digest", "")}, path)
