@@ -65,12 +65,15 @@ NAVIGATION = (
     NavigationItem("Runs", "/runs", "runs", "r"),
     NavigationItem("Workflows", "/workflows", "workflow", "w"),
     NavigationItem("Datasets", "/datasets", "dataset", "d"),
+)
+"""The links in the sidebar. A template selects its own with `{% set section = "Runs" %}`."""
+OPERATOR_NAVIGATION = (
     NavigationItem("Workers", "/workers", "worker", "k"),
     NavigationItem("Queues", "/queues", "queue", "q"),
     NavigationItem("Alerts", "/alerts", "alert", "a"),
     NavigationItem("Dead letters", "/dead-letters", "letter", "l"),
 )
-"""The links in the sidebar. A template selects its own with `{% set section = "Runs" %}`."""
+"""The links that a personal server leaves out. Its overview and the reasons for waits still lead to these pages."""
 APPLICATIONS_LINK = NavigationItem("Applications", "/applications", "play", "s")
 """The only link that a launcher gets."""
 USER_NAVIGATION = (
@@ -265,7 +268,7 @@ def _list_navigation(project: str, *, is_shared: bool) -> dict[NavigationItem, s
     if viewer.roles and not is_allowed(viewer, "GET /runs", project or None):
         return {APPLICATIONS_LINK: build_url(APPLICATIONS_LINK.path, project=project)}
     links = {}
-    for item in NAVIGATION + (USER_NAVIGATION if is_shared else ()):
+    for item in NAVIGATION + (OPERATOR_NAVIGATION + USER_NAVIGATION if is_shared else ()):
         selected = project or (choose_project(_viewer.get()) if item.path in _PROJECT_PATHS else None)
         if is_allowed(_viewer.get(), f"GET {item.path}", selected):
             links[item] = build_url(item.path, project=selected)

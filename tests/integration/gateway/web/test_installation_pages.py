@@ -28,7 +28,7 @@ from warrener.api.links import build_task_path
 from warrener.workflows.loader import parse_yaml
 from warrener_services.gateway.routes import cluster_status
 from warrener_services.gateway.web.pages import overview as overview_page
-from warrener_services.gateway.web.rendering import NAVIGATION
+from warrener_services.gateway.web.rendering import NAVIGATION, OPERATOR_NAVIGATION, USER_NAVIGATION
 
 
 async def click(server: UiServer, page: BeautifulSoup, selector: str) -> BeautifulSoup:
@@ -43,7 +43,9 @@ async def test_new_installation_explains_itself_and_its_example_runs(ui_server: 
     fetch = ui_server.fetch
     for item in NAVIGATION:
         assert get_text(await fetch(item.path), ".sidebar [aria-current]") == item.label
-    assert len({item.key for item in NAVIGATION}) == len(NAVIGATION)
+    assert list_texts(await fetch("/"), ".sidebar nav a") == ["Overview", "Runs", "Workflows", "Datasets"]
+    keys = [item.key for item in NAVIGATION + OPERATOR_NAVIGATION + USER_NAVIGATION]
+    assert len(set(keys)) == len(keys)
     for path in ("/workflows", "/datasets", "/datasets/sales", "/alerts", "/dead-letters", "/workers/old", "/queues/x"):
         assert (await fetch(path)).select(".empty p + p"), path
     for view in ("failures", "members", "groups"):
@@ -296,13 +298,13 @@ async def test_each_question_is_answered_within_two_clicks(sample: UiServer, sam
     page = await walk(f"#failure-{runs['failed']} .note-task")
     assert "KeyError" in get_text(page, "#task-notices")
     # Which host fails jobs?
-    page = await walk(".sidebar [href='/workers']", ".tabs [href$=failures]")
+    page = await walk("main [href='/workers']", ".tabs [href$=failures]")
     hosts = (await sample.client.list_host_failures()).hosts
     names = [item.host or f"{item.workers[0]} Worker gone" for item in hosts]
     assert names
     assert list_texts(page, "#worker-view [data-row-link]") == names
     # Who holds this limit?
-    page = await walk(".sidebar [href='/queues']", "#limit-warehouse-writers a")
+    page = await walk("main [href='/queues']", "#limit-warehouse-writers a")
     assert {link["href"] for link in page.select("#holders .row-text a")} == {
         f"/runs/{runs[name]}" for name in ("holds-limit", "paused")
     }
