@@ -14,7 +14,7 @@ import pytest
 from playwright.async_api import Frame, Page, expect
 
 from tests.support.browser import BrowserProblems, find_axe_violations
-from tests.support.page_scenarios import wait_for_run
+from tests.support.page_scenarios import list_texts, wait_for_run
 from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
@@ -223,3 +223,29 @@ async def test_report_code_is_limited_to_its_run_and_its_viewer(ui_server: UiSer
 
         (await ui_server.http.delete("/api/v1/projects/default/members/user/vera")).raise_for_status()
         assert (await http.get(url)).status_code == 404
+
+
+async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_server: UiServer, tmp_path: Path):
+    command = """echo '{"loss": {{ (params.rate - 9) ** 2 }} }' > "$WARRENER_OUTPUT"; echo '<h1>Fit</h1>' > fit.html"""
+    workflow = {
+        "workflow": "w",
+        "directory": str(tmp_path),
+        "params": {"rate": {"type": "integer", "default": 10}},
+        "tasks": {"fit": {"shell": command, "outputs": ["fit.html"]}},
+        "publish": ["fit.html"],
+    }
+    for params in ({"rate": 5}, {}, {"rate": 12}):
+        run = (await ui_server.client.submit(workflow, params=params)).id
+        await wait_for_run(ui_server.client, run, "succeeded")
+    for view in ("graph", "tasks", "timeline", "results"):
+        run_page = await ui_server.fetch(f"/runs/{run}?view={view}")
+        assert "warrener.publish" not in str(run_page.select(".timeline-row, table, svg"))
+    assert list_texts(await ui_server.fetch("/workflows/w?view=grid"), "th.step") == ["fit"]
+
+    await page.goto("workflows/w")
+    await page.get_by_role("link", name="Results").click()
+    await page.get_by_label("Sort by fit.loss, ascending").click()
+    await expect(page.locator("#result-rows .mono")).to_have_text(["10", "1", "12", "9", "5", "16"])
+    assert await find_axe_violations(page) == []
+    await page.get_by_role("link", name="fit.html").first.click()
+    await expect(page.frame_locator("iframe").locator("h1")).to_have_text("Fit")

@@ -1,4 +1,4 @@
-"""Build the table of the arguments and results of a map's items, or of the results of a run's other tasks.
+"""Build the tables of arguments and results: for a map's items, for a run's other tasks, and for a workflow's runs.
 
 A column is named `argument.NAME`, `result`, or `result.KEY`. Only sorting reads more than one page of tasks.
 """
@@ -10,14 +10,25 @@ import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from datetime import datetime
+from itertools import islice
 from typing import NamedTuple
 
-from warrener.core.ids import RunId
+from cachetools import LRUCache
+
+from warrener.api.runs import RunPage, RunView
+from warrener.core.errors import NotFoundError
+from warrener.core.ids import RunId, TaskRef
 from warrener.core.json_utils import Json, parse_json_object
+from warrener.core.task_states import TaskState
+from warrener.db.base import Transaction
 from warrener.db.rows.run_graphs import TaskValues
 from warrener.sdk.encoding import drop_hidden_arguments
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.routes.runs import get_params
+from warrener_services.gateway.web.formatting import format_param
 from warrener_services.gateway.web.previews import simplify_value
+from warrener_services.gateway.web.run_results import build_run_results, list_published_files
 
 ROWS_PER_PAGE = 50
 OTHER_TASKS = "-"
@@ -26,6 +37,11 @@ _MAX_STEPS = 1_000
 _MAX_COLUMNS = 8
 """The maximum number of arguments, and of parts of the result."""
 _BATCH_SIZE = 500
+_MAX_RUN_TASKS = 30
+_MAX_RUN_CELLS = 200
+_MAX_RUN_REPORTS = 3
+COMPARED_RUNS = 100
+"""The number of a workflow's runs that are shown, and sorted, together."""
 
 
 class ResultTable(NamedTuple):
@@ -36,6 +52,76 @@ class ResultTable(NamedTuple):
     columns: Sequence[str]
     rows: Sequence[tuple[TaskValues, Mapping[str, Json]]]
     total: int
+
+
+class ComparedRun(NamedTuple):
+    """A run with the values of its parameters and results, by column, and the paths of its reports."""
+
+    run: RunView
+    cells: Mapping[str, Json]
+    reports: Sequence[str]
+
+
+class RunTable(NamedTuple):
+    """A page of a workflow's runs. `older` is the cursor of the next page."""
+
+    columns: Sequence[str]
+    rows: Sequence[ComparedRun]
+    older: str | None
+
+
+_compared_runs = LRUCache[tuple[str, datetime | None], ComparedRun](10 * COMPARED_RUNS)
+
+
+async def load_run_table(gateway: GatewayContext, page: RunPage, sort: str) -> RunTable:
+    """Return the parameters and results of some runs. `sort` is a column, after `-` for descending."""
+    rows = []
+    for run in page.runs:
+        with suppress(NotFoundError):  # A run can be deleted at any moment.
+            rows.append(await _load_compared_run(gateway, run))
+    columns = [*_choose_columns([row.cells for row in rows])]
+    column = sort.removeprefix("-")
+    keys = {row.run.id: key for row in rows if (key := _get_sort_key(row.cells.get(column)))}
+    with_value = [row for row in rows if row.run.id in keys]
+    with_value.sort(key=lambda row: keys[row.run.id], reverse=sort != column)
+    return RunTable(columns, [*with_value, *(row for row in rows if row.run.id not in keys)], page.next)
+
+
+async def _load_compared_run(gateway: GatewayContext, run: RunView) -> ComparedRun:
+    """Return a run's row. A run that has finished no longer changes, so live updates read it only once."""
+    key = (run.id, run.finished_at)
+    if (row := _compared_runs.get(key)) is None:
+        params = simplify_value(drop_hidden_arguments(await get_params(run.id, gateway)))
+        outputs = await gateway.read(lambda tx: _read_outputs(tx, RunId(run.id))) if run.is_finished else {}
+        function_output = outputs.get("")
+        results = build_run_results(function_output, await list_published_files(gateway, run.id))
+        cells = dict(_flatten("argument", params, depth=2))
+        for task, output in outputs.items():
+            cells |= _flatten(f"result.{task}".rstrip("."), simplify_value(output), depth=2)
+        shown = {name: _shorten_cell(name, value) for name, value in islice(cells.items(), _MAX_RUN_CELLS)}
+        row = ComparedRun(run, shown, results.reports[:_MAX_RUN_REPORTS])
+        if run.is_finished:
+            _compared_runs[key] = row
+    return row._replace(run=run)
+
+
+def _read_outputs(tx: Transaction, run: RunId) -> dict[str, Json]:
+    """Return the output of a workflow's function under an empty name, or else those of its last tasks by name."""
+    numbers = tx.graphs.list_result_numbers(run, ())
+    first = tx.tasks.load([TaskRef(run, 0)]).values()
+    has_function = any(task.policy.is_driver for task in first)
+    wanted = [0] if has_function else numbers[-_MAX_RUN_TASKS:]
+    outputs = {}
+    for task in sorted(tx.graphs.list_values(run, wanted, with_spec=False)):
+        with suppress(ValueError):
+            output = json.loads(task.output or "null")
+            if task.state == TaskState.SUCCEEDED and output not in (None, {"exit_code": 0}):
+                outputs["" if has_function else task.name] = output
+    return outputs
+
+
+def _shorten_cell(name: str, value: Json) -> Json:
+    return value if value is None or isinstance(value, (int, float)) else format_param(value, name, 100)
 
 
 async def load_result_table(gateway: GatewayContext, run: RunId, name: str, sort: str, offset: int) -> ResultTable:

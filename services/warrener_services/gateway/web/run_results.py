@@ -32,12 +32,17 @@ class RunResults(NamedTuple):
     Attributes:
         values: The previews of what the run's function has returned.
         files: The published files, beginning with the reports among them.
-        report: The path of the main report, or an empty string.
+        reports: The paths of the reports among both, beginning with the main one.
     """
 
     values: Sequence[Preview] = ()
     files: Sequence[PublishedFile] = ()
-    report: str = ""
+    reports: Sequence[str] = ()
+
+    @property
+    def report(self) -> str:
+        """The path of the main report, or an empty string."""
+        return self.reports[0] if self.reports else ""
 
 
 async def load_run_results(gateway: GatewayContext, run: RunView, function_task: str | None = None) -> RunResults:
@@ -54,7 +59,7 @@ def build_run_results(output: Json, files: Sequence[PublishedFile]) -> RunResult
     reports = sort_reports([*(value.path for value in values), *(file.path for file in files)])
     ranks = {path: rank for rank, path in enumerate(reports)}
     ordered = sorted(files, key=lambda file: ranks.get(file.path, len(ranks)))
-    return RunResults(values, ordered, reports[0] if reports else "")
+    return RunResults(values, ordered, reports)
 
 
 async def list_published_files(gateway: GatewayContext, run: str) -> list[PublishedFile]:

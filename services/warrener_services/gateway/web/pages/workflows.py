@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Path, Request, Response
+from fastapi import APIRouter, Path, Query, Request, Response
 
 from warrener.core.field_types import SanitizeForStorage, UtcDatetime
 from warrener.db.rows.schedules import build_schedule_name
+from warrener_services.gateway.request_errors import parse_query
 from warrener_services.gateway.routes import deployments, runs, workflows
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 from warrener_services.gateway.web.grids import load_run_grid
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.rendering import render
+from warrener_services.gateway.web.result_tables import COMPARED_RUNS, load_run_table
 from warrener_services.gateway.web.sources import load_source
 
 router = APIRouter(prefix="/workflows")
@@ -37,19 +39,24 @@ async def show_workflow(
     project: ProjectDep,
     gateway: GatewayDep,
     *,
-    view: Literal["runs", "grid", "source", "history", "versions", "definition"] = "runs",
+    view: Literal["runs", "results", "grid", "source", "history", "versions", "definition"] = "runs",
     before: UtcDatetime | None = None,
     before_run: Annotated[str, SanitizeForStorage] | None = None,
     path: str = "",
+    sort: Annotated[str, Query(max_length=1_000)] = "",
 ) -> Response:
     """Show a workflow with its schedule and one of its tabs.
 
-    `before` pages through the schedule's history, `before_run` through the grid, and `path` selects a source file.
+    `before` pages through the schedule's history, and `before_run` through the grid and the results. `sort` is a
+    column of the results, and `path` selects a source file.
     """
     workflow = await workflows.get_workflow(name, project, gateway)
     is_listed = view == "runs"
     query = runs.ListRunsRequest(workflow=name, limit=_LISTED_RUNS, progress=is_listed, wait_reason=is_listed)
-    history = grid = older = source = None
+    history = grid = older = source = table = None
+    if view == "results":
+        compared = parse_query(runs.ListRunsRequest, {"workflow": name, "limit": COMPARED_RUNS, "before": before_run})
+        table = await load_run_table(gateway, await runs.list_runs(compared, gateway), sort)
     if view == "grid":
         grid, older = await load_run_grid(gateway, name, before_run)
     if view == "source" and not is_live_render(request):
@@ -67,6 +74,9 @@ async def show_workflow(
         bar_count=_LISTED_RUNS,
         history=history,
         grid=grid,
+        table=table,
+        sort=sort,
+        before_run=before_run,
         older=older,
         source=source,
         is_first_page=before is None and before_run is None,
