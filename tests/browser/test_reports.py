@@ -226,7 +226,7 @@ async def test_report_code_is_limited_to_its_run_and_its_viewer(ui_server: UiSer
 
 
 async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_server: UiServer, tmp_path: Path):
-    command = """echo '{"loss": {{ (params.rate - 9) ** 2 }} }' > "$WARRENER_OUTPUT"; echo '<h1>Fit</h1>' > fit.html"""
+    command = """echo '{"loss": {{ (params.rate - 9) * (params.rate - 9) }} }' > "$WARRENER_OUTPUT"; echo '<h1>Fit</h1>' > fit.html"""
     workflow = {
         "workflow": "w",
         "directory": str(tmp_path),

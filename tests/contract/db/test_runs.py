@@ -248,3 +248,13 @@ async def test_search_scans_bounded_number_of_runs(store: Store, monkeypatch: py
         assert await store.read(lambda tx, which=which: tx.runs.search(which)) == ([], end.id)  # type: ignore[misc]
     assert await store.read(lambda tx: tx.runs.search(RunFilter(tags=["t"], owner="you"))) == ([], None)
     assert await search(store, params=[("n", "0")]) == await search(store, outputs=[("n", "0")]) == ["0"]
+
+
+async def test_pages_of_a_workflow_are_ordered_by_logical_time(store: Store) -> None:
+    days = [-2, None, 3, -2, -5]
+    times = [None if day is None else NOW + timedelta(days=day) for day in days]
+    rows = [make_run_row(id=f"run{n}", key=f"key{n}", logical_time=time) for n, time in enumerate(times)]
+    await store.transact(lambda tx: tx.write(ChangeSet(runs=RunChanges(new=rows))))
+    first = await store.read(lambda tx: tx.runs.list_by_logical_time(rows[0].workflow, None, 3))
+    second = await store.read(lambda tx: tx.runs.list_by_logical_time(rows[0].workflow, first[-1], 3))
+    assert [row.key for row in (*first, *second)] == ["key2", "key1", "key3", "key0", "key4"]

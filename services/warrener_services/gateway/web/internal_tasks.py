@@ -5,8 +5,6 @@ Their own pages remain, and the reason for a wait or the critical path may link 
 
 from __future__ import annotations
 
-from collections import Counter
-
 from warrener.api.run_graphs import RunGraphView, RunTimelineView
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX
 from warrener_services.gateway.web.formatting import FAILED_STATES
@@ -18,15 +16,11 @@ def is_hidden_task(name: str | None, state: str) -> bool:
 
 
 def hide_in_graph(graph: RunGraphView) -> RunGraphView:
-    """Return a graph without the hidden tasks, which are not counted either."""
-    hidden = {group.name: group for group in graph.groups if is_hidden_task(group.task, group.state)}
+    """Return a graph without the groups of the hidden tasks. Its totals stay, to agree with those of lists."""
+    hidden = {group.name for group in graph.groups if is_hidden_task(group.task, group.state)}
     groups = [group for group in graph.groups if group.name not in hidden]
     edges = [edge for edge in graph.edges if edge.upstream not in hidden and edge.downstream not in hidden]
-    counts = Counter(graph.counts)
-    for group in hidden.values():
-        counts -= Counter(group.counts)
-    cached = sum(group.cached for group in groups)
-    return graph.model_copy(update={"groups": groups, "edges": edges, "counts": dict(counts), "cached": cached})
+    return graph.model_copy(update={"groups": groups, "edges": edges})
 
 
 def hide_in_timeline(timeline: RunTimelineView) -> RunTimelineView:

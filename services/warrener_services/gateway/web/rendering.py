@@ -46,6 +46,7 @@ from warrener_services.gateway.queries.runs import is_date_text
 from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY
 from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.documents import get_document_type, render_markdown
+from warrener_services.gateway.web.internal_tasks import is_hidden_task
 from warrener_services.gateway.web.static_files import get_static_version
 from warrener_services.gateway.web.template_cache import TemplateCache
 
@@ -315,6 +316,7 @@ def get_environment() -> Environment:
         selected_project=_selection.get,
         has_several_projects=_has_several_projects,
         can=_can,
+        is_hidden_task=is_hidden_task,
         list_navigation=_list_navigation,
         publish_task_name=PUBLISH_TASK_NAME,
         split_bar=formatting.split_bar,

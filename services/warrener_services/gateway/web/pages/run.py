@@ -39,7 +39,7 @@ from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
 from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated, list_reruns
 from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid
-from warrener_services.gateway.web.internal_tasks import hide_in_graph, hide_in_timeline, is_hidden_task
+from warrener_services.gateway.web.internal_tasks import hide_in_graph, hide_in_timeline
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import load_log_tail
 from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file
@@ -298,8 +298,6 @@ async def _load_tasks(request: Request, gateway: GatewayContext, run: str) -> di
     except MalformedRequestError as error:
         return {"filters": filters, "problems": error.problems, "page": None}
     page = await tasks.list_tasks(run, query, gateway)
-    shown = [task for task in page.tasks if not is_hidden_task(task.name, task.state)]
-    page = page.model_copy(update={"tasks": shown})
     return {"filters": filters, "problems": (), "page": page, "offset": query.offset, "page_size": query.limit}
 
 
