@@ -6,6 +6,7 @@ Their own pages remain, and the reason for a wait or the critical path may link 
 from __future__ import annotations
 
 from warrener.api.run_graphs import RunGraphView, RunTimelineView
+from warrener.api.tasks import TaskDependenciesView
 from warrener.core.task_kinds import GENERATED_TASK_PREFIX
 from warrener_services.gateway.web.formatting import FAILED_STATES
 
@@ -21,6 +22,17 @@ def hide_in_graph(graph: RunGraphView) -> RunGraphView:
     groups = [group for group in graph.groups if group.name not in hidden]
     edges = [edge for edge in graph.edges if edge.upstream not in hidden and edge.downstream not in hidden]
     return graph.model_copy(update={"groups": groups, "edges": edges})
+
+
+def hide_in_dependencies(view: TaskDependenciesView) -> TaskDependenciesView:
+    """Return a task's dependencies without the hidden tasks."""
+    upstream = [task for task in view.upstream if not is_hidden_task(task.name, task.state)]
+    downstream = [task for task in view.downstream if not is_hidden_task(task.name, task.state)]
+    counts = {
+        "upstream_count": view.upstream_count - len(view.upstream) + len(upstream),
+        "downstream_count": view.downstream_count - len(view.downstream) + len(downstream),
+    }
+    return view.model_copy(update={"upstream": upstream, "downstream": downstream, **counts})
 
 
 def hide_in_timeline(timeline: RunTimelineView) -> RunTimelineView:

@@ -26,6 +26,7 @@ from warrener_services.gateway.routes import tasks
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.routes.tasks import AttemptParam
 from warrener_services.gateway.web.formatting import get_task_state
+from warrener_services.gateway.web.internal_tasks import hide_in_dependencies
 from warrener_services.gateway.web.log_viewer import load_log
 from warrener_services.gateway.web.pages.run import load_overrides, load_run, show_deleted_run
 from warrener_services.gateway.web.previews import Preview, preview_value, simplify_value
@@ -108,7 +109,7 @@ async def show_task(
         inputs_problem=inputs_problem,
         output=[*preview_value(task.output), *(Preview(path=path) for path in written if "*" not in path)],
         items=items,
-        neighbours=await tasks.get_task_dependencies(run, name, gateway, _MAX_NEIGHBOURS),
+        neighbours=hide_in_dependencies(await tasks.get_task_dependencies(run, name, gateway, _MAX_NEIGHBOURS)),
         explanation=None if task.state in FINAL_TASK_STATES else await tasks.explain_task(run, name, gateway),
         overrides=[entry for entry in await load_overrides(gateway, detail) if name in entry.detail["tasks"]],
         log=await load_log(request, gateway, run, name, attempt) if has_log else None,
