@@ -5,12 +5,14 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Callable, Iterable, Mapping
+from itertools import count
 from mimetypes import MimeTypes
 from pathlib import PurePosixPath
 from typing import Literal
 from urllib.parse import unquote
 
 from markdown_it import MarkdownIt
+from markdown_it.rules_block import StateBlock
 from markdown_it.token import Token
 from markupsafe import Markup
 
@@ -26,8 +28,34 @@ _DOCUMENT_TYPES: Mapping[str, DocumentType] = {
     ".markdown": "markdown",
 }
 _MEDIA_TYPES = MimeTypes()  # Unlike the module's functions, an instance does not depend on the host's configuration.
+_MAX_BLOCK_TOKENS = 30_000
+_MAX_INLINE_STEPS = 50_000
+_MAX_REPEATED_CHARS = 1_000_000
+_TOO_COMPLEX = "This document has too many table cells, links or other elements to be formatted."
 _ABSOLUTE_URL = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*:|/")
 _EXTERNAL_LINK = re.compile(r"(?i)https?://|mailto:")
+_HTML_PROLOG = re.compile(rb"(?is)(?:\xef\xbb\xbf)?(?:\s|<!--.*?-->|<\?xml[^>]*>)*+(?:<!doctype[^>]*>)?")
+STORAGE_SCRIPT = b"""<script>
+for (const name of ["localStorage", "sessionStorage"]) {
+  const storage = Object.create({
+    getItem(key) { return Object.hasOwn(this, key) ? String(this[key]) : null; },
+    setItem(key, value) { this[key] = String(value); },
+    removeItem(key) { delete this[key]; },
+    clear() { Object.keys(this).forEach(this.removeItem, this); },
+    key(index) { return Object.keys(this)[index] ?? null; },
+    get length() { return Object.keys(this).length; },
+  });
+  Object.defineProperty(window, name, { value: storage });
+}
+Object.defineProperty(document, "cookie", { get: () => "", set() {} });
+</script>"""
+"""Gives a report a storage that lasts while it is open. In a sandbox, reading the real one throws an exception, which
+stops the scripts of MultiQC, for example."""
+
+
+def insert_at_start(html: bytes, elements: bytes) -> bytes:
+    """Return an HTML document, or its beginning, with some elements before all others. Its doctype stays first."""
+    return _HTML_PROLOG.sub(lambda prolog: prolog[0] + elements, html, count=1)
 
 
 def get_document_type(path: str) -> DocumentType | None:
@@ -74,7 +102,10 @@ def render_markdown(text: str, path: str, build_image_url: UrlBuilder, build_lin
         build_link_url: Gives the address of a file that is linked.
     """
     parser = MarkdownIt("js-default")  # This preset has tables, and no raw HTML.
-    blocks = parser.parse(text)
+    try:
+        blocks = _parse_within_limits(parser, text)
+    except _TooComplexError:
+        return Markup('<p class="muted">{}</p><pre>{}</pre>').format(_TOO_COMPLEX, text)
     for block in blocks:
         _adapt_block(block)
         for token in block.children or ():
@@ -83,6 +114,37 @@ def render_markdown(text: str, path: str, build_image_url: UrlBuilder, build_lin
             elif token.type == "link_open":
                 _adapt_link(token, path, build_link_url)
     return Markup(parser.renderer.render(blocks, parser.options, {}))  # noqa: S704 - the renderer escapes all text
+
+
+class _TooComplexError(Exception):
+    """A Markdown document exceeds one of the limits."""
+
+
+def _parse_within_limits(parser: MarkdownIt, text: str) -> list[Token]:
+    """Parse Markdown. Without limits, a few kilobytes of brackets or of table rows can keep a gateway busy for minutes.
+
+    The limits are rules that match nothing, and that the parser tries first at each position and each row of a table.
+    """
+    steps = count()
+
+    def limit_blocks(state: StateBlock, *_position: int) -> bool:
+        if len(state.tokens) > _MAX_BLOCK_TOKENS:
+            raise _TooComplexError
+        return False
+
+    def limit_steps(*_state: object) -> bool:
+        if next(steps) > _MAX_INLINE_STEPS:
+            raise _TooComplexError
+        return False
+
+    parser.block.ruler.before("table", "limit_blocks", limit_blocks, {"alt": ["blockquote"]})
+    parser.inline.ruler.before("text", "limit_steps", limit_steps)
+    blocks = parser.parse(text)
+    # Any number of links can refer to one long definition.
+    attributes = (value for block in blocks for token in block.children or () for value in token.attrs.values())
+    if sum(len(str(value)) for value in attributes) > len(text) + _MAX_REPEATED_CHARS:
+        raise _TooComplexError
+    return blocks
 
 
 def _adapt_block(token: Token) -> None:

@@ -20,6 +20,7 @@ from urllib.parse import quote, urlencode
 
 from fastapi import APIRouter, Path, Query, Request, Response
 from fastapi.responses import PlainTextResponse, RedirectResponse
+from starlette.types import Message, Receive, Scope, Send
 
 from warrener.api.links import build_run_path
 from warrener.core.errors import NotFoundError, WarrenerError
@@ -33,8 +34,8 @@ from warrener_services.gateway.permissions import ROUTE_PERMISSIONS, RequestAcce
 from warrener_services.gateway.queries.runs import find_run
 from warrener_services.gateway.request_errors import describe_error
 from warrener_services.gateway.routes.dependencies import GatewayDep
-from warrener_services.gateway.run_reader import open_run
-from warrener_services.gateway.web.documents import get_document_type, get_media_type
+from warrener_services.gateway.run_reader import RunReader, open_run
+from warrener_services.gateway.web.documents import STORAGE_SCRIPT, get_document_type, get_media_type, insert_at_start
 from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file
 from warrener_services.gateway.web.rendering import get_base_path, render
 from warrener_services.gateway.web.run_results import list_published_files
@@ -52,6 +53,7 @@ _IMAGE_HEADERS = {
 }
 # Browsers do not start their PDF viewer in a sandbox. The viewer has an origin of its own.
 _FRAME_HEADERS = {"Content-Security-Policy": "default-src 'none'; object-src 'self'; frame-ancestors 'self'"}
+_STORED_FILE_HEADERS = (b"content-length", b"etag", b"accept-ranges")
 _POLICY_HOST = re.compile(r"[a-zA-Z0-9.-]+(:[0-9]+)?")
 _EXPIRED = "this file does not belong to the report, or the report has been open for too long; reload the page"
 
@@ -111,9 +113,41 @@ async def get_report_file(
     try:
         await _authorize_report_file(request, gateway, run, scope, code, path=path)
         reader = await open_run(gateway, run)
+        if get_document_type(path) == "html":
+            return await _respond_with_html(request, reader, path, headers)
         return await reader.respond(request, path, get_media_type(path), headers)
     except WarrenerError as error:
         return _build_error_response(request, error, headers)
+
+
+async def _respond_with_html(request: Request, reader: RunReader, path: str, headers: Mapping[str, str]) -> Response:
+    """Stream a whole HTML file with `STORAGE_SCRIPT`. Ranges and validators of the stored file do not apply to that."""
+    unconditional = [header for header in request.scope["headers"] if not header[0].startswith((b"range", b"if-"))]
+    request = Request({**request.scope, "headers": unconditional}, request.receive)
+    return _ResponseWithStorage(request, await reader.respond(request, path, "text/html", headers))
+
+
+class _ResponseWithStorage(Response):
+    """Adds `STORAGE_SCRIPT` to the HTML of another response."""
+
+    def __init__(self, request: Request, response: Response) -> None:
+        super().__init__()
+        self._scope = request.scope
+        self._response = response
+
+    async def __call__(self, _scope: Scope, receive: Receive, send: Send) -> None:
+        has_script = False
+
+        async def send_with_script(event: Message) -> None:
+            nonlocal has_script
+            if event["type"] == "http.response.start":
+                event["headers"] = [header for header in event["headers"] if header[0] not in _STORED_FILE_HEADERS]
+            elif event.get("body") and not has_script:
+                event["body"] = insert_at_start(event["body"], STORAGE_SCRIPT)
+                has_script = True
+            await send(event)
+
+        await self._response(self._scope, receive, send_with_script)
 
 
 def _is_opened_in_tab(request: Request) -> bool:
