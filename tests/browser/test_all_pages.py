@@ -71,7 +71,15 @@ def crawled(sample_server: SampleServer, tmp_path_factory: pytest.TempPathFactor
     ):
         http.headers["Cookie"] = post_login_code(client.create_login_url())
         # The sidebar has these pages only in a shared installation.
-        start = ["/", "/projects", "/tokens", "/secrets", "/audit", *(f"/runs/{run}" for run in runs.values())]
+        start = [
+            "/",
+            "/projects",
+            "/tokens",
+            "/secrets",
+            "/audit",
+            "/dead-letters",
+            *(f"/runs/{run}" for run in runs.values()),
+        ]
         hostile = [runs["hostile"], runs["hostile-running"]]
         return CrawlResult(base_url, crawl(http, base_url, start, runs=[*runs.values()], exhaustive=hostile))
 

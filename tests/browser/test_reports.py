@@ -11,13 +11,13 @@ from typing import NamedTuple
 
 import httpx
 import pytest
-from playwright.async_api import Frame, Page, expect
+from playwright.async_api import ConsoleMessage, Frame, Page, expect
 
 from tests.support.browser import BrowserProblems, find_axe_violations
 from tests.support.page_scenarios import list_texts, wait_for_run
 from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
-from tests.support.web_ui import UiServer
+from tests.support.web_ui import UiServer, write_report
 from warrener.db.store import open_store
 
 PLOT = '<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"/>'
@@ -26,7 +26,8 @@ SITE = {
         <img src="../figures/my%20plot.svg" alt="Plot"><p id="count"></p><a href="more/">More</a>
         <script type="module" src="lib/main.js"></script>""",
     "site/lib/style.css": "h1 { color: rgb(1, 2, 3) }",
-    "site/lib/main.js": 'count.textContent = eval(await (await fetch("data.json")).text())',
+    "site/lib/main.js": """localStorage.setItem("count", eval(await (await fetch("data.json")).text()));
+        count.textContent = `${localStorage.getItem("count")} ${document.compatMode}`;""",
     "site/data.json": "42",
     "site/more/index.html": "<h1>Second page</h1>",
     "figures/my plot.svg": PLOT,
@@ -56,8 +57,8 @@ ATTACKS = """async ({gateway, outside, run}) => {
     const read = async (url, options) => { if (!(await fetch(url, options)).ok) throw new Error(); };
     const attacks = {
         "own file": () => read("data.txt"),
-        "cookies": () => document.cookie,
-        "storage": () => localStorage.length,
+        "cookies": () => Object.getOwnPropertyDescriptor(Document.prototype, "cookie").get.call(document),
+        "storage": () => indexedDB.open("a"),
         "API": () => read(`${gateway}/api/v1/runs`, {credentials: "include"}),
         "blind API": () => fetch(`${gateway}/api/v1/runs/${run}/rerun`, {method: "POST", mode: "no-cors"}),
         "other file": () => read("../private.txt"),
@@ -113,14 +114,20 @@ async def serve_outside_site() -> AsyncIterator[OutsideSite]:
         server.close()
 
 
-async def run_workflow(server: UiServer, directory: Path, files: Mapping[str, str], publish: list[str]) -> str:
+async def run_workflow(
+    server: UiServer, directory: Path, files: Mapping[str, str], publish: list[str], owner: str | None = None
+) -> str:
     """Run a workflow that writes some files, and return the ID of its run."""
     commands = [f"printf %s {shlex.quote(text)} > {shlex.quote(path)}" for path, text in files.items()]
     workflow = {"workflow": "w", "tasks": {"write": {"shell": "\n".join(commands), "outputs": [*files]}}}
     publishing = {"publish": publish, "directory": str(directory)} if publish else {}
-    run = (await server.client.submit(workflow | publishing)).id
+    run = (await server.client.submit(workflow | publishing, owner=owner)).id
     await wait_for_run(server.client, run, "succeeded")
     return run
+
+
+def is_blocked_navigation(message: ConsoleMessage) -> bool:
+    return "frame-src" in message.text
 
 
 async def get_report_frame(page: Page) -> Frame:
@@ -141,7 +148,7 @@ async def test_run_page_shows_a_report_of_several_files(page: Page, ui_server: U
     report = page.frame_locator("#run-report iframe")
     await expect(report.locator("h1")).to_have_css("color", "rgb(1, 2, 3)")
     await expect(report.get_by_alt_text("Plot")).to_have_js_property("naturalWidth", 9)
-    await expect(report.locator("#count")).to_have_text("42")
+    await expect(report.locator("#count")).to_have_text("42 CSS1Compat")
     await report.get_by_role("link", name="More").click()
     await expect(report.locator("h1")).to_have_text("Second page")
 
@@ -184,9 +191,7 @@ async def test_hostile_report_reaches_only_its_own_files(
         report_url = report.url
         places = {"gateway": ui_server.url, "outside": outside.url, "run": run}
         assert await report.evaluate(ATTACKS, places) == ["own file"]
-        async with page.expect_console_message(
-            lambda message: "frame-src" in message.text or "Framing" in message.text
-        ):
+        async with page.expect_console_message(is_blocked_navigation):
             await report.evaluate("(url) => { location = url; }", outside.url)
         assert page.url == address
 
@@ -210,7 +215,7 @@ async def test_report_code_is_limited_to_its_run_and_its_viewer(ui_server: UiSer
         redirect = await http.get(f"/runs/{run}/content?path=out/report.html", headers=viewer)
         url = redirect.headers["location"]
         code = url.split("/")[4]
-        assert (await http.get(url)).text == "<h1>Hostile</h1>"
+        assert (await http.get(url)).text.endswith("<h1>Hostile</h1>")
         forged = [
             url.replace(run, other_run),
             url.replace("/1/", "/0/").replace("out/report.html", "private.txt"),
@@ -225,8 +230,27 @@ async def test_report_code_is_limited_to_its_run_and_its_viewer(ui_server: UiSer
         assert (await http.get(url)).status_code == 404
 
 
+async def test_launcher_sees_only_the_published_files_of_their_own_run(ui_server: UiServer, tmp_path: Path):
+    async with open_store(ui_server.settings.store_url) as store:
+        owner = bearer(await create_user(store, "lea", {"default": "launcher"}))
+        other = bearer(await create_user(store, "leo", {"default": "launcher"}))
+    run = await run_workflow(ui_server, tmp_path, HOSTILE, publish=["out/report.html"], owner="lea")
+
+    async def get_status(user: Mapping[str, str], route: str, path: str) -> int:
+        response = await ui_server.http.get(f"/runs/{run}/{route}?path={path}", headers=user, follow_redirects=True)
+        return response.status_code
+
+    for route in ("file", "content"):
+        assert await get_status(owner, route, "out/report.html") == 200
+        assert await get_status(owner, route, "private.svg") == 404
+        assert await get_status(other, route, "out/report.html") == 404
+
+
 async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_server: UiServer, tmp_path: Path):
-    command = """echo '{"loss": {{ (params.rate - 9) * (params.rate - 9) }} }' > "$WARRENER_OUTPUT"; echo '<h1>Fit</h1>' > fit.html"""
+    command = """
+        printf '{"loss": %d}' {{ (params.rate - 9) * (params.rate - 9) }} > "$WARRENER_OUTPUT"
+        echo '<h1>Fit</h1>' > fit.html
+    """
     workflow = {
         "workflow": "w",
         "directory": str(tmp_path),
@@ -249,3 +273,45 @@ async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_ser
     assert await find_axe_violations(page) == []
     await page.get_by_role("link", name="fit.html").first.click()
     await expect(page.frame_locator("iframe").locator("h1")).to_have_text("Fit")
+
+
+async def test_written_report_has_the_results_and_confines_them(
+    page: Page, ui_server: UiServer, tmp_path: Path, problems: BrowserProblems, monkeypatch: pytest.MonkeyPatch
+):
+    problems.allow("^console", "^request failed")
+    monkeypatch.setattr("warrener_services.gateway.web.embedded_results.MAX_EMBEDDED_BYTES", 2_000)
+    html = """<!doctype html><link rel="stylesheet" href="lib/style.css"><script src="lib/main.js" defer></script>
+        <h1 id="title"></h1><img src="plot.svg" alt="Plot"><a href="#title">Top</a>"""
+    files = {
+        "index.html": html,
+        "lib/style.css": "h1 { color: rgb(1, 2, 3) }",
+        "lib/main.js": "title.textContent = localStorage.getItem('title') ?? 42",
+        "plot.svg": PLOT,
+        "notes.md": MARKDOWN,
+        "counts.csv": "gene,count\nBRCA1,3\n",
+        "large.txt": "x" * 2_000,
+    }
+    run = await run_workflow(ui_server, tmp_path, files, publish=[*files])
+    file = tmp_path / "shared.html"
+    await write_report(ui_server, run, file)
+    await page.goto(file.as_uri())
+    report = await get_report_frame(page)
+    await report.get_by_role("link", name="Top").click()
+    await expect(report.locator("h1")).to_have_text("42")
+    await expect(report.locator("h1")).to_have_css("color", "rgb(1, 2, 3)")
+    await expect(report.locator("img")).to_have_js_property("naturalWidth", 9)
+    await expect(page.locator(".markdown img")).to_have_js_property("naturalWidth", 9)
+    await expect(page.locator(".data td")).to_have_text(["BRCA1", "3"])
+    await expect(page.get_by_role("row", name="large.txt")).to_contain_text("Not included")
+    async with page.expect_download() as download:
+        await page.get_by_role("row", name="counts.csv").get_by_role("link").click()
+    assert (await (await download.value).path()).read_text() == files["counts.csv"]
+
+    async with serve_outside_site() as outside:
+        assert await report.evaluate(ATTACKS, {"gateway": ui_server.url, "outside": outside.url, "run": run}) == []
+        async with page.expect_console_message(is_blocked_navigation):
+            await report.evaluate("(url) => { location = url; }", outside.url)
+        assert outside.requests == []
+
+    await write_report(ui_server, run, file, "--no-results")
+    assert "BRCA1" not in file.read_text()

@@ -13,7 +13,7 @@ from tests.support.browser import BrowserProblems, find_axe_violations
 from tests.support.page_scenarios import get_link, get_text, list_texts, wait_for_run
 from tests.support.users import bearer, create_user
 from tests.support.waiting import wait_until
-from tests.support.web_ui import UiServer
+from tests.support.web_ui import UiServer, write_report
 from warrener.db.store import open_store
 
 SWEEP = """\
@@ -79,6 +79,9 @@ async def test_python_run_shows_its_result_scores_log_and_source(page: Page, ui_
     await expect(page.locator("#run-result tr:first-child td")).to_have_text(["Oslo", "7"])
     await expect(page.locator(".tab-count")).to_have_text("54")
     assert get_text(await ui_server.fetch("/runs"), ".progress") == "54/54"
+
+    await write_report(ui_server, run, tmp_path / "report.html")
+    assert "<td>Oslo</td>" in (tmp_path / "report.html").read_text()
 
     await page.get_by_role("link", name="Results").click()
     await page.get_by_label("Sort by loss, ascending").click()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import httpx
 from bs4 import BeautifulSoup
+from typer.testing import CliRunner
 
 from tests.support.servers.embedded import start_embedded
 from tests.support.servers.process import HOST, find_free_port
@@ -20,6 +22,7 @@ from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.core.errors import GatewayUnavailableError
 from warrener.worker.functions.worker import Worker
+from warrener_services.cli.__main__ import app
 
 
 @dataclass(frozen=True)
@@ -96,3 +99,10 @@ async def start_ui_server(
         connect_to_ui_server(installation.settings) as server,
     ):
         yield server
+
+
+async def write_report(server: UiServer, run: str, file: Path, *options: str) -> None:
+    """Run `warrener runs report` against a server."""
+    env = {"WARRENER_GATEWAY": server.settings.listen_url, "WARRENER_STATE": str(server.settings.state)}
+    arguments = ["runs", "report", run, "-o", str(file), *options]
+    await asyncio.to_thread(CliRunner(env=env).invoke, app, arguments, catch_exceptions=False)

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import posixpath
 import sys
+import tempfile
+from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import islice, takewhile
 from pathlib import Path
@@ -10,7 +14,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_line
@@ -21,7 +26,8 @@ if TYPE_CHECKING:
     from warrener.api.runs import RunDetailView
     from warrener.api.tasks import AttemptView
     from warrener.client.sync_client import Client
-    from warrener_services.gateway.web.report import ReportedFailure
+    from warrener_services.gateway.web.report import ReportedFailure, RunReport
+    from warrener_services.gateway.web.run_results import PublishedFile
 
 _MAX_FAILURES = 20
 _MAX_LOGS = 5
@@ -41,8 +47,8 @@ _EPILOG = """
   warrener runs report last
   warrener runs report k7f2 -o nightly.html
 
-The file has the run's parameters, failures, graph, timeline and resource use. It opens in any browser, without a \
-server or a network.
+The file has the run's results, parameters, failures, graph, timeline and resource use. It opens in any browser, \
+without a server or a network. Published files that do not fit into 15 MB are only listed.
 """
 
 
@@ -54,6 +60,9 @@ def report(
         Path | None,
         typer.Option("--output", "-o", metavar="FILE", help="The file, or - for stdout. Default: WORKFLOW-RUN.html."),
     ] = None,
+    without_results: Annotated[
+        bool, typer.Option("--no-results", help="Leave out the returned value and the published files.")
+    ] = False,
 ) -> None:
     """Write a report of a run as one HTML file."""
     from warrener_services.gateway.web.report import RunReport, render_report
@@ -70,6 +79,8 @@ def report(
             created_at=datetime.now(UTC),
             earlier_failures=_read_failures_in_chain(client, status) | _read_earlier_failures(client, timeline),
         )
+        if not without_results:
+            content = _add_results(client, content)
     html = render_report(content).encode(errors="replace")
     if output == Path("-"):
         sys.stdout.buffer.write(html)
@@ -81,6 +92,50 @@ def report(
     except OSError as error:
         raise InvalidRequestError(f"cannot write {output}: {error.strerror}; choose another file with -o") from error
     print_line(f"Wrote the report of run {status.id} to {output}")
+
+
+def _add_results(client: Client, content: RunReport) -> RunReport:
+    """Return a report with what the run's function has returned, and with the files that the run has published."""
+    from warrener.sdk.driver import DRIVER_TASK
+    from warrener_services.gateway.web.embedded_results import embed_files
+    from warrener_services.gateway.web.run_results import build_run_results, parse_published_files
+
+    run = content.run.id
+    published = []
+    with suppress(NotFoundError):
+        published = parse_published_files(client.get_task(run, PUBLISH_TASK_NAME).output)
+    output = None
+    with suppress(NotFoundError):
+        function = client.get_task(run, DRIVER_TASK)
+        output = function.output if function.is_driver else None
+    results = build_run_results(output, published)
+    returned_paths = [value.path for value in results.values if value.path]
+    returned = [file for path in returned_paths for file in _list_returned_files(client, run, path)]
+    with tempfile.TemporaryDirectory(prefix="warrener-report-") as scratch:
+
+        def download(path: str) -> bytes:
+            copy = Path(scratch, "download")
+            client.download_file(run, path, copy)
+            return copy.read_bytes()
+
+        files = embed_files([*returned, *results.files], download)
+    return replace(content, values=[value for value in results.values if not value.path], files=files)
+
+
+def _list_returned_files(client: Client, run: str, path: str) -> list[PublishedFile]:
+    """Return the file that a function has returned, or the files in the directory that it has returned."""
+    from warrener_services.gateway.web.run_results import PublishedFile
+
+    directory, name = posixpath.split(path)
+    try:
+        entries = [entry for entry in client.list_files(run, directory) if entry.name == name]
+        if entries and entries[0].type == "directory":
+            directory = path
+            entries = client.list_files(run, directory)
+    except (NotFoundError, ConflictError):
+        return [PublishedFile(path, 0)]  # Its download fails too, and the report gives the reason.
+    files = (entry for entry in entries if entry.type == "file")
+    return [PublishedFile(posixpath.join(directory, entry.name), entry.size_bytes) for entry in files]
 
 
 def _read_failures(client: Client, run: RunDetailView) -> list[ReportedFailure]:

@@ -17,8 +17,10 @@ from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.sizes import format_size
 from warrener_services.gateway.routes.run_files import FileStart
 from warrener_services.gateway.web.documents import (
+    STORAGE_SCRIPT,
     get_document_type,
     get_media_type,
+    insert_at_start,
     render_markdown,
     resolve_reference,
 )
@@ -31,8 +33,7 @@ _MAX_EMBEDDED_FILES = 200
 _TOO_LARGE = f"a report holds up to {_MAX_EMBEDDED_FILES} files with {format_size(MAX_EMBEDDED_BYTES)} in all"
 _HTML_REFERENCE = re.compile(rb"""(?i)(\b(?:src|href)=["']|\burl\(["']?)([^"'()<>]{1,1000})""")
 _CSS_REFERENCE = re.compile(rb"""(?i)(\burl\(["']?)([^"'()<>]{1,1000})""")
-_DOCUMENT_START = re.compile(r"(?i)\s*<!doctype[^>]*>|")
-_OWN_BASE = '<base href="about:srcdoc">'
+_OWN_BASE = b'<base href="about:srcdoc">'
 """Without it, a link to a heading in a frame would refer to the file around the frame."""
 
 
@@ -110,8 +111,8 @@ class _Embedder:
     def _embed_document(self, file: PublishedFile, text: str) -> EmbeddedFile:
         if get_document_type(file.path) == "markdown":
             return EmbeddedFile(file, markdown=render_markdown(text, file.path, self._build_part_url, lambda _path: ""))
-        html = self._inline_parts(_HTML_REFERENCE, file.path, text.encode()).decode()
-        return EmbeddedFile(file, frame=_DOCUMENT_START.sub(lambda start: start[0] + _OWN_BASE, html, count=1))
+        html = self._inline_parts(_HTML_REFERENCE, file.path, text.encode())
+        return EmbeddedFile(file, frame=insert_at_start(html, _OWN_BASE + STORAGE_SCRIPT).decode())
 
     def _inline_parts(self, pattern: re.Pattern[bytes], document: str, content: bytes) -> bytes:
         def replace_reference(match: re.Match[bytes]) -> bytes:

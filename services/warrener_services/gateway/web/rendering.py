@@ -47,6 +47,7 @@ from warrener_services.gateway.routes.dependencies import GATEWAY_SCOPE_KEY
 from warrener_services.gateway.web import formatting
 from warrener_services.gateway.web.documents import get_document_type, render_markdown
 from warrener_services.gateway.web.internal_tasks import is_hidden_task
+from warrener_services.gateway.web.previews import simplify_value
 from warrener_services.gateway.web.static_files import get_static_version
 from warrener_services.gateway.web.template_cache import TemplateCache
 
@@ -343,6 +344,7 @@ def get_environment() -> Environment:
         parse_object=parse_json_object,
         markdown=_render_run_markdown,
         document_type=get_document_type,
+        file_label=simplify_value,
         prose=formatting.format_prose,
         reruns=formatting.list_reruns,
         run_state=formatting.get_run_state,

@@ -1,4 +1,4 @@
-"""Render the report of a run: one HTML file that loads nothing, runs no scripts and links to no server."""
+"""Render the report of a run: one HTML file that loads nothing, and runs scripts only in the sandbox of a result."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ from warrener.core.task_states import TaskState
 from warrener_services.gateway.web.charts.graph import render_graph
 from warrener_services.gateway.web.charts.resources import render_resources
 from warrener_services.gateway.web.charts.timeline import render_timeline
+from warrener_services.gateway.web.embedded_results import EmbeddedFile
 from warrener_services.gateway.web.internal_tasks import hide_in_graph, hide_in_timeline
+from warrener_services.gateway.web.previews import Preview
 from warrener_services.gateway.web.rendering import render_template
 from warrener_services.gateway.web.static_files import load_static_files
 
@@ -48,7 +50,8 @@ class RunReport:
     """The content of a report.
 
     `failures` has only the first few failed tasks. `earlier_failures` has the last failed attempt of the first few
-    tasks that were retried, or that have failed in an earlier run of the chain, by task name.
+    tasks that were retried, or that have failed in an earlier run of the chain, by task name. `values` are the
+    previews of what its function has returned, and `files` are its other results.
     """
 
     run: RunDetailView
@@ -58,6 +61,8 @@ class RunReport:
     failures: Sequence[ReportedFailure]
     created_at: datetime
     earlier_failures: Mapping[str, AttemptView] = field(default_factory=dict)
+    values: Sequence[Preview] = ()
+    files: Sequence[EmbeddedFile] = ()
 
 
 def render_report(report: RunReport) -> str:
@@ -72,7 +77,7 @@ def render_report(report: RunReport) -> str:
         "tags": [tag for tag in report.run.tags if not _RESUME_TAG.fullmatch(tag)],
         "params": {name: _format_param(name, value) for name, value in report.run.params.items()},
         "style": Markup(style),  # noqa: S704 - our own files
-        "style_hash": base64.b64encode(hashlib.sha256(style.encode()).digest()).decode(),
+        "policy": _build_policy(style, has_frames=any(one.frame for one in report.files)),
         "icons": Markup(files["icons.svg"].decode()),  # noqa: S704
         "graph": render_graph(_redact_view(report.graph), None),
         "timeline": render_timeline(_redact_view(report.timeline), None),
@@ -83,6 +88,15 @@ def render_report(report: RunReport) -> str:
         "shareable_log": _make_log_shareable,
     }
     return render_template("report.html", context, inline_icons=True)
+
+
+def _build_policy(style: str, *, has_frames: bool) -> str:
+    """Return the content security policy. It never allows a request, a form, or the navigation of a frame."""
+    if has_frames:  # A frame inherits this policy, so it must allow the scripts and styles of the results.
+        inline = "data: blob: 'unsafe-inline' 'unsafe-eval'"
+        return f"default-src {inline}; frame-src 'none'; object-src 'none'; form-action 'none'"
+    digest = base64.b64encode(hashlib.sha256(style.encode()).digest()).decode()
+    return f"default-src 'none'; img-src data:; style-src 'sha256-{digest}'"
 
 
 def _redact_view(view: V) -> V:
