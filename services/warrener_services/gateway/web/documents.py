@@ -101,7 +101,7 @@ def render_markdown(text: str, path: str, build_image_url: UrlBuilder, build_lin
         build_image_url: Gives the address of an image.
         build_link_url: Gives the address of a file that is linked.
     """
-    parser = MarkdownIt("js-default")  # This preset has tables, and no raw HTML.
+    parser = MarkdownIt("js-default", {"maxNesting": 20})  # This preset has tables, and no raw HTML.
     try:
         blocks = _parse_within_limits(parser, text)
     except _TooComplexError:
