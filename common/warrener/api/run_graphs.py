@@ -17,6 +17,7 @@ class TaskGroupView(ResponseModel):
     name: LongString = Field(description="The group's name. Pass it as `group` to list its tasks or see its timeline.")
     task: LongString | None = Field(default=None, description="The task, if the group is a single task or map.")
     kind: LongString | None = Field(default=None, description="The kind of that task.")
+    role: LongString | None = Field(default=None, description="The role of that task.")
     is_map: bool = Field(default=False, description="Whether that task has `for_each`.")
     has_items: bool = Field(default=False, description="Whether the group has map items.")
     state: TaskState = Field(description="The state of that task, or the state that best describes the whole group.")

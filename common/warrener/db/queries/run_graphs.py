@@ -121,6 +121,11 @@ class RunGraphQueries(BaseQueries):
     def get_stored_grouping(self, run: RunId) -> TaskGroupingRow | None:
         return self._fetch_first(TaskGroupingRow, select(task_groupings).where(task_groupings.c.run == run))
 
+    def get_roles(self, run: RunId, numbers: Collection[int]) -> dict[str, str]:
+        """Return the roles of some tasks, by task name."""
+        query = select(tasks.c.name, tasks.c.role).where(tasks.c.run == run, tasks.c.n.in_(sorted(numbers)))
+        return {row.name: row.role for row in self._connection.execute(query)}
+
     def list_groupable_tasks(self, run: RunId) -> list[GroupableTask]:
         """Return a run's tasks other than map items and helpers, with their dependencies, sorted by number."""
         query = select(tasks.c.n, tasks.c.name, tasks.c.kind, tasks.c.policy, tasks.c.flags)

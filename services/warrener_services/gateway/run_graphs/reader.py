@@ -47,6 +47,8 @@ class _CachedRun:
     size: int = 0
     key: tuple[str, Hashable, bool] | None = None
     snapshot: RunSnapshot = field(default_factory=lambda: RunSnapshot(TaskGrouping()))
+    roles: dict[str, str] = field(default_factory=dict)
+    """The roles of the tasks that are groups by themselves, by name."""
     needs: Sequence[int] | None = None
     resources: RunResourcesView | None = None
     timelines: LRUCache[tuple[TimelineScope, float], RunTimelineView] = field(
@@ -68,7 +70,12 @@ class RunGraphReader:
     async def get_graph(self, run: RunRow) -> RunGraphView:
         """Return the groups of a run with their counts, and the edges between them."""
         async with self._open(run) as cached:
-            return build_graph_view(run.id, await self._refresh(run, cached))
+            view = build_graph_view(run.id, await self._refresh(run, cached))
+            # The tasks of a large run are written in several steps, so some may have had no rows so far.
+            if names := [group.task for group in view.groups if group.task and group.task not in cached.roles]:
+                cached.roles |= await self._store.read(partial(_get_roles, run.id, names))
+            groups = [group.model_copy(update={"role": cached.roles.get(group.task or "")}) for group in view.groups]
+            return view.model_copy(update={"groups": groups})
 
     def count_tasks_without_times(self, run: RunId) -> int:
         """Return about how many tasks the run's timeline would have to read, as of the latest `get_graph`."""
@@ -179,6 +186,10 @@ class RunGraphReader:
             cached.resources = None
             cached.timelines.clear()
         return cached.snapshot
+
+
+def _get_roles(run: RunId, names: Sequence[str], tx: Transaction) -> dict[str, str]:
+    return tx.graphs.get_roles(run, tx.tasks.get_numbers_by_name(run, names).values())
 
 
 def _list_limits(run: RunId, numbers: Sequence[int], tx: Transaction) -> dict[int, list[str]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 import re
+from codecs import BOM_UTF8
 from collections.abc import Callable, Iterable, Mapping
 from itertools import count
 from mimetypes import MimeTypes
@@ -34,7 +35,8 @@ _MAX_REPEATED_CHARS = 1_000_000
 _TOO_COMPLEX = "This document has too many table cells, links or other elements to be formatted."
 _ABSOLUTE_URL = re.compile(r"[a-zA-Z][a-zA-Z0-9+.-]*:|/")
 _EXTERNAL_LINK = re.compile(r"(?i)https?://|mailto:")
-_HTML_PROLOG = re.compile(rb"(?is)(?:\xef\xbb\xbf)?(?:\s|<!--.*?-->|<\?xml[^>]*>)*+(?:<!doctype[^>]*>)?")
+_DOCTYPE = re.compile(rb"(?i)<!doctype html[^<>]{0,200}>")
+_MAX_PROLOG_BYTES = 4096
 STORAGE_SCRIPT = b"""<script>
 for (const name of ["localStorage", "sessionStorage"]) {
   const storage = Object.create({
@@ -55,7 +57,9 @@ stops the scripts of MultiQC, for example."""
 
 def insert_at_start(html: bytes, elements: bytes) -> bytes:
     """Return an HTML document, or its beginning, with some elements before all others. Its doctype stays first."""
-    return _HTML_PROLOG.sub(lambda prolog: prolog[0] + elements, html, count=1)
+    doctype = _DOCTYPE.search(html, endpos=_MAX_PROLOG_BYTES)
+    start = doctype.end() if doctype else len(html) - len(html.removeprefix(BOM_UTF8))
+    return html[:start] + elements + html[start:]
 
 
 def get_document_type(path: str) -> DocumentType | None:

@@ -66,9 +66,9 @@ def embed_files(files: Sequence[PublishedFile], download: Callable[[str], bytes]
     """Return the files in the same order, with the contents of as many as fit: the first one, and then the smallest."""
     contents: dict[str, bytes] = {}
     problems: dict[str, str] = {}
-    room_bytes = MAX_EMBEDDED_BYTES
+    remaining_bytes = MAX_EMBEDDED_BYTES
     for file in [*files[:1], *sorted(files[1:], key=lambda file: file.size_bytes)]:
-        if file.size_bytes > room_bytes or len(contents) == _MAX_EMBEDDED_FILES:
+        if file.size_bytes > remaining_bytes or len(contents) == _MAX_EMBEDDED_FILES:
             problems[file.path] = _TOO_LARGE
             continue
         try:
@@ -76,7 +76,7 @@ def embed_files(files: Sequence[PublishedFile], download: Callable[[str], bytes]
         except (NotFoundError, ConflictError) as error:
             problems[file.path] = str(error)
         else:
-            room_bytes -= file.size_bytes
+            remaining_bytes -= file.size_bytes
     embedder = _Embedder(contents)
     # Documents come first, because they determine which files are their parts.
     ordered = sorted(files, key=lambda file: get_document_type(file.path) is None)
@@ -89,7 +89,7 @@ class _Embedder:
         self._contents = contents
         self._parts: set[str] = set()
         # Several documents can share a large script, and a hostile one can name it a million times.
-        self._room_bytes = 2 * MAX_EMBEDDED_BYTES
+        self._remaining_bytes = 2 * MAX_EMBEDDED_BYTES
         self._is_incomplete = False
 
     def embed(self, file: PublishedFile) -> EmbeddedFile:
@@ -130,10 +130,10 @@ class _Embedder:
         if not is_part or path not in self._contents:
             return ""
         content = self._contents[path]
-        if len(content) > self._room_bytes:
+        if len(content) > self._remaining_bytes:
             self._is_incomplete = True
             return ""
-        self._room_bytes -= len(content)
+        self._remaining_bytes -= len(content)
         self._parts.add(path)
         if path.endswith(".css"):
             content = self._inline_parts(_CSS_REFERENCE, path, content)

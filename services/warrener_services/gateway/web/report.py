@@ -67,7 +67,9 @@ class RunReport:
 
 def render_report(report: RunReport) -> str:
     """Return the HTML document for a report."""
-    report = replace(report, graph=hide_in_graph(report.graph), timeline=hide_in_timeline(report.timeline))
+    report = replace(
+        report, graph=hide_in_graph(report.graph), timeline=hide_in_timeline(report.timeline, report.graph)
+    )
     files = load_static_files()
     style = "\n".join(files[name].decode() for name in ("app.css", "charts.css", "report.css"))
     failed = sum(report.graph.counts.get(state, 0) for state in (TaskState.FAILED, TaskState.EXPIRED))

@@ -98,8 +98,8 @@ async def _load_compared_run(gateway: GatewayContext, run: RunView) -> ComparedR
         cells = dict(_flatten("argument", params, depth=2))
         for task, output in outputs.items():
             cells |= _flatten(f"result.{task}".rstrip("."), simplify_value(output), depth=2)
-        shown = {name: _shorten_cell(name, value) for name, value in islice(cells.items(), _MAX_RUN_CELLS)}
-        row = ComparedRun(run, shown, results.reports[:_MAX_RUN_REPORTS])
+        shortened = {name: _shorten_cell(name, value) for name, value in islice(cells.items(), _MAX_RUN_CELLS)}
+        row = ComparedRun(run, shortened, results.reports[:_MAX_RUN_REPORTS])
         if run.is_finished:
             _compared_runs[key] = row
     return row._replace(run=run)

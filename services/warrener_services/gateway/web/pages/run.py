@@ -101,7 +101,8 @@ async def show_run(
         # A live page for `last` would turn into the page of another run, together with its buttons.
         query = f"?{request.url.query}" if request.url.query else ""
         return RedirectResponse(get_base_path(request) + build_run_path(detail.id) + query)
-    graph = hide_in_graph(await run_graphs.get_graph(run, gateway))
+    whole_graph = await run_graphs.get_graph(run, gateway)
+    graph = hide_in_graph(whole_graph)
     if not detail.is_finished:
         explanation = await runs.explain_run(run, gateway, max_tasks=0)
         detail = detail.model_copy(update={"wait_reason": explanation.wait_reason})
@@ -117,7 +118,7 @@ async def show_run(
         body = driver.spec.body if driver else {}
         context = {"source": await load_source(gateway, detail.project, body, selection.path)}
     else:
-        context = await _load_view(request, gateway, detail, graph, selection)
+        context = await _load_view(request, gateway, detail, whole_graph, selection)
     return render(
         request,
         "run.html",
@@ -247,12 +248,12 @@ async def _load_view(  # noqa: PLR0911 - one case for each view
     base_path = get_base_path(request)
     match selection.view:
         case "graph":
-            return {"chart": render_graph(graph, base_path)}
+            return {"chart": render_graph(hide_in_graph(graph), base_path)}
         case "timeline":
             zoom = parse_query(run_graphs.TimelineRequest, _read_query(request, "group", "from_s", "to_s"))
             is_deferred = _is_timeline_deferred(request, gateway, graph, zoom.group)
             timeline = None if is_deferred else await run_graphs.get_timeline(run, zoom, gateway)
-            return {"chart": timeline and render_timeline(hide_in_timeline(timeline), base_path)}
+            return {"chart": timeline and render_timeline(hide_in_timeline(timeline, graph), base_path)}
         case "resources":
             return {"chart": render_resources(await run_graphs.get_resources(run, gateway), base_path)}
         case "tasks":
