@@ -275,6 +275,24 @@ async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_ser
     await expect(page.frame_locator("iframe").locator("h1")).to_have_text("Fit")
 
 
+@pytest.mark.parametrize("ui_options", [{}])
+async def test_results_of_an_uploaded_workflow_are_shown_and_written(page: Page, ui_server: UiServer, tmp_path: Path):
+    (project := tmp_path / "project").mkdir()
+    (project / "title.txt").write_text("<h1>Uploaded</h1>")
+    workflow = "workflow: w\npublish: [a.html]\ntasks: {write: {shell: cp title.txt a.html, outputs: [a.html]}}"
+    (project / "w.yaml").write_text(workflow)
+    # The job worker's roots decide whether the directory is uploaded.
+    await wait_until(ui_server.client.list_workers, lambda workers: any(one.kind == "job" for one in workers))
+    await ui_server.client.deploy(project / "w.yaml")
+    run = (await ui_server.client.trigger("w")).id
+    await wait_for_run(ui_server.client, run, "succeeded")
+    assert "result_list" in (await ui_server.client.get_task(run, "warrener.publish")).output
+    await write_report(ui_server, run, tmp_path / "shared.html")
+    for address in (f"runs/{run}", (tmp_path / "shared.html").as_uri()):
+        await page.goto(address)
+        await expect(page.frame_locator("iframe").locator("h1")).to_have_text("Uploaded")
+
+
 async def test_written_report_has_the_results_and_confines_them(
     page: Page, ui_server: UiServer, tmp_path: Path, problems: BrowserProblems, monkeypatch: pytest.MonkeyPatch
 ):

@@ -22,6 +22,8 @@ from warrener_services.cli.formatting.terminal import print_line
 from warrener_services.cli.options import RunArgument, open_client
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from warrener.api.run_graphs import RunTimelineView, TimelineRowView
     from warrener.api.runs import RunDetailView
     from warrener.api.tasks import AttemptView
@@ -98,19 +100,13 @@ def _add_results(client: Client, content: RunReport) -> RunReport:
     """Return a report with what the run's function has returned, and with the files that the run has published."""
     from warrener.sdk.driver import DRIVER_TASK
     from warrener_services.gateway.web.embedded_results import embed_files
-    from warrener_services.gateway.web.run_results import build_run_results, parse_published_files
+    from warrener_services.gateway.web.run_results import build_run_results
 
     run = content.run.id
-    published = []
-    with suppress(NotFoundError):
-        published = parse_published_files(client.get_task(run, PUBLISH_TASK_NAME).output)
     output = None
     with suppress(NotFoundError):
         function = client.get_task(run, DRIVER_TASK)
         output = function.output if function.is_driver else None
-    results = build_run_results(output, published)
-    returned_paths = [value.path for value in results.values if value.path]
-    returned = [file for path in returned_paths for file in _list_returned_files(client, run, path)]
     with tempfile.TemporaryDirectory(prefix="warrener-report-") as scratch:
 
         def download(path: str) -> bytes:
@@ -118,8 +114,26 @@ def _add_results(client: Client, content: RunReport) -> RunReport:
             client.download_file(run, path, copy)
             return copy.read_bytes()
 
+        results = build_run_results(output, _list_published_files(client, run, download))
+        returned_paths = [value.path for value in results.values if value.path]
+        returned = [file for path in returned_paths for file in _list_returned_files(client, run, path)]
         files = embed_files([*returned, *results.files], download)
     return replace(content, values=[value for value in results.values if not value.path], files=files)
+
+
+def _list_published_files(client: Client, run: str, download: Callable[[str], bytes]) -> list[PublishedFile]:
+    """Return the files that a run has published, in a directory or a bucket, or on the gateway."""
+    from warrener.workflows.published_outputs import RESULT_LIST, ResultList
+    from warrener_services.gateway.web.run_results import PublishedFile
+
+    try:
+        output = client.get_task(run, PUBLISH_TASK_NAME).output or {}
+        if "result_list" not in output:
+            return [PublishedFile(file["path"], file["size_bytes"]) for file in output.get("files", ())]
+        entries = ResultList.from_bytes(download(RESULT_LIST)).entries
+    except NotFoundError:
+        return []
+    return [PublishedFile(entry.path, entry.size_bytes) for entry in entries if entry.kind == "file"]
 
 
 def _list_returned_files(client: Client, run: str, path: str) -> list[PublishedFile]:

@@ -15,7 +15,7 @@ from markupsafe import Markup
 
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.sizes import format_size
-from warrener_services.gateway.routes.run_files import FileStart
+from warrener_services.gateway.run_reader import FileStart
 from warrener_services.gateway.web.documents import (
     STORAGE_SCRIPT,
     get_document_type,

@@ -68,14 +68,6 @@ async def list_published_files(gateway: GatewayContext, run: str) -> list[Publis
     return [PublishedFile(file.path, file.size_bytes) for file in await reader.list_published()]
 
 
-def parse_published_files(output: Json) -> list[PublishedFile]:
-    """Return the files that the output of a publish task lists."""
-    try:
-        return [PublishedFile(str(file["path"]), int(file["size_bytes"])) for file in output["files"]]
-    except (TypeError, LookupError, ValueError):
-        return []
-
-
 async def _load_output(gateway: GatewayContext, run: str, task: str) -> Json:
     with suppress(NotFoundError):
         return (await tasks.get_task(run, task, gateway, item_outputs=False)).output
