@@ -27,14 +27,13 @@ NOT_LINKED = {
     "/applications/{name}",
     "/application-runs/{run}",
     "/runs/{run}/content",
-    "/reports/{run}/{scope}/{code}/{path}",
-    "/runs/{run}/file",
+    "/reports/{run}/{scope}/{code}/{path:path}",
     "/live",
     "/login",
     "/login/oidc",
     "/login/oidc/callback",
 }
-"""The sample data has no application, report or image, only scripts request `/live`, and the rest is for logins."""
+"""The sample data has no application or image, frames and scripts are not followed, and the rest is for logins."""
 HOSTILE_MARKER = "<x-hostile"
 
 
@@ -73,6 +72,7 @@ def crawled(sample_server: SampleServer, tmp_path_factory: pytest.TempPathFactor
         # The sidebar has these pages only in a shared installation.
         start = [
             "/",
+            "/applications",
             "/projects",
             "/tokens",
             "/secrets",

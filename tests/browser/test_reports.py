@@ -114,14 +114,12 @@ async def serve_outside_site() -> AsyncIterator[OutsideSite]:
         server.close()
 
 
-async def run_workflow(
-    server: UiServer, directory: Path, files: Mapping[str, str], publish: list[str], owner: str | None = None
-) -> str:
+async def run_workflow(server: UiServer, directory: Path, files: Mapping[str, str], publish: list[str]) -> str:
     """Run a workflow that writes some files, and return the ID of its run."""
     commands = [f"printf %s {shlex.quote(text)} > {shlex.quote(path)}" for path, text in files.items()]
     workflow = {"workflow": "w", "tasks": {"write": {"shell": "\n".join(commands), "outputs": [*files]}}}
     publishing = {"publish": publish, "directory": str(directory)} if publish else {}
-    run = (await server.client.submit(workflow | publishing, owner=owner)).id
+    run = (await server.client.submit(workflow | publishing)).id
     await wait_for_run(server.client, run, "succeeded")
     return run
 
@@ -228,22 +226,6 @@ async def test_report_code_is_limited_to_its_run_and_its_viewer(ui_server: UiSer
 
         (await ui_server.http.delete("/api/v1/projects/default/members/user/vera")).raise_for_status()
         assert (await http.get(url)).status_code == 404
-
-
-async def test_launcher_sees_only_the_published_files_of_their_own_run(ui_server: UiServer, tmp_path: Path):
-    async with open_store(ui_server.settings.store_url) as store:
-        owner = bearer(await create_user(store, "lea", {"default": "launcher"}))
-        other = bearer(await create_user(store, "leo", {"default": "launcher"}))
-    run = await run_workflow(ui_server, tmp_path, HOSTILE, publish=["out/report.html"], owner="lea")
-
-    async def get_status(user: Mapping[str, str], route: str, path: str) -> int:
-        response = await ui_server.http.get(f"/runs/{run}/{route}?path={path}", headers=user, follow_redirects=True)
-        return response.status_code
-
-    for route in ("file", "content"):
-        assert await get_status(owner, route, "out/report.html") == 200
-        assert await get_status(owner, route, "private.svg") == 404
-        assert await get_status(other, route, "out/report.html") == 404
 
 
 async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_server: UiServer, tmp_path: Path):

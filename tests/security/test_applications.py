@@ -6,6 +6,7 @@ import asyncio
 import csv
 import hashlib
 import io
+import json
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -382,3 +383,22 @@ async def test_word_stays_where_its_author_has_put_it(task: dict[str, Any], allo
     plan_launched_run(task, allowed)
     with pytest.raises(InvalidWorkflowError, match=r"absolute path|parent directory|uses itself"):
         plan_launched_run(task, hostile)
+
+
+async def test_pages_of_reports_show_a_launcher_only_their_own_results(gateway: Gateway) -> None:
+    command = "echo '<h1>Result</h1>' | tee report.html private.html"
+    tasks = {"write": {"shell": command, "outputs": ["report.html", "private.html"]}}
+    workflow = {"workflow": "page", "application": {"title": "Page"}, "publish": "report.html", "tasks": tasks}
+    file = gateway.directory / "app" / "page.json"
+    file.write_text(json.dumps(workflow))
+    await gateway.server.client.deploy(file, project="lab")
+    run = await gateway.run("eve", "page", {})
+
+    async def get_status(caller: str, page: str) -> int:
+        url = f"/runs/{run['id']}/{page}"
+        return (await gateway.http.get(url, headers=gateway.callers[caller], follow_redirects=True)).status_code
+
+    for route in ("file", "content"):
+        assert await get_status("eve", f"{route}?path=report.html") == 200
+        assert await get_status("eve", f"{route}?path=private.html") == 404
+        assert await get_status("ada", f"{route}?path=report.html") == 404

@@ -51,7 +51,8 @@ class Visit:
         if self.document is None:
             yield from self.iter_addresses()
             return
-        for element in self.document.select("[href], [src]"):
+        # A sandboxed frame shows what a job has written, which is not one of our pages.
+        for element in self.document.select("[href], [src]:not([sandbox])"):
             yield urldefrag(urljoin(here, element.get("href") or element.get("src") or "")).url
         for form in self.document.select("form[action]:not([data-method], [method=dialog])"):
             query = urlencode([(field["name"], field.get("value", "")) for field in form.select("[type=hidden][name]")])
