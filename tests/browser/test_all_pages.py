@@ -34,6 +34,8 @@ NOT_LINKED = {
     "/login/oidc/callback",
 }
 """The sample data has no application or image, frames and scripts are not followed, and the rest is for logins."""
+SANDBOXED_FILE = r"/reports/\w+/\w+/[0-9a-f]{32}/"
+"""Matches the problems of the hostile sample's HTML file, whose script runs in a sandbox."""
 HOSTILE_MARKER = "<x-hostile"
 
 
@@ -157,6 +159,7 @@ async def test_pages_are_accessible_in_both_themes_and_fit_a_phone(
     crawled: CrawlResult, sample: UiServer, sample_page: Page, problems: BrowserProblems
 ) -> None:
     """All checks share one visit to each page, because loading the pages and axe takes most of the time."""
+    problems.allow(SANDBOXED_FILE)
     page, faults = sample_page, []
     paths = [visit.path for visit in choose_representatives(crawled.pages, HOSTILE_MARKER)]
     problems.allow("^HTTP 404: GET .*/no-such-page$")
@@ -179,6 +182,7 @@ async def test_pages_work_in_browser_under_base_path(
     crawled: CrawlResult, sample_server: SampleServer, browser: Browser, problems: BrowserProblems, tmp_path: Path
 ) -> None:
     """Scripts build addresses too. nginx responds to those outside the base path with 404, which fails the test."""
+    problems.allow(SANDBOXED_FILE)
     with serve_behind_nginx(sample_server, tmp_path) as base_url:
         async with (
             connect_to_ui_server(sample_server.settings) as server,
