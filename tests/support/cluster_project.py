@@ -16,6 +16,7 @@ from tests.support.account import get_ordinary_account
 from tests.support.servers.slurm import SlurmServer
 from tests.support.servers.sshd import SshServer
 from tests.support.waiting import wait_until_sync
+from warrener.client.remote.installation import INSTALLATIONS_DIR, get_installation_name
 from warrener.client.state_directory import read_record
 
 CLUSTER = "slurm+ssh://HPC"
@@ -54,8 +55,20 @@ class Project:
         path = self.directory / name
         return path.read_text().splitlines() if path.exists() else []
 
-    def kill_server(self) -> None:
-        if record := read_record(self.directory / ".warrener"):
+    def link_installation(self) -> None:
+        """Let `--on HPC` find this installation on the host, which saves the time to install it there."""
+        path = Path(INSTALLATIONS_DIR.replace("~", str(self.remote_home)), get_installation_name())
+        self.run("mkdir", "-p", path.parent)
+        path.symlink_to(get_ordinary_account().python.parents[1])
+
+    @property
+    def remote_directory(self) -> Path:
+        """The directory that `--on HPC` has created for the project."""
+        (directory,) = self.remote_home.glob("warrener-projects/*")
+        return directory
+
+    def kill_server(self, directory: Path | None = None) -> None:
+        if record := read_record((directory or self.directory) / ".warrener"):
             with suppress(ProcessLookupError):
                 os.kill(record.pid, signal.SIGKILL)
 
@@ -79,7 +92,8 @@ def open_project(slurm: SlurmServer) -> Iterator[Project]:
         yield project
     finally:
         (directory / "go").touch()
-        project.kill_server()
+        for served in (directory, *remote.glob("warrener-projects/*")):
+            project.kill_server(served)
         sshd.stop()
         print(*project.read_lines(".warrener/server.log"), sep="\n", file=sys.stderr)  # noqa: T201
     assert not any(line.startswith("Traceback") for line in project.read_lines(".warrener/server.log"))

@@ -69,6 +69,8 @@ class AsyncGatewayConnection(GatewayConnection):
             await router.aclose()
         if self._session is not None:
             await asyncio.to_thread(self._session.close)
+        if self.remote is not None:
+            await asyncio.to_thread(self.remote.close)
 
     def _get_router(self, address: GatewayAddress) -> ProxyRouter:
         from warrener.config.http_clients import ProxyRouter

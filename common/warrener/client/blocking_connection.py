@@ -109,6 +109,8 @@ class BlockingGatewayConnection(GatewayConnection):
             http.close()
         if self._session is not None:
             self._session.close()
+        if self.remote is not None:
+            self.remote.close()
 
     def _take_idle(self, address: GatewayAddress) -> HTTPConnection | None:
         with suppress(IndexError):

@@ -51,6 +51,7 @@ class GatewayConnection(ABC):
         self._on_busy = on_busy
         self._configured_address = address
         self._session = address.session
+        self.remote = address.remote
         self.configuration = address.configuration
         self._local_gateway: str | None = None
         self._has_fleet_gateway = self._is_closed = False
@@ -64,6 +65,11 @@ class GatewayConnection(ABC):
     def is_local(self) -> bool:
         """Whether the last request went to an embedded server or to `warrener up`."""
         return self._session is not None and self._session.record is not None
+
+    @property
+    def is_own(self) -> bool:
+        """Whether the server's jobs run as this user, on this host or on another one."""
+        return self.is_local or self.remote is not None
 
     @property
     def local_session(self) -> LocalServerSession | None:
@@ -92,6 +98,8 @@ class GatewayConnection(ABC):
         Args:
             submits: Whether a run will be submitted. The scheduler then starts at once.
         """
+        if self.remote is not None and self.remote.attached is None:
+            self.remote.send_settings()
         if self._session is not None and self._session.is_automatic:
             self._session.allow_new_project()
             if submits:
@@ -106,6 +114,8 @@ class GatewayConnection(ABC):
             self._session.require_scheduler()
             if (runs := request.affected_runs) is not None:
                 self._session.keep_running(runs)
+        if self.remote is not None and request.needs_scheduler:
+            await self.run_blocking(self.remote.require_scheduler)
         while True:
             try:
                 body = await self._pass_env(request, content)
@@ -179,10 +189,9 @@ class GatewayConnection(ABC):
             response = await self.request(method, target, body, timeout_s, headers)
         except OSError as error:
             self._has_fleet_gateway = False
-            if self.is_embedded:  # The next try restarts it.
-                raise GatewayUnavailableError(
-                    f"the embedded server did not respond ({describe_error(error)})"
-                ) from None
+            if self.is_embedded or self.remote is not None:  # The next try restarts it.
+                name = "the embedded server" if self.remote is None else f"the server in {self.remote.location}"
+                raise GatewayUnavailableError(f"{name} did not respond ({describe_error(error)})") from None
             raise build_unavailable_error(self._address, error) from None
         self._has_fleet_gateway = self._address is self._configured_address
         if response.warning:
@@ -193,7 +202,10 @@ class GatewayConnection(ABC):
         """Switch to the server on this host, if there is one. It is started or restarted if necessary."""
         if self._has_fleet_gateway:
             return
-        if self._session is None:
+        gateway: str | None
+        if self.remote is not None:
+            gateway = self.remote.live_gateway or await self.run_blocking(self.remote.get_gateway)
+        elif self._session is None:
             gateway = self._configured_address.find_moved_socket()
             if gateway is None and self._local_gateway is not None:
                 self._address = self._configured_address

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
 from warrener.client.local_server import LocalServerSession, is_gateway_configured
+from warrener.client.remote.locations import ServerLocation, find_location
 from warrener.client.state_directory import GATEWAY_SOCKET, SERVER_LOCK, get_default_state_dir, read_record
 from warrener.config.client_settings import read_client_settings
 from warrener.config.config_file import NO_CONFIGURATION, Configuration, load_configuration
@@ -23,6 +24,7 @@ from warrener.core.redaction import redact_secrets
 from warrener.core.users import PROJECT_HEADER
 
 if TYPE_CHECKING:
+    from warrener.client.remote.session import RemoteServerSession
     from warrener.config.settings import Settings
 
 _TRUE_VALUES = ("1", "on", "t", "true", "y", "yes")
@@ -41,6 +43,8 @@ class GatewayAddress:
     """Whether a gateway address or a broker is configured, which means that `warrener up` is not in use."""
     session: LocalServerSession | None = field(default=None, compare=False, repr=False)
     """Finds or starts a server on this host. If it has one, that server's address replaces this address."""
+    remote: RemoteServerSession | None = field(default=None, compare=False, repr=False)
+    """Reaches the user's own server on another host. Its local socket then replaces this address."""
     project: str = ""
     """The project of the requests that name none. If it is empty, the gateway chooses it."""
     configuration: Configuration = field(default=NO_CONFIGURATION, compare=False, repr=False)
@@ -137,8 +141,18 @@ def resolve_gateway_address(
     configuration = load_configuration(directory, profile)
     if token:
         configuration.protect_credential("token")
+    if (location := find_location(configuration, directory)) is not None:
+        return build_remote_address(location, configuration)
     session = None if is_gateway_configured(configuration) else LocalServerSession(configuration, directory)
     return replace(_build_address(read_client_settings(configuration), token, session), configuration=configuration)
+
+
+def build_remote_address(location: ServerLocation, configuration: Configuration) -> GatewayAddress:
+    """Return the address of a project's server behind an agent. Nothing is started before the first request."""
+    from warrener.client.remote.session import RemoteServerSession
+
+    remote = RemoteServerSession(location, configuration)
+    return GatewayAddress(str(location), "http://warrener", None, "", remote=remote, configuration=configuration)
 
 
 def build_gateway_address(

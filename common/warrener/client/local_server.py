@@ -46,6 +46,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from warrener.client import state_directory as states
 from warrener.client.fingerprint import compute_fingerprint
+from warrener.client.remote.locations import HERE
 from warrener.client.state_directory import ControlConnection, ServerRecord, StopCondition
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
@@ -75,7 +76,9 @@ class StateDirectoryLostError(WarrenerError):
 
 
 def is_gateway_configured(configuration: Configuration) -> bool:
-    """Return whether the settings name a gateway or a fleet. No local server is then used."""
+    """Return whether the settings name a gateway, a fleet or another host. No local server is then used."""
+    if configuration.get("on") not in ("", HERE):
+        return True
     broker = configuration.get("broker")
     return bool(configuration.get("gateway") or configuration.get("join") or (broker and broker[:7] != "memory:"))
 
@@ -156,6 +159,11 @@ class LocalServerSession:
         except ValueError:  # Another thread has closed the socket.
             return None
         return None if poller.poll(0) else self._gateway  # A ready server sends nothing until it fails.
+
+    def fileno(self) -> int:
+        """Return the descriptor of the control connection. While the server is ready, it is not readable."""
+        assert self._connection is not None
+        return self._connection.socket.fileno()
 
     def require_scheduler(self) -> None:
         """From now on, require the scheduler and the workers."""

@@ -568,6 +568,11 @@ class GatewaySettings(CommonSettings):
 
     The default is the value of `WARRENER_LISTEN`.
     """
+    on: str = ""
+    """The SSH host on which the project's own server runs, as `[USER@]HOST[:DIRECTORY]`, or `local` for this machine.
+
+    Runs then continue without this machine. The default directory is below `~/warrener-projects`.
+    """
     project: str = ""
     """The project in which clients work. The default is the token's project, or else the user's default project."""
     token: str = ""
@@ -781,7 +786,8 @@ def _format_problem(problem: Mapping[str, Any]) -> str:
     return f"{variable} {message}" if message.startswith("must ") else f"{variable}: {message}"
 
 
-def _is_target_setting(name: str) -> bool:
+def is_target_setting(name: str) -> bool:
+    """Return whether a setting describes the target of jobs."""
     others = ("account", "slots", "site_root", "orphan_after", "pilots")
     return name in others or name.startswith(("target", "batch_", "ssh"))
 
@@ -833,7 +839,7 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
 
     def dump_target_settings(self) -> dict[str, Any]:
         """Return the JSON values of the settings that describe the target, as far as the user has set them."""
-        names = set(filter(_is_target_setting, self.model_fields_set))
+        names = set(filter(is_target_setting, self.model_fields_set))
         if self.target_config:  # Such a target may keep its jobs' files there.
             names.add("storage")
         return self.model_dump(mode="json", include=names)
@@ -845,7 +851,7 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
             InvalidSettingsError: If a value is invalid.
         """
         fields = type(self).model_fields
-        reset = {name for name in fields if _is_target_setting(name) and name != "site_root"}
+        reset = {name for name in fields if is_target_setting(name) and name != "site_root"}
         defaults = {name: fields[name].get_default(call_default_factory=True) for name in reset}
         parsed = self.read(**defaults | dict(values))
         result = self.model_copy(update={name: getattr(parsed, name) for name in reset | values.keys()})

@@ -8,13 +8,15 @@ from __future__ import annotations
 import os
 import sys
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.client.local_server import LocalServerSession, is_gateway_configured
+from warrener.client.remote.locations import ServerLocation, find_location
 from warrener.client.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.config_file import Configuration, load_configuration
 from warrener.config.target_address import LOCAL_TYPE, describe_target
@@ -44,6 +46,7 @@ class Connection:
         target_description: The address, batch options and pilots behind `target`, for messages, if they are known.
         check_inputs: The setting of that name, which is the default for new runs.
         suggests_pilots: Whether the target is the user's own Slurm, and pilots have been turned neither on nor off.
+        location: Where the server is, if it is the user's own and is reached through an agent.
     """
 
     client: Client
@@ -55,6 +58,7 @@ class Connection:
     target_description: str = ""
     check_inputs: bool = False
     suggests_pilots: bool = False
+    location: ServerLocation | None = None
 
     @property
     def site(self) -> SiteLayout | None:
@@ -85,6 +89,7 @@ def connect(
     target: str | None = None,
     batch_options: str | None = None,
     pilots: PilotsFlag = None,
+    on: str | None = None,
     read_only: bool = False,
 ) -> Iterator[Connection]:
     """Connect to a server, and start an embedded one if necessary.
@@ -102,6 +107,7 @@ def connect(
         target: Where jobs run, instead of the setting `target`. On a shared server, it is the name of a target.
         batch_options: Options for the batch system, which are added to the setting `batch_options`.
         pilots: The number or the keys of pilot jobs, which replace those keys of the setting `pilots`.
+        on: The SSH host on which the project's server is to run, instead of the setting `on`.
         read_only: Whether the client only reads. It then neither resumes runs nor starts scheduled ones.
 
     Raises:
@@ -109,6 +115,12 @@ def connect(
         WarrenerError: If the embedded server fails to start for another reason.
     """
     configuration = load_configuration(directory, profile)
+    if (location := find_location(configuration, directory, on)) is not None:
+        flags = partial(apply_target_flags, target=target, batch_options=batch_options, pilots=pilots)
+        is_chosen = bool(target or configuration.get("target"))
+        with _connect_through_agent(location, configuration, flags, slots, read_only=read_only) as connection:
+            yield replace(connection, is_target_chosen=is_chosen)
+        return
     session = None
     if not is_gateway_configured(configuration):
         session = _create_session(configuration, directory, target, slots, read_only=read_only)
@@ -154,6 +166,60 @@ def connect(
             session.close(wait=not _is_second_interrupt(sys.exception()))
 
 
+@contextmanager
+def _connect_through_agent(
+    location: ServerLocation,
+    configuration: Configuration,
+    apply_flags: Callable[[Settings], Settings],
+    slots: int | None,
+    *,
+    read_only: bool,
+) -> Iterator[Connection]:
+    from warrener.client.gateway_address import build_remote_address
+    from warrener.client.sync_client import Client
+    from warrener.config.settings import Settings
+
+    settings = apply_flags(configuration.read_settings(Settings))
+    target = settings.target_address
+    if location.host and target.host == location.host:
+        raise InvalidSettingsError(
+            f"with --on {location.host}, the server is already on that host, so use --target slurm, or --target local "
+            "to run the jobs on the host itself"
+        )
+    if settings.batch_options and target.is_local:
+        raise InvalidSettingsError("--batch-options needs --target slurm")
+    address = build_remote_address(location, configuration)
+    remote = address.remote
+    assert remote is not None
+    if location.host:
+        remote.send_settings()
+    remote.request.needs_scheduler = not read_only
+    if target.is_local and "slots" in settings.model_fields_set:
+        slots = max(slots or 0, settings.slots)
+    remote.request.slots = 0 if read_only else min(slots or 1, _MAX_SLOTS)
+    if not target.is_local:
+        values = settings.dump_target_settings()
+        # These say how to start the agent. The server, and with it each job, inherits their effect.
+        for name in ("ssh", "ssh_key", "target_init", "target_python") if location.host else ():
+            values.pop(name, None)
+        remote.request.target = values
+    with Client(address) as client:
+        remote.get_gateway()
+        assert remote.attached is not None
+        description = describe_target(settings.target, settings.batch_options, settings.pilots)
+        yield Connection(
+            client,
+            is_embedded=False,
+            state_dir=None,
+            _session=None,
+            target=remote.attached.target or LOCAL_TYPE,
+            target_description=description,
+            check_inputs=settings.check_inputs,
+            suggests_pilots=target.is_slurm and not settings.pilots,
+            location=location,
+        )
+
+
 def _is_second_interrupt(error: BaseException | None) -> bool:
     """Return whether the user pressed Ctrl-C while an earlier Ctrl-C was being handled, and so wants to exit now."""
     return isinstance(error, KeyboardInterrupt) and isinstance(error.__context__, KeyboardInterrupt)
@@ -178,7 +244,8 @@ def start_early(
             configuration = load_configuration(directory, profile)
             state = Path(configuration.get("state") or directory / STATE_DIR_NAME)
             is_new = not os.path.lexists(state)
-            if not is_gateway_configured(configuration) and (is_new or os.path.lexists(state / SERVER_LOG)):
+            is_local = not is_gateway_configured(configuration) and find_location(configuration, directory) is None
+            if is_local and (is_new or os.path.lexists(state / SERVER_LOG)):
                 session = _create_session(configuration, directory, target, slots, read_only=read_only)
                 stack.callback(lambda: session.close(wait=not _is_second_interrupt(sys.exception())))
                 if is_new:
@@ -187,10 +254,12 @@ def start_early(
         yield
 
 
-def is_target_remote(directory: Path, profile: str | None, target: str | None) -> bool:
-    """Return whether a flag or a setting names a target on another host. Problems are left for `connect` to report."""
+def is_target_remote(directory: Path, profile: str | None, target: str | None, on: str | None = None) -> bool:
+    """Return whether a flag or a setting sends jobs to another host. Problems are left for `connect` to report."""
     try:
-        return "://" in (target or load_configuration(directory, profile).get("target"))
+        configuration = load_configuration(directory, profile)
+        location = find_location(configuration, directory, on)
+        return bool(location and location.host) or "://" in (target or configuration.get("target"))
     except InvalidSettingsError:
         return False
 

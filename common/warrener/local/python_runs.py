@@ -88,7 +88,7 @@ def _run_on_server(
         directory = Path(inspect.getfile(workflow.function)).parent
         options = dict(workflow.run_options)
         options.pop("in_process", None)
-        is_remote = is_target_remote(directory, options.get("profile"), options.get("target"))
+        is_remote = is_target_remote(directory, options.get("profile"), options.get("target"), options.get("on"))
         with ExitStack() as stack:
             imports_dir = Path(stack.enter_context(TemporaryDirectory(prefix="warrener-imports-")))
             caller = CallerOptions(Path.cwd(), imports_dir)

@@ -155,6 +155,7 @@ class RunStarter:
         *,
         is_target_chosen: bool = False,
         target_description: str = "",
+        host: str = "",
         supply_env: Callable[[str], None] = lambda _: None,
     ) -> None:
         """Create a starter.
@@ -166,9 +167,11 @@ class RunStarter:
             options: Further arguments for `Client.submit`.
             is_target_chosen: Whether the user has asked for the `target` in `options`.
             target_description: What messages call that target, instead of its name.
+            host: The SSH host of the server, for messages.
             supply_env: Gives a run this command's variables, if the server has lost its own.
         """
         self._supply_env = supply_env
+        self._host = host
         self._is_target_chosen = is_target_chosen
         self._target_description = target_description
         self._follower = follower
@@ -189,6 +192,7 @@ class RunStarter:
         project = state_dir.parent.resolve()
         is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
         self._locks = FollowerLocks(state_dir / "followers", self._place, is_own_state=is_own_state)
+        self._has_started_run = False
         self._nonce = secrets.token_hex(8)
         self._run: RunView | Run | None = None
         """The command's run. It is set as soon as it is known, because `start` may be interrupted."""
@@ -245,6 +249,11 @@ class RunStarter:
         """Record that the end of a run has been seen, so that the same command starts a new run."""
         self._locks.remove(run.key)
 
+    def adopt_new_run(self) -> None:
+        """Make `stop` stop the run although it was started as a detached one, provided that this command started it."""
+        if self._run is not None and self._has_started_run:
+            self._locks.hold(self._run.key)
+
     def stop(self, notify: Callable[[str], None]) -> None:
         """Stop following, and stop the run unless it is detached or another command follows it.
 
@@ -282,7 +291,9 @@ class RunStarter:
 
     def _describe_target(self, name: str | None) -> str:
         description = self._target_description if name == self._options.get("target") else ""
-        return "" if name in (None, LOCAL_TARGET) else f" on {description or name}"
+        if name in (None, LOCAL_TARGET):
+            return f" on {self._host}" if self._host else ""
+        return f" on {description or name}" + (f" at {self._host}" if self._host else "")
 
     def _is_interrupted(self, run: RunView) -> bool:
         return is_interrupted(self._client.get_status(run.id, max_tasks=0))
@@ -402,6 +413,7 @@ class RunStarter:
             self._run = self._client.get_status(latest, max_tasks=0)  # A command on another host has resumed it.
             return self._run
         self._run = resumed
+        self._has_started_run = True
         self._follower.notify(f"It continues as run {resumed.id}.")
         if resumed.changes:
             self._follower.notify(f"Finished work is repeated, because {resumed.changes}.")
@@ -425,6 +437,7 @@ class RunStarter:
             self._announce_copies(definition, force=force)
         run = self._run = self._client.submit(definition, workflow.params, **options)
         if run.new:
+            self._has_started_run = True
             name = self._workflow.definition.name
             self._follower.notify(
                 f"Started run {run.id} of {name}{self._describe_target(self._options.get('target'))}."

@@ -8,7 +8,7 @@ import shutil
 import signal
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -18,6 +18,7 @@ from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, 
 from warrener.api.runs import DryRunView
 from warrener.client.local_server import StateDirectoryLostError
 from warrener.client.overrides import add_overrides, warn_of_unused
+from warrener.client.remote.locations import remember_run
 from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, find_project_state
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow
@@ -83,6 +84,7 @@ def run_to_end(
 
     An unfinished run of the same definition and parameters is continued instead of starting a new one.
     Ctrl-C, SIGTERM and SIGHUP stop the run's tasks, unless it is detached or another command is following it.
+    On another host, only Ctrl-C does so, because closing a laptop must not stop a run.
 
     Args:
         workflow: The workflow with its code and parameters.
@@ -92,7 +94,7 @@ def run_to_end(
         show_output: Whether the updates include what the tasks print.
         link_stream: The stream to which `on_progress` prints, if the updates are to link to the run's page. Only a
             terminal gets a login code.
-        **options: `profile`, `target`, `batch_options` and `pilots` for `connect`, and further arguments for
+        **options: `profile`, `target`, `batch_options`, `pilots` and `on` for `connect`, and further arguments for
             `Client.submit`, such as `priority` and `tags`. The latter apply only to a new run.
 
     Yields:
@@ -106,14 +108,17 @@ def run_to_end(
     workflow, connect_options = _prepare(workflow, options)
     with connect(workflow.project or workflow.directory, **connect_options, slots=jobs) as connection:
         follower = _create_follower(connection, on_progress, show_output=show_output)
-        with _create_starter(connection, follower, workflow, options) as starter, _interrupt_on_signals():
-            start = partial(starter.start, jobs=jobs, force=force)
+        is_remote = connection.location is not None
+        signals = nullcontext() if is_remote else _interrupt_on_signals()
+        with _create_starter(connection, follower, workflow, options) as starter, signals:
+            start = partial(starter.start, jobs=jobs, force=force, detach=is_remote)
             connection.client.list_runs(limit=1)  # A server that is down from the start is an error, not an outage.
             run: StartedRun | None = None
             try:
                 while True:
                     started_at = datetime.now(UTC)
                     run = follower.retry(start)
+                    remember_run(workflow.project or workflow.directory, run.id, connection.location)
                     follower.retry(partial(connection.supply_env, run.id))
                     _notify_of_page(follower, run, link_stream)
                     # An earlier command may have requested the run's cancellation just before this one took it over.
@@ -124,6 +129,8 @@ def run_to_end(
             except StateDirectoryLostError:
                 raise  # The run has stopped with its server, and taking its locks would recreate the directory.
             except BaseException as error:
+                if is_remote and isinstance(error, KeyboardInterrupt):
+                    starter.adopt_new_run()
                 if run is not None or isinstance(error, KeyboardInterrupt):
                     starter.stop(partial(_notify_if_possible, follower))
                 raise
@@ -153,6 +160,7 @@ def start_detached(
         follower = _create_follower(connection, on_progress)
         with _create_starter(connection, follower, workflow, options) as starter:
             run = starter.start(jobs=jobs, force=force, detach=True)
+        remember_run(workflow.project or workflow.directory, run.id, connection.location)
         connection.supply_env(run.id)
         connection.keep_running()
         _notify_of_page(follower, run, link_stream)
@@ -181,7 +189,7 @@ def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:
 
 def _prepare(workflow: LoadedWorkflow, options: dict[str, Any]) -> tuple[LoadedWorkflow, dict[str, Any]]:
     """Return the checked workflow with its overrides, and the arguments for `connect`, which leave `options`."""
-    connect_options = {name: options.pop(name, None) for name in ("profile", "target", "batch_options", "pilots")}
+    connect_options = {name: options.pop(name, None) for name in ("profile", "target", "batch_options", "pilots", "on")}
     workflow = add_overrides(
         workflow, load_configuration(workflow.project or workflow.directory, connect_options["profile"])
     )
@@ -218,6 +226,7 @@ def _create_starter(
         {"check_inputs": connection.check_inputs} | options,
         is_target_chosen=connection.is_target_chosen,
         target_description=connection.target_description,
+        host=connection.location.host if connection.location else "",
         supply_env=connection.supply_env,
     )
 
@@ -237,10 +246,18 @@ def _store_variables(connection: Connection, workflow: LoadedWorkflow, project: 
 
 def _reject_other_targets(workflow: LoadedWorkflow, connection: Connection) -> None:
     """Raise `InvalidWorkflowError` if a task would wait forever, because no worker can join an embedded server."""
-    if not connection.is_embedded:
+    if not connection.is_embedded and connection.location is None:
         return
+    host = connection.location.host if connection.location else ""
     for task in workflow.definition.task_templates:
         kind, _, name = task.scheduling_key.task_queue.partition(".")
+        is_local = task.kind == TaskKind.JOB and task.spec.get("template", task.spec).get("target") == LOCAL_TARGET
+        if host and is_local and not task.policy.is_driver:
+            message = (
+                f"tasks.{task.name}.target: `local` asks for your own machine, but with --on, the whole run is on "
+                f"{host}. Remove this field, or use --target slurm+ssh://{host} instead of --on"
+            )
+            raise InvalidWorkflowError([message])
         if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, connection.target):
             message = (
                 f"tasks.{task.name}.target: there is no target '{name}'. Remove this field to use the target of "

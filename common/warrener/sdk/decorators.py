@@ -208,6 +208,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         target: str | None = None,
         batch_options: str | None = None,
         pilots: int | str | Mapping[str, object] | None = None,
+        on: str | None = None,
         profile: str | None = None,
         jobs: int | None = None,
         force: bool | None = None,
@@ -222,6 +223,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
             target: Where jobs run: `local`, `slurm`, `ssh://HOST`, `slurm+ssh://HOST` or `kubernetes`.
             batch_options: Options for every submission to the batch system, such as `--partition=long`.
             pilots: The maximum number of pilot jobs on Slurm, or their keys, such as `{"max": 4, "cpus": 32}`.
+            on: The SSH host that keeps the run, so that it continues without this machine.
             profile: The profile of `warrener.toml` to use.
             jobs: The maximum number of tasks that run at once.
             force: Whether to start a new run, and ignore cached results.
@@ -230,7 +232,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
                 work. Nothing is recorded.
         """
         given: dict[str, object] = {"target": target, "batch_options": batch_options, "pilots": pilots, "jobs": jobs}
-        given |= {"profile": profile, "force": force, "check_inputs": check_inputs, "in_process": in_process}
+        given |= {"on": on, "profile": profile, "force": force, "check_inputs": check_inputs, "in_process": in_process}
         result = _bind(self, self._instance)
         result.run_options = self.run_options | {name: value for name, value in given.items() if value is not None}
         return result

@@ -16,7 +16,7 @@ from warrener.core.errors import InvalidRequestError, NotificationWarning, Warre
 from warrener_services.cli.command_groups import ExtensibleCommandGroup, load_command_app
 from warrener_services.cli.core_commands import CORE_COMMANDS
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
-from warrener_services.cli.options import ProfileOption, ProjectOption, select_profile
+from warrener_services.cli.options import OnOption, ProfileOption, ProjectOption, select_host, select_profile
 
 _EPILOG = "Start with `warrener workflows init pipeline`. See also COMMAND --help."
 
@@ -115,9 +115,11 @@ def _top(
     ] = False,
     profile: ProfileOption = None,
     project: ProjectOption = None,
+    on: OnOption = None,
 ) -> None:
     del version  # Its callback handles it.
     select_profile(profile)
+    select_host(on)
     if project is not None:
         os.environ["WARRENER_PROJECT"] = project
     warnings.filterwarnings("ignore", category=NotificationWarning)  # Commands print all of the gateway's warnings.

@@ -22,11 +22,30 @@ if TYPE_CHECKING:
     from warrener.client.sync_client import Client
     from warrener_services.cli.run_reader import RunReader
 
-RunArgument = Annotated[str, typer.Argument(metavar="RUN", help="A run ID, a unique prefix of one, or `last`.")]
-RunsArgument = Annotated[list[str], typer.Argument(metavar="RUN", help="Run IDs, unique prefixes of them, or `last`.")]
+_named_runs: list[str] = []
+"""The runs in the arguments of the command. The project may remember on which host they are."""
+
+
+def note_named_runs(value: Any) -> Any:
+    """Record the value of an argument that names runs, and return it. It is a callback for Typer."""
+    _named_runs[:] = [value] if isinstance(value, str) else value or ()
+    return value
+
+
+RunArgument = Annotated[
+    str, typer.Argument(metavar="RUN", callback=note_named_runs, help="A run ID, a unique prefix of one, or `last`.")
+]
+RunsArgument = Annotated[
+    list[str],
+    typer.Argument(metavar="RUN", callback=note_named_runs, help="Run IDs, unique prefixes of them, or `last`."),
+]
 RunOrTaskArgument = Annotated[
     str,
-    typer.Argument(metavar="RUN[/TASK]", help="A run ID, a unique prefix of one, or `last`, optionally with a task."),
+    typer.Argument(
+        metavar="RUN[/TASK]",
+        callback=note_named_runs,
+        help="A run ID, a unique prefix of one, or `last`, optionally with a task.",
+    ),
 ]
 TaskArgument = Annotated[str | None, typer.Argument(metavar="TASK", help="The task, as an alternative to RUN/TASK.")]
 CodeDirOption = Annotated[
@@ -42,6 +61,10 @@ JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 ProfileOption = Annotated[str | None, typer.Option(metavar="NAME", help="The profile of warrener.toml to use.")]
 TargetOption = Annotated[
     str | None, typer.Option(help="Where jobs run: local, slurm, ssh://HOST, slurm+ssh://HOST or kubernetes.")
+]
+OnOption = Annotated[
+    str | None,
+    typer.Option(metavar="HOST", help="Keep the run on this SSH host, so that it continues without this machine."),
 ]
 BatchOptionsOption = Annotated[
     str | None, typer.Option(metavar="TEXT", help="Options for sbatch, such as '--partition=long --account=lab'.")
@@ -83,6 +106,12 @@ def select_profile(profile: str | None) -> None:
         os.environ["WARRENER_PROFILE"] = profile
 
 
+def select_host(on: str | None) -> None:
+    """Make the rest of the command use the server on the host of `--on`, if one was given."""
+    if on is not None:
+        os.environ["WARRENER_ON"] = on
+
+
 def open_client(directory: Path | str | None = None, *, submits: bool = False, **options: Any) -> Client:
     """Create a client for the configured gateway, or for a server on this host. See `Client` for the `options`.
 
@@ -105,9 +134,15 @@ def open_run_reader(project: str | None = None) -> RunReader:
 
 
 def _find_gateway(directory: Path | str | None, *, submits: bool) -> GatewayAddress:
-    from warrener.client.gateway_address import resolve_gateway_address
+    from warrener.client.gateway_address import build_remote_address, resolve_gateway_address
+    from warrener.client.remote.locations import recall_location
 
     address = resolve_gateway_address(None, None, directory=Path(directory) if directory else None)
+    is_open = address.session is not None and not any(map(address.configuration.get, ("on", "state")))
+    if is_open and not (directory or submits):
+        remembered = recall_location(_named_runs[0].partition("/")[0] if _named_runs else "")
+        if remembered is not None:
+            return build_remote_address(remembered, address.configuration)
     if address.session is not None:
         address.session.on_interrupted_runs = partial(print_stderr, _INTERRUPTED_NOTE)
         if submits:

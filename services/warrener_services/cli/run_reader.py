@@ -87,6 +87,9 @@ class RunReader(BlockingWrapper[RunQueryApi]):
 
     def read_display_names(self) -> dict[str, str]:
         """Return the text to show for the targets and workers of a local server. Call this after a request."""
+        remote = self._connection.remote
+        if remote is not None and remote.attached is not None:
+            return remote.attached.display_names
         return read_display_names(self._session.state_dir) if self._session and self._session.state_dir else {}
 
     list_runs = blocking(RunQueryApi.list_runs)

@@ -119,7 +119,7 @@ async def download_call_arguments(client: RunReader, run: str, call: str, node: 
 
 
 def _create_decoder(client: RunReader, store: ValueStore) -> Decoder:
-    is_own = client._connection.is_local  # noqa: SLF001 - the jobs of such a server run as this user anyway
+    is_own = client._connection.is_own  # noqa: SLF001 - the jobs of such a server run as this user anyway
     return Decoder(store, may_import=False, trusts_all=is_own)
 
 

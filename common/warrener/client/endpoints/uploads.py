@@ -174,6 +174,8 @@ class UploadApi(ClientApiBase):
         # A directory without an inode is one that the workflow names on the workers.
         if (inode := definition.get("directory_inode")) is None or self._connection.is_embedded:
             return True
+        if self._connection.remote is not None and self._connection.remote.location.host:
+            return False
         from warrener.api.uploads import DirectoryAccessView
 
         query = {"path": definition["directory"], "inode": inode, "project": project}

@@ -23,6 +23,7 @@ from warrener_services.cli.options import (
     ProjectOption,
     PublicReasonOption,
     RunReasonOption,
+    note_named_runs,
     open_client,
 )
 
@@ -58,7 +59,12 @@ The kinds are {", ".join(kind.name for kind in list_kinds("resume"))}.
 """
 
 _ObjectArgument = Annotated[
-    str, typer.Argument(metavar="KIND/NAME", help="An object, or only a run ID, a unique prefix of one, or `last`.")
+    str,
+    typer.Argument(
+        metavar="KIND/NAME",
+        callback=note_named_runs,
+        help="An object, or only a run ID, a unique prefix of one, or `last`.",
+    ),
 ]
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from warrener.client.remote.locations import remember_linked_run
 from warrener.core.errors import ConflictError, InvalidRequestError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_error, print_json, print_line, print_stderr
@@ -96,7 +97,7 @@ def rerun(
         if workflow is None:
             _check_upload(client, run, params)
             _check_embedded_files(client, run, is_skipped=bool(only))
-        return client.rerun(
+        linked = client.rerun(
             run,
             from_ or only or (),
             skip_downstream=bool(only),
@@ -104,6 +105,9 @@ def rerun(
             params=params,
             reason=reason,
         )
+        remote = client._connection.remote  # noqa: SLF001
+        remember_linked_run(linked.id, None if remote is None else remote.location)
+        return linked
 
     def describe(run: RunCommandResponse) -> str:
         changes = run.changes and f" Finished work is repeated, because {run.changes}."

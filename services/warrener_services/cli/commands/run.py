@@ -32,11 +32,13 @@ from warrener_services.cli.options import (
     CodeDirOption,
     EnvOption,
     JsonOption,
+    OnOption,
     ParamOption,
     ParamsFileOption,
     PilotsOption,
     ProfileOption,
     TargetOption,
+    select_host,
 )
 from warrener_services.cli.workflow_command import WorkflowCommand, is_pair, suggest_param_option
 
@@ -63,6 +65,7 @@ _EPILOG = """
   warrener run variants.yaml --help         # with the workflow's parameters
   warrener run variants.yaml --params lab.yaml -p trim.quality=20
   warrener run variants.yaml --target slurm+ssh://hpc
+  warrener run variants.yaml --on hpc --target slurm --detach
   warrener run etl.py:daily_sales -p day=2026-11-21
   warrener run variants.yaml --detach       # continue in the background
 
@@ -104,6 +107,7 @@ def run(
     in_process: Annotated[
         bool, typer.Option("--in-process", help="Call a Python workflow and its tasks directly, for debugging.")
     ] = False,
+    on: OnOption = None,
     target: TargetOption = None,
     batch_options: BatchOptionsOption = None,
     pilots: PilotsOption = None,
@@ -127,6 +131,7 @@ def run(
     """
     from warrener.local.embedded import is_target_remote, start_early
 
+    select_host(on)
     if publish_partial and (detach or in_process):
         raise InvalidRequestError("--publish-partial cannot be combined with --detach or --in-process")
     if touch and (force or check_inputs or detach or in_process or publish_partial):
@@ -135,9 +140,10 @@ def run(
         )
     select = _build_selector(file, outputs or [], force=force, touch=touch) if outputs or touch else None
     if in_process:
-        if dry_run or detach or as_json or target or code_dir or check_inputs:
+        if dry_run or detach or as_json or on or target or code_dir or check_inputs:
             raise InvalidRequestError(
-                "--in-process cannot be combined with --dry-run, --check-inputs, --detach, --json, --target or --dir"
+                "--in-process cannot be combined with --dry-run, --check-inputs, --detach, --json, --on, --target "
+                "or --dir"
             )
         raise typer.Exit(_run_in_process(file, param or [], params or []))
     # The server starts while this process loads the workflow. Importing a Python file can change the environment, and a

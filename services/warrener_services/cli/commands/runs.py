@@ -34,6 +34,7 @@ from warrener_services.cli.options import (
     RunReasonOption,
     TaskArgument,
     WatchOption,
+    note_named_runs,
     open_client,
     open_run_reader,
     parse_past_time,
@@ -324,7 +325,8 @@ def _watch(run: str, *, as_json: bool) -> int:
 @command(_CANCEL_EPILOG)
 def cancel(
     runs: Annotated[
-        list[str] | None, typer.Argument(metavar="RUN", help="Run IDs, unique prefixes of them, or `last`.")
+        list[str] | None,
+        typer.Argument(metavar="RUN", callback=note_named_runs, help="Run IDs, unique prefixes of them, or `last`."),
     ] = None,
     *,
     tag: Annotated[str | None, typer.Option(help="Cancel all waiting and running runs with this tag.")] = None,

@@ -30,6 +30,7 @@ from warrener_services.cli.options import (
     RunOrTaskArgument,
     RunReasonOption,
     TaskArgument,
+    note_named_runs,
     open_client,
     open_run_reader,
     parse_json_argument,
@@ -71,7 +72,11 @@ tasks = create_group("List running tasks, and skip or approve tasks.", _GROUP_EP
 def list_tasks(
     run: Annotated[
         str | None,
-        typer.Argument(metavar="RUN", help="A run ID, a unique prefix of one, or `last`. Default: all runs."),
+        typer.Argument(
+            metavar="RUN",
+            callback=note_named_runs,
+            help="A run ID, a unique prefix of one, or `last`. Default: all runs.",
+        ),
     ] = None,
     *,
     workflow: Annotated[str | None, typer.Option(help="Without RUN, only tasks of this workflow.")] = None,

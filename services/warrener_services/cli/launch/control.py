@@ -40,6 +40,7 @@ from warrener.core.errors import (
 )
 from warrener.fs.permissions import FilePermissions
 from warrener.runtime.command_context import CommandContext
+from warrener_services.cli.launch.other_hosts import answer_calls
 
 if TYPE_CHECKING:
     from warrener.messages.run_files import RunFileRequest, RunFileResponse
@@ -265,10 +266,12 @@ class ControlServer:
         await wait_for_event(self._changed, timeout_s)
 
     def _watch_lock(self, has_stopped: threading.Event) -> None:
-        """Check that the state directory is still ours, and show other hosts that this server is alive."""
+        """Check that the state directory is still ours, show other hosts that this server is alive, and answer them."""
         touched_s = time.monotonic()
         while not has_stopped.is_set():
             self._exit_if_lost()
+            if not self._is_stopping:
+                answer_calls(self._state)
             if time.monotonic() > touched_s + TOUCH_INTERVAL_S:
                 touched_s = time.monotonic()
                 with suppress(OSError):

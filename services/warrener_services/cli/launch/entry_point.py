@@ -74,7 +74,9 @@ def can_hand_over(args: list[str]) -> bool:
         return False
     match args:
         case ["run" | "validate", *rest]:
-            is_special = any(arg.startswith(("--target", "--profile", "--in-process")) or arg == "-" for arg in rest)
+            is_special = any(
+                arg.startswith(("--on", "--target", "--profile", "--in-process")) or arg == "-" for arg in rest
+            )
             return not is_special and find_workflow_directory(rest) is not None
         case ["runs", subcommand, *_]:
             return subcommand == "list" or subcommand.startswith("-")

@@ -1,0 +1,262 @@
+"""A client's session with a project's server behind an agent. See the package for how the parts work together."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import sys
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from dataclasses import asdict
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from warrener.client.remote.installation import INSTALLATIONS_DIR, get_installation_name, install
+from warrener.client.remote.locations import ServerLocation
+from warrener.client.remote.protocol import GATEWAY_SERVICE, GREETING, Attached, AttachRequest, Multiplexer, Writer
+from warrener.client.state_directory import GATEWAY_SOCKET, create_socket_dir
+from warrener.config.config_file import PATH_SETTINGS, SECRET_SETTINGS, Configuration
+from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, UnavailableError, WarrenerError
+
+if TYPE_CHECKING:
+    from warrener.ssh.startup import RemotePython
+
+T = TypeVar("T")
+AGENT_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.agent")
+_NOT_INSTALLED = "not-installed"
+_START_SCRIPT = """
+import os, sys
+python = os.path.expanduser({python!r})
+if os.path.exists(python):
+    os.execv(python, [python, *{options!r}])
+sys.stdout.buffer.write({missing!r})
+"""
+_LOCAL_SETTINGS = frozenset(
+    {
+        *PATH_SETTINGS, *SECRET_SETTINGS, "content_dir", "gateway", "health", "host", "join", "listen", "on", "profile",
+        "project", "public_url", "site", "ssh_key", "trust_network", "ui_listen",
+    }
+)  # fmt: skip
+"""The settings that a server on another host does not get, because they are about this machine or are credentials."""
+
+
+class AgentUnavailableError(GatewayUnavailableError):
+    """The host of a project's server cannot be reached. Its runs continue there."""
+
+
+class RemoteServerSession:
+    """Keeps a local socket connected to the gateway of a project's server, and attaches again after a failure.
+
+    The connection is served by a thread of its own, so that blocking clients can use it. The methods are thread-safe.
+
+    Attributes:
+        location: Where the server is.
+        configuration: The user's settings.
+        request: What the client needs. Change it only before the first `get_gateway`.
+        attached: Describes the server, once it has been reached.
+        notify: Receives messages for the user about slow steps.
+    """
+
+    def __init__(self, location: ServerLocation, configuration: Configuration) -> None:
+        self.location = location
+        self.configuration = configuration
+        self.request = AttachRequest(location.directory, get_installation_name())
+        self.attached: Attached | None = None
+        self.notify: Callable[[str], None] = partial(print, file=sys.stderr)
+        self._lock = threading.RLock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._serving: asyncio.Task[None] | None = None
+        self._multiplexer: Multiplexer | None = None
+        self._python: RemotePython | None = None
+        self._socket_dir = ""
+        self._pid = os.getpid()
+
+    @property
+    def live_gateway(self) -> str | None:
+        """The address of the gateway while the agent is attached, and otherwise `None`. This never blocks."""
+        return None if self._multiplexer is None else f"unix:{self._socket_dir}/{GATEWAY_SOCKET}"
+
+    def send_settings(self) -> None:
+        """Give a new server the user's settings, which later commands then keep using."""
+        from warrener.config.settings import Settings, is_target_setting
+
+        variables = {}
+        for name in Settings.model_fields:
+            variable = f"WARRENER_{name.upper()}"
+            text = self.configuration.variables.get(variable) or os.environ.get(variable)
+            if text and name not in _LOCAL_SETTINGS and not is_target_setting(name):
+                variables[variable] = text
+        self.request.variables = variables
+
+    def require_scheduler(self) -> None:
+        """From now on, require the scheduler and the workers."""
+        with self._lock:
+            if not self.request.needs_scheduler:
+                self.request.needs_scheduler = True
+                if self._loop is not None:
+                    self._call(self._detach())
+
+    def get_gateway(self) -> str:
+        """Attach to the server, which is installed and started if necessary, and return the address of its gateway.
+
+        Raises:
+            AgentUnavailableError: If the host cannot be reached.
+            InvalidSettingsError: If the host, its directory or the target cannot be used.
+            WarrenerError: If the server fails to start for another reason.
+        """
+        with self._lock:
+            if self._loop is None:
+                self._socket_dir = create_socket_dir()
+                self._loop = asyncio.new_event_loop()
+                threading.Thread(target=self._loop.run_forever, name="remote server", daemon=True).start()
+            if self._multiplexer is None:
+                self._call(self._attach())
+            return f"unix:{self._socket_dir}/{GATEWAY_SOCKET}"
+
+    def call_on_host(self, work: Callable[[RemotePython], Coroutine[Any, Any, T]]) -> T:
+        """Attach, and then run a coroutine that uses the same login to the SSH host."""
+        self.get_gateway()
+        return self._call(work(self._get_python()))
+
+    def close(self) -> None:
+        """Detach. The server continues for as long as it has unfinished runs."""
+        with self._lock:
+            if self._loop is not None and self._pid == os.getpid():
+                try:
+                    self._call(self._detach())
+                finally:
+                    self._loop.call_soon_threadsafe(self._loop.stop)
+                    self._loop = None
+                    shutil.rmtree(self._socket_dir, ignore_errors=True)
+
+    def _call(self, work: Coroutine[Any, Any, T]) -> T:
+        assert self._loop is not None
+        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        try:
+            return future.result()
+        finally:
+            future.cancel()  # The user may have pressed Ctrl-C.
+
+    async def _attach(self) -> None:
+        await self._detach()
+        is_ready = asyncio.get_running_loop().create_future()
+        self._serving = asyncio.create_task(self._serve(is_ready))
+        await asyncio.wait([is_ready, self._serving], return_when=asyncio.FIRST_COMPLETED)
+        if not is_ready.done():
+            serving = self._serving
+            self._serving = None
+            await serving
+
+    async def _detach(self) -> None:
+        if self._serving is not None:
+            self._serving.cancel()
+            await asyncio.wait([self._serving])
+            self._serving = None
+
+    async def _serve(self, is_ready: asyncio.Future[None]) -> None:
+        """Start an agent, and pass connections to it until it has gone."""
+        async with AsyncExitStack() as stack:
+            start = self._start_over_ssh if self.location.host else _start_here
+            reader, writer, read_errors = await start(stack)
+            with suppress(ConnectionError):  # The reply says why.
+                writer.write(json.dumps(asdict(self.request)).encode() + b"\n")
+            self.attached = await self._read_reply(reader, read_errors)
+            multiplexer = Multiplexer(reader, writer)
+            path = f"{self._socket_dir}/{GATEWAY_SOCKET}"
+            listener = await asyncio.start_unix_server(partial(multiplexer.forward, GATEWAY_SERVICE), path)
+            stack.callback(listener.close)
+            self._multiplexer = multiplexer
+            try:
+                is_ready.set_result(None)
+                await multiplexer.run()
+            finally:
+                self._multiplexer = None
+
+    async def _start_over_ssh(self, stack: AsyncExitStack) -> _Agent:
+        python = self._get_python()
+        script = _START_SCRIPT.format(
+            python=f"{INSTALLATIONS_DIR}/{get_installation_name()}/bin/python",
+            options=AGENT_OPTIONS,
+            missing=GREETING + f"{_NOT_INSTALLED}\n".encode(),
+        )
+        try:
+            for is_first_try in (True, False):
+                session = await python.start(script)
+                stack.push_async_exit(session)
+
+                async def read_errors(session: Any = session) -> str:
+                    await session.wait()
+                    return str(session.error_output)
+
+                problem = await _read_greeting(session.stdout)
+                if problem != _NOT_INSTALLED or not is_first_try:
+                    break
+                await install(python, self.notify)
+        except UnavailableError as error:
+            raise AgentUnavailableError(str(error)) from None
+        if problem is None:
+            raise python.explain_exit(await session.wait(), session.error_output, AgentUnavailableError)
+        return session.stdout, session, read_errors
+
+    def _get_python(self) -> RemotePython:
+        from warrener.config.settings import Settings
+        from warrener.ssh.connections import SshConnectionPool
+        from warrener.ssh.startup import RemotePython
+
+        if self._python is None:
+            settings = self.configuration.read_settings(Settings, broker="memory://", listen="")
+            location = self.location
+            hosts = SshConnectionPool.from_settings(settings, user=location.user)
+            self._python = RemotePython(
+                hosts, (location.host, None), location.python or settings.target_python, location.init
+            )
+        return self._python
+
+    async def _read_reply(self, reader: asyncio.StreamReader, read_errors: Callable[[], Awaitable[str]]) -> Attached:
+        prefix = f"on {self.location.host}: " if self.location.host else ""
+        with suppress(ConnectionError):
+            while (line := await reader.readline()).endswith(b"\n"):
+                message = json.loads(line)
+                if "ready" in message:
+                    return Attached(**message["ready"])
+                if "error" in message:
+                    raise (InvalidSettingsError if message["is_invalid"] else WarrenerError)(prefix + message["error"])
+                self.notify(message["note"])
+        raise AgentUnavailableError(f"{prefix}the connection to the project's server has ended: {await read_errors()}")
+
+
+_Agent = tuple[asyncio.StreamReader, Writer, Callable[[], Awaitable[str]]]
+"""The streams of an agent after its greeting, and a function that returns its error output once it has ended."""
+
+
+async def _start_here(stack: AsyncExitStack) -> _Agent:
+    pipe = asyncio.subprocess.PIPE
+    # Ctrl-C must reach only the client, which still needs the agent to stop its run.
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, *AGENT_OPTIONS, stdin=pipe, stdout=pipe, start_new_session=True
+    )
+    assert process.stdin is not None and process.stdout is not None  # noqa: PT018
+
+    async def stop() -> None:
+        with suppress(ProcessLookupError):
+            process.terminate()
+        await process.communicate()
+
+    async def read_errors() -> str:
+        return f"exit code {await process.wait()}"
+
+    stack.push_async_callback(stop)
+    await _read_greeting(process.stdout)
+    return process.stdout, process.stdin, read_errors
+
+
+async def _read_greeting(reader: asyncio.StreamReader) -> str | None:
+    """Return the rest of the greeting's line, or None if the stream ends before."""
+    try:
+        await reader.readuntil(GREETING)
+        return (await reader.readline()).decode(errors="replace").strip()
+    except (ConnectionError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+        return None

@@ -1,0 +1,210 @@
+"""The agent, which connects a client to a project's server on this cluster. See `warrener.client.remote`.
+
+    python -m warrener_services.cli.launch.agent            talks to its client on the standard streams
+    python -m warrener_services.cli.launch.agent REQUEST    calls back another agent; see `other_hosts`
+
+Every agent resumes the project's unfinished runs. Their jobs get the environment of the server, which is that of a
+login shell. A run therefore needs nothing from the command that has started it, and any later server can go on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sqlite3
+import sys
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from dataclasses import asdict
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from warrener.client import state_directory as states
+from warrener.client.local_server import LocalServerSession
+from warrener.client.remote.installation import INSTALLATIONS_DIR
+from warrener.client.remote.locations import HOSTED_FILE, read_private_json, write_private_json
+from warrener.client.remote.protocol import GATEWAY_SERVICE, GREETING, Attached, AttachRequest, Multiplexer, Stream
+from warrener.config.config_file import NO_CONFIGURATION
+from warrener.config.target_address import read_display_names
+from warrener.core import system
+from warrener.core.errors import InvalidRequestError, InvalidSettingsError, WarrenerError
+from warrener.fs.threads import run_in_thread
+from warrener_services.cli.launch import other_hosts
+
+_DEFAULT_VARIABLES = {"WARRENER_IDLE_TIMEOUT": "30s", "WARRENER_UI_LISTEN": "off"}
+_OTHER_HOST_TIMEOUT_S = 90.0
+
+Notify = Callable[[str], None]
+
+
+async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_beside_server: bool) -> None:
+    """Attach a client to the server that it asks for, and pass on its connections until it or the server has gone."""
+    loop = asyncio.get_running_loop()
+
+    def send(**message: Any) -> None:
+        writer.write(json.dumps(message).encode() + b"\n")
+
+    def notify(text: str) -> None:
+        loop.call_soon_threadsafe(partial(send, note=text))
+
+    line = await reader.readline()
+    if not line:
+        return
+    request = AttachRequest(**json.loads(line))
+    request.directory = str(Path.home() / request.directory.removeprefix("~/"))
+    try:
+        if not is_beside_server:
+            await run_in_thread(_prepare_project, request)
+        server = await _find_server(request, notify)
+        attached = None if isinstance(server, tuple) else await run_in_thread(_use_server, server, request)
+    except WarrenerError as error:
+        send(error=str(error), is_invalid=isinstance(error, InvalidRequestError))
+        return
+    if isinstance(server, tuple):
+        server[1].write(json.dumps(asdict(request)).encode() + b"\n")
+        await other_hosts.splice((reader, writer), server)
+        return
+    assert attached is not None
+    send(ready=asdict(attached))
+    await _forward_connections(server, reader, writer)
+
+
+def _prepare_project(request: AttachRequest) -> None:
+    """Create the state directory, and give this process the settings that the server is to have."""
+    project = Path(request.directory)
+    state = project / states.STATE_DIR_NAME
+    stored = read_private_json(state / HOSTED_FILE)
+    if request.variables is None and not stored:
+        raise InvalidSettingsError(f"{project} has no runs, because it does not exist or was deleted")
+    with states.explain_os_errors(state):
+        project.mkdir(mode=0o700, parents=True, exist_ok=True)
+        os.chdir(project)
+    states.create_state_dir(state)
+    if stored.get("installation", request.installation) != request.installation:
+        _replace_other_version(state, stored["installation"])
+    variables = stored["variables"] if request.variables is None else request.variables
+    current = {"installation": request.installation, "variables": variables}
+    if current != stored:
+        write_private_json(state / HOSTED_FILE, current)
+    for name in [name for name in os.environ if name.startswith("WARRENER_")]:
+        del os.environ[name]
+    os.environ.update(_DEFAULT_VARIABLES | variables)
+
+
+def _replace_other_version(state: Path, installation: str) -> None:
+    """Stop the server of another version. Raise `InvalidSettingsError` if that version has unfinished runs."""
+    with suppress(states.ServerOnOtherHostError), states.hold_start_lock(state):
+        found = states.connect_to_server(state)
+        is_free = found is None or states.stop_server(*found, "idle")
+        if is_free and not _has_unfinished_runs(state):
+            return
+    raise InvalidSettingsError(
+        f"the project has unfinished runs that another version of Warrener has started ({installation}), and only "
+        f"that version can continue them. To see, finish or cancel them, log in and use it there: cd {state.parent} && "
+        f"{INSTALLATIONS_DIR}/{installation}/bin/warrener runs"
+    )
+
+
+def _has_unfinished_runs(state: Path) -> bool:
+    """Read a database that no server is using. Opening it in the usual way would migrate it."""
+    uri = f"{(state / 'warrener.db').as_uri()}?mode=rw"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as db:
+        return db.execute("SELECT 1 FROM runs WHERE finished_at IS NULL").fetchone() is not None
+    return False
+
+
+async def _find_server(request: AttachRequest, notify: Notify) -> LocalServerSession | Stream:
+    """Return a session with the server on this host, which may be new, or the streams of an agent on its host."""
+    project = Path(request.directory)
+    state = project / states.STATE_DIR_NAME
+    deadline_s = time.monotonic() + _OTHER_HOST_TIMEOUT_S
+    has_waited = False
+    while True:
+        record = states.read_record(state)
+        if record is not None and record.host != system.get_host_name():
+            stream = await other_hosts.call_server(state, record.host)
+            if stream is not None:
+                return stream
+        slots = None if request.target else request.slots
+        session = LocalServerSession(
+            NO_CONFIGURATION, project, creates_state=True, read_only=not request.needs_scheduler, slots=slots
+        )
+        try:
+            await run_in_thread(session.connect)
+        except states.ServerOnOtherHostError:
+            if time.monotonic() > deadline_s:
+                raise
+            if record is not None and not has_waited:
+                has_waited = True
+                notify(f"The project's server on {record.host} does not respond. Waiting until it can be replaced.")
+        else:
+            return session
+
+
+def _use_server(session: LocalServerSession, request: AttachRequest) -> Attached:
+    """Wait until the server is ready for the request, and make it finish all runs. This blocks."""
+    session.on_interrupted_runs = session.keep_running
+    if request.needs_scheduler:
+        session.keep_running()
+    while not session.live_gateway:  # Interrupted runs make it ask a second time.
+        session.get_gateway()
+    target = None if request.target is None else session.add_target(request.target, request.slots)
+    assert session.state_dir is not None
+    return Attached(request.directory, target, read_display_names(session.state_dir))
+
+
+async def _forward_connections(
+    session: LocalServerSession, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
+    """Serve the client's channels. If the server ends, so does the agent, and the next one starts a new server."""
+    gateway = (session.live_gateway or "").removeprefix("unix:")
+
+    async def connect(service: str) -> Stream:
+        if service != GATEWAY_SERVICE:
+            raise ConnectionRefusedError
+        return await asyncio.open_unix_connection(gateway)
+
+    loop = asyncio.get_running_loop()
+    forwarding = asyncio.create_task(Multiplexer(reader, writer, connect).run())
+
+    def stop() -> None:
+        loop.remove_reader(session.fileno())
+        forwarding.cancel()
+
+    loop.add_reader(session.fileno(), stop)  # A ready server sends nothing until it fails.
+    await asyncio.wait([forwarding])
+
+
+async def _open_standard_streams() -> Stream:
+    """Take the standard input and output for the protocol. Whatever else is printed goes to the error output."""
+    loop = asyncio.get_running_loop()
+    source = os.fdopen(os.dup(0), "rb", buffering=0)
+    sink = os.fdopen(os.dup(1), "wb", buffering=0)
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.dup2(2, 1)
+    reader = asyncio.StreamReader()
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), source)
+    transport, protocol = await loop.connect_write_pipe(
+        lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader()), sink
+    )
+    return reader, asyncio.StreamWriter(transport, protocol, None, loop)
+
+
+async def main(request_file: str = "") -> None:
+    """Serve the client on the standard streams, or the one behind the agent that has written a request."""
+    if request_file:
+        reader, writer = await other_hosts.call_back(Path(request_file))
+    else:
+        reader, writer = await _open_standard_streams()
+        writer.write(GREETING + b"\n")
+    await serve(reader, writer, is_beside_server=bool(request_file))
+    with suppress(OSError):
+        writer.close()
+        await writer.wait_closed()
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))

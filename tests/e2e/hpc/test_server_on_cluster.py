@@ -1,0 +1,132 @@
+"""An ordinary user leaves runs on a cluster with `--on`, and picks them up later."""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.account import get_ordinary_account
+from tests.support.cluster_project import Project, open_project
+from tests.support.servers.slurm import SlurmServer
+from tests.support.waiting import wait_until_sync
+from warrener.client.state_directory import read_record
+
+pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(300)]
+
+ON_SLURM = ("--on", "HPC", "--target", "slurm")
+
+
+@pytest.fixture
+def project(slurm: SlurmServer) -> Iterator[Project]:
+    """A project with a chain of two jobs. The first one waits for the file `go` in the cluster's home directory."""
+    with open_project(slurm) as opened:
+        opened.link_installation()
+        opened.env["WARRENER_IDLE_TIMEOUT"] = "1s"
+        (opened.directory / "in.txt").write_text("a\n")
+        first = "echo first >>~/started; until [ -e ~/go ]; do sleep 0.1; done; tr a b <in.txt >middle.txt"
+        tasks = {
+            "first": {"inputs": "in.txt", "outputs": "middle.txt", "shell": first},
+            "second": {
+                "inputs": "middle.txt",
+                "outputs": "out.txt",
+                "shell": "echo second >>~/started; tr b c <middle.txt >out.txt",
+            },
+        }
+        opened.write("w.yaml", tasks=tasks, publish="out.txt")
+        yield opened
+
+
+def list_started(project: Project) -> list[str]:
+    path = project.remote_home / "started"
+    return path.read_text().split() if path.exists() else []
+
+
+def has_server(project: Project) -> bool:
+    return read_record(project.remote_directory / ".warrener") is not None
+
+
+def get_status(project: Project, run: str = "last") -> dict[str, object]:
+    output = project.run("warrener", "status", run, "--json")
+    return dict(json.loads(output[output.index("{") :]))
+
+
+def test_run_finishes_without_the_laptop_and_one_command_delivers_its_results(project: Project) -> None:
+    command = project.start("warrener", "run", "w.yaml", *ON_SLURM)
+    wait_until_sync(lambda: list_started(project), timeout_s=100)
+    command.send_signal(signal.SIGHUP)
+    command.communicate(timeout=60)
+    (project.remote_home / "go").touch()
+    wait_until_sync(lambda: not has_server(project), timeout_s=100)
+    assert list_started(project) == ["first", "second"]
+
+    project.run("warrener", "status", "last", "--watch")
+    assert project.read_lines("results/out.txt") == ["c"]
+    project.run("warrener", "run", "w.yaml", *ON_SLURM)
+    assert list_started(project) == ["first", "second"]
+
+
+def test_next_command_resumes_the_run_of_a_killed_server(project: Project) -> None:
+    project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
+    wait_until_sync(lambda: list_started(project), timeout_s=100)
+    project.kill_server(project.remote_directory)
+    (project.remote_home / "go").touch()
+    project.run("warrener", "why", "last")
+    wait_until_sync(lambda: not has_server(project), timeout_s=100)
+    assert (get_status(project)["state"], list_started(project)) == ("succeeded", ["first", "second"])
+
+
+def test_ctrl_c_stops_the_run_and_the_project_remembers_where_each_run_is(project: Project) -> None:
+    command = project.start("warrener", "run", "w.yaml", *ON_SLURM)
+    wait_until_sync(lambda: list_started(project), timeout_s=100)
+    command.send_signal(signal.SIGINT)
+    assert "was interrupted" in command.communicate(timeout=100)[0]
+    remote = get_status(project)
+    assert remote["state"] == "cancelled"
+
+    (project.directory / "go").touch()
+    project.run("warrener", "run", "w.yaml")
+    assert get_status(project)["state"] == "succeeded"
+    assert get_status(project, str(remote["id"]))["state"] == "cancelled"
+
+
+def test_command_on_another_login_node_finds_the_server(project: Project) -> None:
+    project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
+    wait_until_sync(lambda: list_started(project), timeout_s=100)
+    record = read_record(project.remote_directory / ".warrener")
+    account = get_ordinary_account()
+    status = account.wrap_command(account.python, "-m", "warrener_services.cli", "cancel", "last", "--wait")
+    output = subprocess.run(
+        ["unshare", "--uts", "sh", "-c", 'hostname login2 && exec "$@"', "sh", *status],
+        cwd=project.remote_directory,
+        env=project.env | {"HOME": str(project.remote_home)},
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
+    )
+    assert "has ended: cancelled" in output.stdout, output.stderr
+    assert read_record(project.remote_directory / ".warrener") in (record, None)
+
+
+def test_other_version_leaves_unfinished_runs_alone(project: Project) -> None:
+    project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
+    hosted = project.remote_directory / ".warrener/hosted.json"
+    own = hosted.read_text()
+    hosted.write_text(json.dumps(json.loads(own) | {"installation": "0.1.0-old"}))
+    assert "0.1.0-old/bin/warrener runs" in project.run("warrener", "status", "last", exit_code=2)
+    project.kill_server(project.remote_directory)
+    assert "another version" in project.run("warrener", "status", "last", exit_code=2)
+    hosted.write_text(own)
+    project.run("warrener", "cancel", "last", "--wait")
+
+
+def test_impossible_requests_are_explained(project: Project) -> None:
+    project.write("local.yaml", tasks={"a": {"target": "local", "shell": "true"}})
+    assert "asks for your own machine" in project.run("warrener", "run", "local.yaml", *ON_SLURM, exit_code=2)
+    output = project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=2, WARRENER_TARGET_PYTHON="python0")
+    assert "HPC has no Python" in output
+    assert "cannot write to /proc/p" in project.run("warrener", "run", "w.yaml", "--on", "HPC:/proc/p", exit_code=2)
