@@ -489,6 +489,13 @@ def find_memory_cgroup(pid: int) -> str:
     return ""
 
 
+def set_idle_priority() -> None:
+    """Give this process and its future children the lowest claim to the cores among the processes of their cgroup."""
+    os.nice(19)
+    if sys.platform == "linux":  # This has a fifth of the weight that the highest nice value has.
+        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+
+
 def set_oom_score(score: bytes) -> None:
     """Adjust how likely the OOM killer is to choose this process and its future children."""
     try:

@@ -174,7 +174,9 @@ class ProcessLimit:
     def check(self) -> str:
         """Return why the job must be stopped, or an empty string."""
         cpu_s = time.process_time()
-        count = sum(map(system.count_threads, self._list_processes() or ()))
+        pids = self._list_processes() or []
+        # A fork bomb leaves this process little CPU time, so it does no more than necessary.
+        count = len(pids) if len(pids) > self.max_own else sum(map(system.count_threads, pids))
         self.due_at = time.monotonic() + PROCESS_INTERVAL_S + PAUSES_PER_CHECK * (time.process_time() - cpu_s)
         if count <= self.max_own:
             return ""

@@ -102,6 +102,7 @@ IGNORES_SIGTERM_NOTE = (
 )
 MIN_SAMPLE_INTERVAL_S = 0.05
 MEMORY_CHECK_INTERVAL_S = 0.5
+MAX_NEW_PROCESSES = 4
 MAX_SAMPLING_LOAD = 0.02  # The share of a core that measuring a job's memory may take.
 # The interval is long to spare the file server. It is shortened if the orphan timeout is short.
 WORKER_CHECK_INTERVAL_S = 300.0
@@ -131,7 +132,6 @@ MEMORY_KILL_MESSAGE = b"error: Exceeded job memory limit"
 EXTERNAL_STOP_MESSAGE = "the runner received SIGTERM from a process other than its worker; the command was stopped"
 PILOT_MEMORY_MESSAGE = "its pilot ran out of memory"
 LIMIT_STOP_REASON = "limit"  # The job has reached a limit of its host, which the error names.
-LOWEST_PRIORITY = 19
 NO_INTERPRETER = 79  # ELIBACC. The kernel reports ENOENT in this case, as if the command itself were missing.
 
 
@@ -234,6 +234,12 @@ class ResourceUsageMonitor:
         self._cpu_s = 0.0
         self._oom_kills = 0
         self._outer_groups: list[str] = []
+        self._process_count = 0
+        self.avoids_forks = False
+        """Whether to skip samples while processes multiply.
+
+        Measuring a process waits until it has finished forking. In a fork bomb, that takes many seconds.
+        """
 
     def include_batch_job(self) -> None:
         """Also measure the cgroup in which Slurm keeps all steps of this job on this node, if there is one."""
@@ -304,6 +310,10 @@ class ResourceUsageMonitor:
             used_bytes = self._sum_counters("memory.stat", (b"total_rss", b"total_shmem"))  # These are of cgroup v1.
             return used_bytes or self._sum_counters("memory.stat", (b"anon", b"shmem"))
         pids = self._list_processes()
+        is_forking = len(pids) > self._process_count + MAX_NEW_PROCESSES
+        self._process_count = len(pids)
+        if is_forking and self.avoids_forks:
+            return 0
         upper_bound = sum(map(system.read_resident_bytes, pids))
         # The kernel records the peak of each process, so a single one is measured only to enforce the limit.
         threshold = min(self._peak_bytes, self._max_bytes) if len(pids) > 1 else self._max_bytes
@@ -524,6 +534,7 @@ class JobRunner:
     def add_host_limits(self, limits: host_limits.HostLimits) -> None:
         """Keep the job from using up what others need."""
         self._limits = limits
+        self._usage.avoids_forks = limits.processes is not None
         self._pool_usage = ResourceUsageMonitor({})
         self._pool_usage.include_container()
         self._earlier_oom_kills = self._pool_usage.count_oom_kills()
@@ -822,7 +833,7 @@ class JobRunner:
                 set_rlimit(resource.RLIMIT_FSIZE, self._max_file_bytes)
             if self._limits and self._limits.processes:
                 set_rlimit(resource.RLIMIT_NPROC, self._limits.processes.max_total)
-                os.nice(LOWEST_PRIORITY)  # Otherwise many busy processes would starve the worker and this runner.
+                system.set_idle_priority()  # Otherwise many busy processes would starve the worker and this runner.
             step = b"chdir"
             os.chdir(self._directory)
             step = b"command"
