@@ -16,7 +16,7 @@ from urllib.parse import quote
 import httpx
 import pytest
 import pytest_asyncio
-from hypothesis import HealthCheck, Phase, given, settings
+from hypothesis import HealthCheck, Phase, example, given, settings
 from hypothesis import strategies as st
 
 from tests.support import sampling
@@ -212,17 +212,19 @@ _FRAGMENTS = (
     "{{ params.hidden }}", "{{ params }}", "$(touch SERVER/run)", "`touch SERVER/run`", "';touch SERVER/run;'",
     '";touch SERVER/run;"', "\ntouch SERVER/run\n", "-oSERVER/run", "intermediate", "json.py", "", ".", "/", " ", "a",
 )  # fmt: skip
-_HOSTILE_TEXTS = st.lists(st.sampled_from(_FRAGMENTS), min_size=1, max_size=2).map("".join)
+_HOSTILE_TEXTS = st.sampled_from(_FRAGMENTS) | st.tuples(*[st.sampled_from(_FRAGMENTS)] * 2).map("".join)
 
 
-@settings(max_examples=sampling.case_count(25), suppress_health_check=[*HealthCheck], phases=[Phase.generate])
-@given(
-    values=st.dictionaries(
-        st.sampled_from(["sample", "file", "folder", "note", "title"]), _HOSTILE_TEXTS, min_size=1, max_size=2
-    )
+# Only one value is hostile, because a run that fails for one has no results in which another could leak something.
+@settings(
+    max_examples=sampling.case_count(60), suppress_health_check=[*HealthCheck], phases=[Phase.explicit, Phase.generate]
 )
-async def test_no_value_runs_a_command_or_reveals_private_data(gateway: Gateway, values: dict[str, str]) -> None:
-    cells = {name: text.replace("SERVER", str(gateway.directory)) for name, text in values.items()}
+@given(field=st.sampled_from(["file", "note", "title", "sample", "folder"]), text=_HOSTILE_TEXTS)
+@example(field="file", text="private.txt")
+@example(field="note", text="SERVER/server.txt")
+@example(field="title", text="intermediate")
+async def test_no_value_runs_a_command_or_reveals_private_data(gateway: Gateway, field: str, text: str) -> None:
+    cells = {field: text.replace("SERVER", str(gateway.directory))}
     run = await gateway.run_sheet(cells, title=cells.get("title", "plain"))
     assert PRIVATE not in str(run)
     assert not (gateway.directory / "run").exists()
