@@ -102,7 +102,11 @@ def blocked_leader(events_harness: EventsHarness, obstacle: str) -> RunId:
 @pytest.mark.parametrize("obstacle", ["max_parallel", "limit", "worker", "retry", "pause"])
 def test_task_that_cannot_start_holds_up_no_other(events_harness: EventsHarness, obstacle: str) -> None:
     leader, follower = blocked_leader(events_harness, obstacle), submit_cached(events_harness)
-    if obstacle == "pause":
+    if obstacle == "pause":  # A paused run's attempt can no longer be claimed.
+        (attempt,) = events_harness.list_in_flight(leader)
+        events_harness.grant(
+            next(one for one in events_harness.workers.values() if one.kind == attempt.task_kind), attempt
+        )
         events_harness.send_command(leader, "pause")
     if obstacle in ("retry", "pause"):  # In these cases the follower has already seen the leader running.
         events_harness.finish_attempts(leader, cause="error" if obstacle == "retry" else "lost")
