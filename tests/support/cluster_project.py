@@ -77,10 +77,12 @@ class Project:
 
 
 @contextmanager
-def open_project(slurm: SlurmServer) -> Iterator[Project]:
+def open_project(slurm: SlurmServer, remote_env: str = "") -> Iterator[Project]:
+    """Yield a new project. `remote_env` has further variables of the host, as `NAME=VALUE ...`."""
     account = get_ordinary_account()
     directory, remote = account.make_directory(), account.make_directory()
-    sshd = SshServer(remote / "sshd", user=account.name, SetEnv=f"HOME={remote} SLURM_CONF={slurm.env['SLURM_CONF']}")
+    variables = f"HOME={remote} SLURM_CONF={slurm.env['SLURM_CONF']} {remote_env}"
+    sshd = SshServer(remote / "sshd", user=account.name, SetEnv=variables)
     sshd.start()
     config = sshd.client / "config"
     config.write_text(f"Host HPC\n  HostName 127.0.0.1\n  Port {sshd.port}\n{config.read_text()}")

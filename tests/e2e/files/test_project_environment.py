@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import zipfile
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import pytest
 from uv import find_uv_bin
 
 from tests.support.terminal import Terminal
+from tests.support.wheels import write_wheel
 
 pytestmark = pytest.mark.integration
 
@@ -46,15 +46,6 @@ def score():
 def scores():
     return f"version {score()}"
 """
-
-
-def write_wheel(directory: Path, name: str, version: int) -> None:
-    info = f"{name}-{version}.dist-info"
-    with zipfile.ZipFile(directory / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
-        wheel.writestr(f"{name}.py", f"VERSION = {version}")
-        wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
-        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-        wheel.writestr(f"{info}/RECORD", "")
 
 
 def run_uv(terminal: Terminal, *arguments: str) -> None:

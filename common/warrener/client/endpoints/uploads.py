@@ -167,8 +167,17 @@ class UploadApi(ClientApiBase):
 
     def _add_project_environment(self, workflow: LoadedWorkflow, target: str | None) -> LoadedWorkflow:
         from warrener.client.project_environment import add_project_environment
+        from warrener.workflows.spec.software import PROJECT_ENVIRONMENT_FIELD
 
-        return add_project_environment(workflow, self._connection.find_local_session, target)
+        workflow = add_project_environment(workflow, self._connection.find_local_session, target)
+        remote = self._connection.remote
+        locked = workflow.definition.definition.get(PROJECT_ENVIRONMENT_FIELD, {}).get("pip", {})
+        if remote is not None and remote.location.host and locked.get("text"):
+            from warrener.client.remote.wheels import WHEELS_SERVICE, send_wheels
+
+            send = partial(send_wheels, lock=locked["text"], python=locked.get("python"), notify=remote.notify)
+            remote.use_service(WHEELS_SERVICE, send)
+        return workflow
 
     async def _is_directory_shared(self, definition: Mapping[str, Json], project: str | None) -> bool:
         # A directory without an inode is one that the workflow names on the workers.

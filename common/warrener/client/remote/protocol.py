@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import socket
 import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -20,13 +21,38 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Any, Protocol
 
+from warrener.core.errors import GatewayUnavailableError
+
 GREETING = b"\nwarrener-agent "
-"""It is followed by the rest of a line. That is empty, unless the start-up script reports a problem instead."""
+"""It is followed by the rest of a line. That is empty, unless a script of the client reports something instead."""
 GATEWAY_SERVICE = "gateway"
+MAX_LINE_BYTES = 4 * 1024 * 1024
 _HEADER = struct.Struct("!IBI")
 _READ_BYTES = 256 * 1024
 
 Stream = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class AgentUnavailableError(GatewayUnavailableError):
+    """The host of a project's server cannot be reached. Its runs continue there."""
+
+
+async def read_greeting(reader: asyncio.StreamReader) -> str | None:
+    """Return the rest of the greeting's line, or None if the stream ends before."""
+    try:
+        await reader.readuntil(GREETING)
+        return (await reader.readline()).decode(errors="replace").strip()
+    except (ConnectionError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+        return None
+
+
+async def open_stream_pair() -> tuple[Stream, Stream]:
+    """Return both ends of a connection within this process."""
+    first, second = socket.socketpair()
+    return (
+        await asyncio.open_connection(sock=first, limit=MAX_LINE_BYTES),
+        await asyncio.open_connection(sock=second, limit=MAX_LINE_BYTES),
+    )
 
 
 @dataclass(slots=True)

@@ -14,26 +14,44 @@ from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from warrener.client.remote.installation import INSTALLATIONS_DIR, get_installation_name, install
+from warrener.client.remote.installation import (
+    DESCRIBE_HOST_SCRIPT,
+    INSTALLATIONS_DIR,
+    get_installation_name,
+    install,
+    parse_platform,
+)
 from warrener.client.remote.locations import ServerLocation
-from warrener.client.remote.protocol import GATEWAY_SERVICE, GREETING, Attached, AttachRequest, Multiplexer, Writer
+from warrener.client.remote.protocol import (
+    GATEWAY_SERVICE,
+    GREETING,
+    AgentUnavailableError,
+    Attached,
+    AttachRequest,
+    Multiplexer,
+    Stream,
+    Writer,
+    open_stream_pair,
+    read_greeting,
+)
 from warrener.client.state_directory import GATEWAY_SOCKET, create_socket_dir
 from warrener.config.config_file import PATH_SETTINGS, SECRET_SETTINGS, Configuration
-from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, UnavailableError, WarrenerError
+from warrener.core.errors import InvalidSettingsError, UnavailableError, WarrenerError
 
 if TYPE_CHECKING:
     from warrener.ssh.startup import RemotePython
 
 T = TypeVar("T")
 AGENT_OPTIONS = ("-P", "-m", "warrener_services.cli.launch.agent")
-_NOT_INSTALLED = "not-installed"
-_START_SCRIPT = """
+_START_SCRIPT = f"""
 import os, sys
-python = os.path.expanduser({python!r})
+python = os.path.expanduser(python)
 if os.path.exists(python):
-    os.execv(python, [python, *{options!r}])
-sys.stdout.buffer.write({missing!r})
+    os.execv(python, [python, *{AGENT_OPTIONS!r}])
+{DESCRIBE_HOST_SCRIPT}
+sys.stdout.buffer.write({GREETING!r} + json.dumps(host).encode() + b"\\n")
 """
+"""Starts the agent with the interpreter `python`. If that is not installed, it describes the host instead."""
 _LOCAL_SETTINGS = frozenset(
     {
         *PATH_SETTINGS, *SECRET_SETTINGS, "content_dir", "gateway", "health", "host", "join", "listen", "on", "profile",
@@ -41,10 +59,6 @@ _LOCAL_SETTINGS = frozenset(
     }
 )  # fmt: skip
 """The settings that a server on another host does not get, because they are about this machine or are credentials."""
-
-
-class AgentUnavailableError(GatewayUnavailableError):
-    """The host of a project's server cannot be reached. Its runs continue there."""
 
 
 class RemoteServerSession:
@@ -116,6 +130,23 @@ class RemoteServerSession:
                 self._call(self._attach())
             return f"unix:{self._socket_dir}/{GATEWAY_SOCKET}"
 
+    def use_service(self, service: str, talk: Callable[[Stream], Awaitable[T]]) -> T:
+        """Attach, and run a coroutine on a new channel to one of the agent's services."""
+
+        async def run() -> T:
+            if self._multiplexer is None:
+                raise AgentUnavailableError(f"the connection to {self.location} was lost; repeat the command")
+            own, forwarded = await open_stream_pair()
+            forwarding = asyncio.create_task(self._multiplexer.forward(service, *forwarded))
+            try:
+                return await talk(own)
+            finally:
+                own[1].close()
+                await forwarding
+
+        self.get_gateway()
+        return self._call(run())
+
     def call_on_host(self, work: Callable[[RemotePython], Coroutine[Any, Any, T]]) -> T:
         """Attach, and then run a coroutine that uses the same login to the SSH host."""
         self.get_gateway()
@@ -177,28 +208,25 @@ class RemoteServerSession:
 
     async def _start_over_ssh(self, stack: AsyncExitStack) -> _Agent:
         python = self._get_python()
-        script = _START_SCRIPT.format(
-            python=f"{INSTALLATIONS_DIR}/{get_installation_name()}/bin/python",
-            options=AGENT_OPTIONS,
-            missing=GREETING + f"{_NOT_INSTALLED}\n".encode(),
-        )
+        interpreter = f"{INSTALLATIONS_DIR}/{get_installation_name()}/bin/python"
+        script = f"python = {interpreter!r}{_START_SCRIPT}"
         try:
-            for is_first_try in (True, False):
-                session = await python.start(script)
-                stack.push_async_exit(session)
-
-                async def read_errors(session: Any = session) -> str:
-                    await session.wait()
-                    return str(session.error_output)
-
-                problem = await _read_greeting(session.stdout)
-                if problem != _NOT_INSTALLED or not is_first_try:
-                    break
-                await install(python, self.notify)
+            session = await stack.enter_async_context(await python.start(script))
+            greeting = await read_greeting(session.stdout)
+            if greeting:
+                await stack.aclose()
+                await install(python, parse_platform(greeting), self.notify)
+                session = await stack.enter_async_context(await python.start(script))
+                greeting = await read_greeting(session.stdout)
         except UnavailableError as error:
             raise AgentUnavailableError(str(error)) from None
-        if problem is None:
+        if greeting != "":
             raise python.explain_exit(await session.wait(), session.error_output, AgentUnavailableError)
+
+        async def read_errors() -> str:
+            await session.wait()
+            return session.error_output
+
         return session.stdout, session, read_errors
 
     def _get_python(self) -> RemotePython:
@@ -249,14 +277,5 @@ async def _start_here(stack: AsyncExitStack) -> _Agent:
         return f"exit code {await process.wait()}"
 
     stack.push_async_callback(stop)
-    await _read_greeting(process.stdout)
+    await read_greeting(process.stdout)
     return process.stdout, process.stdin, read_errors
-
-
-async def _read_greeting(reader: asyncio.StreamReader) -> str | None:
-    """Return the rest of the greeting's line, or None if the stream ends before."""
-    try:
-        await reader.readuntil(GREETING)
-        return (await reader.readline()).decode(errors="replace").strip()
-    except (ConnectionError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-        return None

@@ -26,7 +26,16 @@ from warrener.client import state_directory as states
 from warrener.client.local_server import LocalServerSession
 from warrener.client.remote.installation import INSTALLATIONS_DIR
 from warrener.client.remote.locations import HOSTED_FILE, read_private_json, write_private_json
-from warrener.client.remote.protocol import GATEWAY_SERVICE, GREETING, Attached, AttachRequest, Multiplexer, Stream
+from warrener.client.remote.protocol import (
+    GATEWAY_SERVICE,
+    GREETING,
+    Attached,
+    AttachRequest,
+    Multiplexer,
+    Stream,
+    open_stream_pair,
+)
+from warrener.client.remote.wheels import WHEELS_SERVICE, receive_wheels
 from warrener.config.config_file import NO_CONFIGURATION
 from warrener.config.target_address import read_display_names
 from warrener.core import system
@@ -161,11 +170,16 @@ async def _forward_connections(
 ) -> None:
     """Serve the client's channels. If the server ends, so does the agent, and the next one starts a new server."""
     gateway = (session.live_gateway or "").removeprefix("unix:")
+    services = list[asyncio.Task[None]]()
 
     async def connect(service: str) -> Stream:
-        if service != GATEWAY_SERVICE:
+        if service == GATEWAY_SERVICE:
+            return await asyncio.open_unix_connection(gateway)
+        if service != WHEELS_SERVICE:
             raise ConnectionRefusedError
-        return await asyncio.open_unix_connection(gateway)
+        own, forwarded = await open_stream_pair()
+        services.append(asyncio.create_task(receive_wheels(own)))
+        return forwarded
 
     loop = asyncio.get_running_loop()
     forwarding = asyncio.create_task(Multiplexer(reader, writer, connect).run())
@@ -176,6 +190,7 @@ async def _forward_connections(
 
     loop.add_reader(session.fileno(), stop)  # A ready server sends nothing until it fails.
     await asyncio.wait([forwarding])
+    await asyncio.gather(*services)
 
 
 async def _open_standard_streams() -> Stream:

@@ -28,6 +28,7 @@ from warrener.targets.environments.base import (
     EnvironmentBuildPlan,
     EnvironmentRequest,
 )
+from warrener.targets.environments.brought_wheels import locate_requirements
 from warrener.targets.environments.host import EnvironmentBuildContext, EnvironmentHost
 from warrener.workflows.spec.software import is_pylock
 
@@ -209,6 +210,16 @@ class PipBuilder(EnvironmentBuilder):
             options += ["--require-hashes"] if "--hash=" in text else []
             if request.constraints:
                 options += ["--constraint", await build.write_file("constraints.txt", request.constraints)]
+            brought = locate_requirements(text, request.python)
+            if not build.host.is_remote and is_pylock(text) and brought.exists():
+                options = [
+                    "--no-index",
+                    "--no-deps",
+                    "--find-links",
+                    str(brought.parent),
+                    "--requirement",
+                    str(brought),
+                ]
             await self._run_installer(request, build, options)
         if request.wheels:
             wheels = [await build.write_file(name, b64decode(content)) for name, content in request.wheels.items()]

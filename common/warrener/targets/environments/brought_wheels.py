@@ -1,0 +1,87 @@
+"""The wheels of a project's lock file that a client has brought, because this host cannot download them.
+
+~/.local/share/warrener/wheels/NAME.whl      a wheel
+~/.local/share/warrener/wheels/DIGEST.txt    the requirements that replace one lock file, once all have arrived
+"""
+
+from __future__ import annotations
+
+import hashlib
+import platform
+import sys
+import tomllib
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import unquote, urlsplit
+
+from warrener.core.errors import InvalidRequestError
+
+
+class Wheel(NamedTuple):
+    """A file of a lock file, with the requirement that installs it."""
+
+    requirement: str
+    name: str
+    url: str
+    sha256: str
+
+
+def get_wheel_dir() -> Path:
+    """Return the directory with the user's wheels."""
+    return Path.home() / ".local/share/warrener/wheels"
+
+
+def locate_requirements(lock: str, python: str | None) -> Path:
+    """Return the path of the file that replaces a `pylock.toml` for a version of Python, or else for this one."""
+    key = f"{platform.machine()} {_get_version(python)} {lock.strip()}"
+    return get_wheel_dir() / f"{hashlib.sha256(key.encode()).hexdigest()[:32]}.txt"
+
+
+def list_urls(lock: str) -> list[str]:
+    """Return the URL of a wheel of each package of a `pylock.toml` that has one."""
+    wheels = (package["wheels"][0] for package in tomllib.loads(lock).get("packages", ()) if package.get("wheels"))
+    return [wheel["url"] for wheel in wheels if "url" in wheel]
+
+
+def select_wheels(lock: str, python: str | None) -> list[Wheel]:
+    """Return the wheels of a `pylock.toml` that an installer would choose on this host.
+
+    Raises:
+        InvalidRequestError: If a package has none.
+    """
+    from packaging.markers import Marker
+    from packaging.tags import compatible_tags, cpython_tags
+    from packaging.utils import parse_wheel_filename
+
+    major, minor = version = _get_version(python)
+    tags = [*cpython_tags(version), *compatible_tags(version, f"cp{major}{minor}")]
+    ranks = {tag: len(tags) - position for position, tag in reversed([*enumerate(tags)])}
+    environment = {"python_version": f"{major}.{minor}", "python_full_version": f"{major}.{minor}.99"}
+
+    def rank(wheel: dict[str, Any]) -> int:
+        return max(ranks.get(tag, 0) for tag in parse_wheel_filename(_get_file_name(wheel))[3])
+
+    selected = []
+    for package in tomllib.loads(lock).get("packages", ()):
+        if "marker" in package and not Marker(package["marker"]).evaluate(environment):
+            continue
+        best = max((wheel for wheel in package.get("wheels", ()) if "url" in wheel), key=rank, default=None)
+        if best is None or not rank(best):
+            raise InvalidRequestError(
+                f"the host cannot reach the package index, and the lock file has no wheel of {package['name']} for "
+                f"Python {major}.{minor} on it; lock a version that has one, or give the tasks a `container`"
+            )
+        requirement = f"{package['name']}=={package['version']}"
+        selected.append(Wheel(requirement, _get_file_name(best), best["url"], best.get("hashes", {}).get("sha256", "")))
+    return selected
+
+
+def _get_file_name(wheel: dict[str, Any]) -> str:
+    return unquote(urlsplit(wheel["url"]).path).rpartition("/")[2]
+
+
+def _get_version(python: str | None) -> tuple[int, int]:
+    if not python or "." not in python:
+        return sys.version_info.major, sys.version_info.minor
+    major, minor, *_ = python.split(".")
+    return int(major), int(minor)
