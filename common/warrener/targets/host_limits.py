@@ -86,10 +86,10 @@ class DiskLimit:
             self._suspected_at = None
             return ""
 
-        own, elsewhere = self._list_written()
+        own, outside = self._list_written()
         self.due_at += PAUSES_PER_CHECK * (time.monotonic() - now)
         own_bytes = _sum_sizes(own)
-        written_bytes = own_bytes + _sum_sizes(elsewhere)
+        written_bytes = own_bytes + _sum_sizes(outside)
         growth_bytes = written_bytes - (self._baseline_bytes or 0)
         small_bytes = reserve_bytes // SMALL_JOBS_PER_RESERVE
         must_stop = growth_bytes > max(free_bytes // 2, small_bytes)
@@ -120,8 +120,8 @@ class DiskLimit:
         The files that have changed since then count as new if their size explains that loss. Otherwise the job has
         only appended to them.
         """
-        own, elsewhere = self._list_written()
-        files = own + elsewhere
+        own, outside = self._list_written()
+        files = own + outside
         ample_ns = self._started_ns + (self._ample_at - self._started - MIN_DISK_INTERVAL_S) * 1e9
         recent_bytes = _sum_sizes([file for file in files if file.st_ctime_ns >= ample_ns])
         is_new = lost_bytes / 2 <= recent_bytes <= lost_bytes * 2
@@ -130,14 +130,14 @@ class DiskLimit:
     def _list_written(self) -> tuple[list[os.stat_result], list[os.stat_result]]:
         """Return the written files that stopping the job would free, and the others to which it is writing."""
         own = {file.st_ino: file for _, _, file in self._iter_own_files()}
-        elsewhere = {}
+        outside = {}
         for pid in self._list_processes() or ():
             for file in filter(self._is_written, system.list_files_open_for_writing(pid)):
                 if file.st_nlink == 0:
                     own[file.st_ino] = file
                 elif file.st_ino not in own:
-                    elsewhere[file.st_ino] = file
-        return [*own.values()], [*elsewhere.values()]
+                    outside[file.st_ino] = file
+        return [*own.values()], [*outside.values()]
 
     def _iter_own_files(self) -> Iterator[tuple[bytes, int | None, os.stat_result]]:
         """Yield the name, the open directory and the status of each file that the job has written in its own places."""
