@@ -104,7 +104,7 @@ services:
       WARRENER_BROKER_FILE: /run/secrets/broker-worker
       WARRENER_SITE: compose
       WARRENER_SITE_ROOT: /site
-      WARRENER_GATEWAY: http://gateway:8080 # Workers download uploaded files from here.
+      WARRENER_GATEWAY: http://gateway:8080 # Workers get uploads from it, and send it the files that users download.
       WARRENER_SLOTS: ${STACK_SLOTS:-4}
       WARRENER_MAX_PROCESSES: 2048
       WARRENER_LOAD_THROTTLE: ${STACK_LOAD_THROTTLE:-true}

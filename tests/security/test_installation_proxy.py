@@ -1,4 +1,4 @@
-"""The nginx that an installation file generates protects the gateway from slow clients."""
+"""The nginx that an installation file generates protects the gateway from slow clients, and streams uploads."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import islice
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -66,3 +67,15 @@ def test_incomplete_request_is_dropped_and_never_reaches_gateway(
     upstream.setblocking(False)
     with pytest.raises(BlockingIOError):
         upstream.accept()
+
+
+def test_huge_upload_reaches_gateway_before_it_is_complete(
+    nginx: GeneratedNginxServer, upstream: socket.socket
+) -> None:
+    head = b"PUT /warrener/api/v1/uploads/contents/0 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9000000000\r\n\r\n"
+    upstream.settimeout(30)
+    with connect(nginx) as client:
+        client.sendall(head + b"the beginning\n")
+        connection, _ = upstream.accept()
+        with connection, connection.makefile("rb") as received:
+            assert {b"Host: localhost\r\n", b"the beginning\n"} <= {*islice(received, 7)}

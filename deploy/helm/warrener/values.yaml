@@ -31,8 +31,15 @@ volume:
   accessModes: [] # The default is ReadWriteMany, or ReadWriteOnce with `storage.url`.
   size: 20Gi
 
+# The volume that all gateways share for uploads and published results, unless `storage.url` is set. No worker has it.
+contents:
+  existingClaim: ""
+  storageClass: "" # The default is that of `volume`.
+  accessModes: [] # The default is those of `volume`.
+  size: 20Gi
+
 storage:
-  url: "" # s3://BUCKET/PREFIX keeps the files of runs in a bucket, so that workers need no shared volume.
+  url: "" # s3://BUCKET/PREFIX keeps the files of runs in a bucket, so that no volume is shared.
   existingSecret: "" # Variables such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL, for gateways, workers and the Pods of jobs.
 
 mail:

@@ -63,8 +63,9 @@ def release(
     namespace = kubernetes_namespace
     namespace.kubectl("label", "namespace", namespace.name, "pod-security.kubernetes.io/enforce=restricted")
     repository, tag = import_warrener_image(namespace.cluster, with_services=True).split(":")
-    (tmp_path / "data").mkdir()
-    os.chown(tmp_path / "data", 10001, 10001)  # Kubernetes does not apply fsGroup to a hostPath volume.
+    for name in ("data", "contents"):
+        (tmp_path / name).mkdir()
+        os.chown(tmp_path / name, 10001, 10001)  # Kubernetes does not apply fsGroup to a hostPath volume.
     small = {"resources": {"requests": {"cpu": "50m", "memory": "128Mi"}}}  # All tests share one node.
     with ExitStack() as stack:
         release = Release(namespace, stack)
@@ -77,6 +78,7 @@ def release(
             "broker": release.create_secret("broker", {name: (users / name).read_text() for name in services}),
             "workflowSecrets": release.create_secret("workflows", {"word": "twelve chars"}),
             "volume": {"existingClaim": namespace.create_claim(tmp_path / "data")},
+            "contents": {"existingClaim": namespace.create_claim(tmp_path / "contents", "contents")},
             "common": {**small, "settings": {"shards": 4, "trust_network": True}},
             "scheduler": small,
             "workers": {"default": {**small, "replicas": 1}},

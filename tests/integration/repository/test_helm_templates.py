@@ -284,3 +284,12 @@ def test_documented_values_are_valid() -> None:
 def test_invalid_values_are_explained(values: str, message: str) -> None:
     with pytest.raises(ServerError, match=message):
         render({}, "--namespace=services", f"--set={values}")
+
+
+@pytest.mark.parametrize(("bucket", "expected"), [("", ["Deployment/warrener-gateway"]), ("s3://bucket", [])])
+def test_only_gateways_without_a_bucket_share_a_volume_for_contents(bucket: str, expected: list[str]) -> None:
+    objects = render({"storage": {"url": bucket}})
+    texts = {name: json.dumps(item) for name, item in objects.items()}
+    assert [name for name, text in texts.items() if '"claimName": "warrener-contents"' in text] == expected
+    assert [name for name, text in texts.items() if "WARRENER_CONTENT_DIR" in text] == expected
+    assert ("PersistentVolumeClaim/warrener-contents" in objects) == bool(expected)

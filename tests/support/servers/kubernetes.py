@@ -139,7 +139,7 @@ class KubernetesCluster:
             _write_kubeconfig(namespace.kubeconfig, self.url, {"token": token}, name)
             yield namespace
         finally:
-            self.kubectl("delete", "namespace,pv", f"--field-selector=metadata.name={name}", "--wait=false")
+            self.kubectl("delete", "namespace,pv", f"--selector=kubernetes.io/metadata.name={name}", "--wait=false")
 
     def has_image(self, name: str) -> bool:
         """Return whether the node has an image with this full name."""
@@ -272,16 +272,18 @@ class Namespace:
         """Return the objects of some kinds, such as `jobs,pods`."""
         return list(json.loads(self.kubectl("get", kinds, *arguments, "--output=json"))["items"])
 
-    def create_claim(self, directory: Path) -> str:
-        """Offer a directory of this machine as the namespace's one PersistentVolumeClaim, and return its name."""
+    def create_claim(self, directory: Path, name: str = "shared") -> str:
+        """Offer a directory of this machine as a PersistentVolumeClaim, and return its name."""
         size, common = {"storage": "100Gi"}, {"accessModes": ["ReadWriteMany"], "storageClassName": ""}
         volume = {**common, "capacity": size, "hostPath": {"path": str(directory)}}
-        claim = {**common, "resources": {"requests": size}, "volumeName": self.name}
+        volume_name = f"{self.name}-{name}"
+        metadata = {"name": volume_name, "labels": {"kubernetes.io/metadata.name": self.name}}  # As on the namespace.
+        claim = {**common, "resources": {"requests": size}, "volumeName": volume_name}
         self.apply(
-            {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": self.name}, "spec": volume},
-            {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "shared"}, "spec": claim},
+            {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": volume},
+            {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": claim},
         )
-        return "shared"
+        return name
 
 
 @contextmanager

@@ -7,7 +7,8 @@ The template of every Pod. A Pod gets only the credentials that its arguments na
   args       The arguments of `warrener`.
   settings   The component's default settings, which the user's settings override.
   keys       The entries of the keys Secret to mount.
-  uses       Any of: broker, database, mail, storage, workflowSecrets, webhookSecrets, serf, volume, kubernetes, installation.
+  uses       Any of: broker, database, mail, storage, workflowSecrets, webhookSecrets, serf, volume, contents, kubernetes,
+             installation.
 */}}
 {{- define "warrener.pod" -}}
 {{- $all := .root.Values -}}
@@ -153,6 +154,9 @@ spec:
         {{- if has "volume" .uses }}
         - {name: data, mountPath: /data}
         {{- end }}
+        {{- if has "contents" .uses }}
+        - {name: contents, mountPath: /contents}
+        {{- end }}
         {{- with $values.volumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
   volumes:
     - {name: state, emptyDir: {}}
@@ -170,6 +174,10 @@ spec:
     {{- end }}
     {{- if has "volume" .uses }}
     - {name: data, persistentVolumeClaim: {claimName: {{ include "warrener.claim" .root | quote }}}}
+    {{- end }}
+    {{- if has "contents" .uses }}
+    - name: contents
+      persistentVolumeClaim: {claimName: {{ $all.contents.existingClaim | default (printf "%s-contents" $name) | quote }}}
     {{- end }}
     {{- with $values.volumes }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- end }}

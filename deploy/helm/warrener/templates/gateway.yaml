@@ -1,11 +1,17 @@
+{{- $settings := dict "listen" "http://0.0.0.0:8080" "trust_network" true "token_file" "/run/secrets/warrener/token" }}
+{{- $uses := list "broker" "database" "storage" "webhookSecrets" }}
+{{- if not .Values.storage.url }}
+  {{- $uses = append $uses "contents" }}
+  {{- $_ := set $settings "content_dir" "/contents" }}
+{{- end }}
 {{ include "warrener.workload" (dict
   "root" .
   "component" "gateway"
   "values" .Values.gateway
   "args" (list "serve" "gateway")
-  "settings" (dict "listen" "http://0.0.0.0:8080" "trust_network" true "token_file" "/run/secrets/warrener/token")
+  "settings" $settings
   "keys" (list "token")
-  "uses" (list "broker" "database" "storage" "webhookSecrets")
+  "uses" $uses
 ) }}
 ---
 apiVersion: v1

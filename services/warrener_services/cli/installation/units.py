@@ -99,7 +99,7 @@ Persistent=true
 [Install]
 WantedBy=timers.target
 """
-# The gateway has no timeouts for slow clients. nginx passes on only complete requests, and buffers the responses.
+# The gateway has no timeouts for slow clients. Apart from uploads, nginx passes on only complete requests.
 _NGINX = """\
 limit_conn_zone $binary_remote_addr zone=warrener:1m;
 
@@ -122,7 +122,15 @@ server {{
         proxy_http_version 1.1;
         proxy_set_header Host $http_host;
         proxy_read_timeout 600s;
+        proxy_max_temp_file_size 0;
         client_max_body_size 65m;
+
+        location {url.path}/api/v1/uploads/ {{
+            proxy_pass {gateway};
+            proxy_request_buffering off;
+            client_body_buffer_size 1m;
+            client_max_body_size 0;
+        }}
     }}
 }}
 """
