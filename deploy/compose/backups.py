@@ -5,8 +5,8 @@
     backups.py now             Makes a backup.
     backups.py restore NAME    Restores a backup. It must start as root, who owns the secrets.
 
-Like every backup, it has the database. In addition, the directory `stack` has the generated
-secrets, the installation file, and a tar file with the stored files of the site.
+Like every backup, it has the database and the gateway's store. In addition, the directory `stack` has the generated
+secrets, the installation file, and an archive of the stored files of the site.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ import fcntl
 import json
 import os
 import shutil
-import subprocess
 import sys
 import time
 from datetime import UTC, datetime, timedelta
@@ -29,6 +28,7 @@ from warrener.core.errors import InvalidRequestError, WarrenerError
 from warrener.db.backup import require_store_unused
 from warrener.fs.safe_io import open_directory, write_atomically
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
+from warrener_services.cli.backup_archives import BackupArchives
 
 _BACKUPS = Path("/backups")
 _SITE = Path("/site")
@@ -36,6 +36,11 @@ _SECRETS = Path("/run/secrets")
 _HEALTHY = Path("/tmp/healthy")  # noqa: S108 - the container's own file system
 _NAME_FORMAT = "%Y-%m-%dT%H%M%SZ"
 _USER_ID = 10001
+
+
+def _read_settings() -> Settings:
+    # The broker is never contacted. Without one, these would be the settings of `warrener up`, with another store.
+    return Settings.read(broker="amqp://broker")
 
 
 def _list_backups() -> list[str]:
@@ -52,24 +57,20 @@ def _back_up() -> None:
         for interrupted in _BACKUPS.glob(".*.unfinished"):
             shutil.rmtree(interrupted)
         earlier, name = _list_backups(), datetime.now(UTC).strftime(_NAME_FORMAT)
-        asyncio.run(create_backup(Settings.read(), _BACKUPS / name, partial(_copy_stack_files, options)))
+        asyncio.run(create_backup(_read_settings(), _BACKUPS / name, partial(_copy_stack_files, options)))
         for old in earlier[::-1][options.keep - 1 :]:
             shutil.rmtree(_BACKUPS / old)
     print(f"Wrote and verified the backup {name}", flush=True)
 
 
-def _copy_stack_files(options: BackupsDefinition, server_dir: Path) -> list[str]:
+def _copy_stack_files(options: BackupsDefinition, archives: BackupArchives) -> list[str]:
     # With a directory `server`, `warrener admin restore` would try to set up a host.
-    (target := server_dir.with_name("stack")).mkdir()
+    target = archives.directory / "stack"
+    target.mkdir()
     for path in (_SECRETS / "originals.json", _SECRETS / "installation.yaml"):
         shutil.copyfile(path, target / path.name)
     names = ["site-id", "owners", *["store"] * options.stored_files]
-    done = subprocess.run(
-        ["tar", "-cf", target / "site.tar", "--format=posix", "--exclude=store/*/incoming", "-T-"],
-        input="\n".join(name for name in names if (_SITE / name).exists()), cwd=_SITE, text=True, check=False,
-    )  # fmt: skip
-    if done.returncode not in (0, 1):  # With 1, a file has changed or was deleted.
-        raise InvalidRequestError("the volume site cannot be backed up; see the message of tar above")
+    archives.create(target / "site.tar", _SITE, names)
     return ["the volume data", *["the volume site"] * (not options.stored_files)]
 
 
@@ -91,11 +92,10 @@ def _back_up_daily() -> None:
 def _restore(name: str) -> None:
     if not (source := _BACKUPS / name / "stack").is_dir():
         raise InvalidRequestError(f"name the backup to restore; there are: {', '.join(_list_backups()) or 'none'}")
-    backup, settings = verify_backup(_BACKUPS / name), Settings.read()
+    backup = verify_backup(_BACKUPS / name)
+    settings = _read_settings()
     asyncio.run(require_store_unused(settings.store_url))
-    with (source / "site.tar").open("rb") as file:  # Jobs can write to the site, so root must not.
-        command = ["tar", "-xp"]
-        subprocess.run(command, stdin=file, cwd=_SITE, user=_USER_ID, group=_USER_ID, extra_groups=[], check=True)
+    backup.extract(source / "site.tar", _SITE)
     with open_directory(Path("/secrets/init")) as directory_fd:
         for key, text in json.loads((source / "originals.json").read_text()).items():
             write_atomically(directory_fd, key, text.encode())

@@ -102,8 +102,10 @@ services:
       WARRENER_STORE_FILE: /run/secrets/store
       WARRENER_TRUST_NETWORK: "true"
       WARRENER_STATE: /tmp/state
+      WARRENER_CONTENT_DIR: /var/lib/warrener/contents
     volumes:
       - ${STACK_BACKUPS:-backups}:/backups
+      - gateway:/var/lib/warrener:ro
       - site:/site:ro
       - secrets-backup:/run/secrets:ro
     healthcheck:
@@ -123,6 +125,7 @@ services:
     environment: {<<: *backup-settings, TMPDIR: /scratch}
     volumes:
       - ${STACK_BACKUPS:-backups}:/backups:ro
+      - gateway:/var/lib/warrener
       - site:/site
       - /scratch # The database's SQL does not fit in /tmp.
       - secrets-backup:/run/secrets:ro
@@ -138,7 +141,7 @@ networks:
 
 volumes:
   backups: # Unless STACK_BACKUPS names a directory.
-  gateway:
+  gateway: # Uploads, the code of deployed workflows, and published results.
   gossip:
   # The secrets of each kind of service. `secrets-init` has the originals, from which `init` restores the others.
   secrets-init:

@@ -564,7 +564,7 @@ class GatewaySettings(CommonSettings):
     The default is the socket `<state>/gateway.sock`.
     """
     gateway: str = ""
-    """The gateway address to which clients connect, and from which job workers download code.
+    """The gateway address to which clients connect, and through which workers get uploads and pass on files.
 
     The default is the value of `WARRENER_LISTEN`.
     """
@@ -632,7 +632,7 @@ class GatewaySettings(CommonSettings):
     """
     content_dir: OptionalPath = None
     """The directory for uploaded files, and for the published results that clients download. The default is
-    `<state>/contents`.
+    `<state>/contents`. `warrener up` uses the site's store instead.
 
     Several gateways must share it, unless `storage` is set. It then has only incomplete uploads. No worker may use it.
     """
@@ -666,6 +666,10 @@ class GatewaySettings(CommonSettings):
     @property
     def listen_url(self) -> str:
         return self.listen or f"unix:{self.state / 'gateway.sock'}"
+
+    @property
+    def own_content_dir(self) -> Path:
+        return self.content_dir or self.state / "contents"
 
     @property
     def is_single_user(self) -> bool:
@@ -743,7 +747,7 @@ class SchedulerSettings(CommonSettings):
 REMOVED_SETTINGS = dict.fromkeys(
     ("archive", "archive_retention", "old_runs"),
     "runs are no longer archived; delete the setting, and keep old runs with a longer run_retention or in backups",
-)
+) | {"upload_quota": "uploads count for the storage quota; delete the setting, and set `quotas.storage` of the project"}
 """The settings that earlier versions had, each with what to do instead."""
 
 _PREFIX = "WARRENER_"
@@ -871,6 +875,11 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
             unknown = [name for name in unknown if name not in known]
         if unknown:
             raise InvalidSettingsError("\n".join(_format_unknown_variable(name, known) for name in unknown))
+
+    @property
+    def gateway_store_dir(self) -> Path:
+        """The directory of the gateway's store. It is the site's if all workers are in the gateway's process."""
+        return self.site_dir if self.has_memory_broker else self.own_content_dir
 
 
 def _format_unknown_variable(name: str, known: Iterable[str]) -> str:

@@ -2,9 +2,11 @@
 
 A backup is a directory with these contents:
 
-    manifest.json             the backup's origin, and the SHA-256 of every file
+    manifest.json             the backup's origin, and the SHA-256 of every file that is not named after it
     store.db | store.dump     a database snapshot, from SQLite or in PostgreSQL's custom format
     keys/                     unmodified copies of the keys
+    gateway.tar               the gateway's store, which has the uploads and the code of deployed workflows
+    contents/                 the stored contents of all archives; see `backup_archives`
     server/                   what rebuilds the host of an installation file; see `installation.recovery`
 
 A backup is written to a temporary directory, which is renamed when it is complete. All files are verified after they
@@ -31,9 +33,11 @@ from warrener.db.migrations import get_newest_revision
 from warrener.db.store import open_store
 from warrener.fs.safe_io import fsync_path, read_bytes, read_text_limited
 from warrener.messages.signing import MAX_KEY_FILE_BYTES
+from warrener_services.cli.backup_archives import CONTENTS_DIR, BackupArchives, find_previous_backup
 
 SERVER_DIR = "server"
 _MANIFEST_FILE = "manifest.json"
+_GATEWAY_ARCHIVE = "gateway.tar"
 _FORMAT_VERSION = 2
 _KEY_PATTERNS = ("*.key", "*.pub")
 
@@ -47,15 +51,24 @@ class VerifiedBackup:
 
     @property
     def size_bytes(self) -> int:
-        return sum(file["bytes"] for file in self.manifest["files"].values())
+        """The size of its files, including those that it shares with other backups."""
+        return sum(path.stat().st_size for path in _list_files(self.directory))
+
+    def extract(self, archive: Path, directory: Path) -> None:
+        """Add the files of one of its archives to a directory. Raise `InvalidRequestError` if that fails."""
+        try:
+            BackupArchives(self.directory).extract(archive, directory)
+        except OSError as error:
+            raise InvalidRequestError(f"the backup cannot be restored: {error}") from error
 
 
 async def create_backup(
-    settings: Settings, directory: Path, copy_server: Callable[[Path], list[str]] | None = None
+    settings: Settings, directory: Path, copy_server: Callable[[BackupArchives], list[str]] | None = None
 ) -> VerifiedBackup:
     """Back up an installation, which may be running. A failed backup leaves no files behind.
 
-    `copy_server` fills the backup's `SERVER_DIR`, and returns the locations of the data that it has left out.
+    It shares stored contents with the newest backup beside it. `copy_server` adds further files, and returns the
+    locations of the data that it has left out.
 
     Raises:
         InvalidRequestError: If the directory already exists, or the backup cannot be written.
@@ -68,14 +81,17 @@ async def create_backup(
         temp_dir.mkdir(parents=True, mode=0o700)
         copied = await back_up_store(settings.store_url, temp_dir)
         _copy_keys(settings.keys_dir, temp_dir / "keys")
-        excluded = [settings.run_storage or str(settings.site_dir), str(settings.secrets_dir)]
+        archives = BackupArchives(temp_dir, find_previous_backup(directory.parent))
+        archives.create(temp_dir / _GATEWAY_ARCHIVE, settings.gateway_store_dir, ["store"])
+        excluded = copy_server(archives) if copy_server else _list_excluded(settings)
+        listed = [path for path in _list_files(temp_dir) if not path.is_relative_to(temp_dir / CONTENTS_DIR)]
         manifest = {
-            "not_included": copy_server(temp_dir / SERVER_DIR) if copy_server else excluded,
+            "not_included": excluded,
             "format": _FORMAT_VERSION,
             "warrener": version("warrener"),
             "at": datetime.now(UTC).isoformat(timespec="seconds"),
             "store": {"product": copied.product, "version": copied.version, "revision": copied.revision},
-            "files": {str(path.relative_to(temp_dir)): _describe_file(path) for path in _list_files(temp_dir)},
+            "files": {str(path.relative_to(temp_dir)): _describe_file(path) for path in listed},
         }
         (temp_dir / _MANIFEST_FILE).write_text(json.dumps(manifest, indent=1) + "\n")
         for path in (*_list_files(temp_dir), *(path for path in temp_dir.rglob("*") if path.is_dir()), temp_dir):
@@ -88,6 +104,15 @@ async def create_backup(
     finally:
         shutil.rmtree(temp_dir, ignore_errors=True)
     return VerifiedBackup(directory, manifest)
+
+
+def _list_excluded(settings: Settings) -> list[str]:
+    if settings.has_memory_broker:
+        return [str(settings.secrets_dir)]
+    excluded = [settings.run_storage or str(settings.site_dir), str(settings.secrets_dir)]
+    if not settings.run_storage and not settings.gateway_store_dir.exists():
+        excluded.append("the gateway's content_dir")
+    return excluded
 
 
 def verify_backup(directory: Path) -> VerifiedBackup:
@@ -106,6 +131,11 @@ def verify_backup(directory: Path) -> VerifiedBackup:
         for name, expected in manifest["files"].items():
             if not (directory / name).is_file() or _describe_file(directory / name) != expected:
                 raise InvalidRequestError(f"the backup {directory} is damaged: {name} is missing or has been modified")
+        archives = [directory / name for name in manifest["files"] if name.endswith(".tar")]
+        if damaged := BackupArchives(directory).find_damaged(archives):
+            raise InvalidRequestError(
+                f"the backup {directory} is damaged: {damaged.relative_to(directory)} is missing or has been modified"
+            )
         # A restore would install every one of these files.
         for path in (*_list_keys(directory / "keys"), *_list_files(directory / SERVER_DIR)):
             if (name := str(path.relative_to(directory))) not in manifest["files"]:
@@ -120,7 +150,7 @@ def verify_backup(directory: Path) -> VerifiedBackup:
 
 
 async def restore_backup(settings: Settings, backup: VerifiedBackup) -> int:
-    """Restore the keys, and then the database. Return the sequence number of this restore.
+    """Restore the keys and the gateway's store, and then the database. Return the sequence number of this restore.
 
     An existing key that differs is kept as `<name>.replaced`.
     """
@@ -129,6 +159,8 @@ async def restore_backup(settings: Settings, backup: VerifiedBackup) -> int:
         _restore_keys(backup.directory / "keys", settings.keys_dir)
     except OSError as error:
         raise InvalidRequestError(f"the backup cannot be restored: {error.filename}: {error.strerror}") from error
+    if _GATEWAY_ARCHIVE in backup.manifest["files"]:
+        backup.extract(backup.directory / _GATEWAY_ARCHIVE, settings.gateway_store_dir)
     number = await restore_store(settings.store_url, backup.directory)
     async with open_store(settings.store_url) as store:
         await store.migrate(shards=settings.shards)  # The backup may be from an older version.

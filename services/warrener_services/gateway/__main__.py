@@ -80,8 +80,7 @@ async def run(
             members = GossipMemberRegistry(lambda: get_effective_settings(settings).max_workers)
             clock = DatabaseSyncedClock(SystemClock(), store.now)
             has_workers = local_server is not None and settings.has_memory_broker
-            content_dir = settings.content_dir or settings.state / "contents"
-            content_site = stores.site if has_workers else SiteLayout("gateway", content_dir)
+            content_site = stores.site if has_workers else SiteLayout("gateway", settings.own_content_dir)
             gateway = GatewayContext(
                 store,
                 connection,

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
+import shutil
 import sqlite3
+import tempfile
 from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
@@ -22,6 +26,7 @@ from warrener.db.rows.sessions import LoginCodeRow, SessionRow
 from warrener.db.store import open_store
 from warrener.messages.signing import create_keys
 from warrener_services.cli.backup import create_backup, restore_backup, verify_backup
+from warrener_services.cli.backup_archives import BackupArchives
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 RNG = Random(1)
@@ -160,3 +165,64 @@ async def test_damaged_database_can_be_restored_but_not_backed_up(tmp_path: Path
     await restore_backup(settings, backup)
     assert (await read_database(settings))[0] == ["one"]
     assert sqlite3.connect(path).execute("PRAGMA integrity_check").fetchone() == ("ok",)
+
+
+CONTENT = Random(2).randbytes(3_000_000)
+DIGEST = hashlib.sha256(CONTENT).hexdigest()
+
+
+def store_content(root: Path, project: str, content: bytes = CONTENT) -> Path:
+    path = root / f"store/{project}/{DIGEST[:2]}/{DIGEST}"
+    path.parent.mkdir(parents=True)
+    path.write_bytes(content)
+    return path
+
+
+async def test_seven_backups_have_one_copy_and_each_restores_alone(tmp_path: Path) -> None:
+    settings = Settings(state=tmp_path / "state", content_dir=tmp_path / "contents")
+    await accept(settings, "before")
+    stored = [store_content(settings.gateway_store_dir, project) for project in ("a", "b")]
+    for day in range(7):
+        await create_backup(settings, tmp_path / f"backups/{day}")
+    large = [path.stat() for path in tmp_path.glob("backups/**/*") if path.stat().st_size >= len(CONTENT)]
+    assert (len(large), len({stats.st_ino for stats in large})) == (7, 1)
+
+    shutil.copytree(tmp_path / "backups/3", tmp_path / "copy")
+    shutil.rmtree(tmp_path / "backups")
+    shutil.rmtree(settings.gateway_store_dir)
+    await restore_backup(settings, verify_backup(tmp_path / "copy"))
+    assert [path.read_bytes() for path in stored] == [CONTENT, CONTENT]
+
+
+async def test_damaged_content_is_noticed_and_not_passed_on(tmp_path: Path) -> None:
+    settings = Settings(state=tmp_path / "state")
+    await accept(settings, "before")
+    store_content(settings.site_dir, "a")
+    await create_backup(settings, tmp_path / "first")
+    (copy,) = (tmp_path / "first").rglob(DIGEST)
+    copy.write_bytes(CONTENT[::-1])
+    await create_backup(settings, tmp_path / "second")
+    assert [path.read_bytes() for path in (tmp_path / "second").rglob(DIGEST)] == [CONTENT]
+    with pytest.raises(InvalidRequestError, match=f"{DIGEST} is missing or has been modified"):
+        verify_backup(tmp_path / "first")
+
+
+def test_naming_a_file_after_a_digest_does_not_restore_the_content_of_another_pool(tmp_path: Path) -> None:
+    store_content(tmp_path / "honest", "a")
+    store_content(tmp_path / "thief", "b", b"a guess")
+    (tmp_path / "thief/store/b/link").symlink_to(tmp_path / "honest/store")
+    archives = BackupArchives(tmp_path)
+    for pool in ("honest", "thief"):
+        archives.create(tmp_path / f"{pool}.tar", tmp_path / pool, ["store"])
+    archives.extract(tmp_path / "thief.tar", tmp_path / "restored")
+    assert [name for _, _, names in os.walk(tmp_path / "restored") for name in names] == []
+    assert (tmp_path / "restored/store/b/link").is_symlink()
+
+
+@pytest.mark.root
+def test_root_archives_a_directory_as_its_owner(tmp_path: Path) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        store_content(Path(name), "a").chmod(0o600)
+        os.chown(name, 12345, 12345)
+        with pytest.raises(OSError, match="Permission denied"):
+            BackupArchives(tmp_path).create(tmp_path / "pool.tar", Path(name), ["store"])

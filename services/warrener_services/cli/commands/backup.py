@@ -17,7 +17,8 @@ _BACKUP_EPILOG = """
 [bold]Example[/bold]
   warrener admin backup /backups/monday
 
-A backup contains the database and the keys. Keep it secret, because of the keys. On the \
+A backup contains the database, the keys and the gateway's files. Keep it secret, because of the keys. Backups in \
+the same directory share the files that have not changed, and each of them is complete by itself. On the \
 server of an installation file, it also has the configuration and the stored files, and DIR is optional.
 """
 _RESTORE_EPILOG = """
@@ -57,7 +58,7 @@ def backup(
     print_result(
         {"directory": str(created.directory), "size_bytes": created.size_bytes, **created.manifest},
         (
-            f"Wrote and verified {len(created.manifest['files'])} files ({created.size_bytes / 2**20:.1f} MiB) in "
+            f"Wrote and verified {created.size_bytes / 2**20:.1f} MiB in "
             f"{created.directory}.{_describe_omissions(created.manifest['not_included'])}"
         ),
         as_json=as_json,

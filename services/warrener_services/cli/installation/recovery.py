@@ -6,8 +6,6 @@ In addition to the contents of every backup, such a backup has:
     server/inputs.json    the files that it names, such as the certificate, by path
     server/services.tar   the secrets of webhooks
     server/pools/*.tar    the stored files, secrets and SSH keys of each pool on the server
-
-Jobs can write to a pool's directory, so `tar` always runs as the pool's user.
 """
 
 from __future__ import annotations
@@ -28,6 +26,7 @@ from warrener.core.errors import UnavailableError
 from warrener.runtime.messaging import send_alert
 from warrener.scheduling.alerts import Alert, AlertKind
 from warrener_services.cli.backup import SERVER_DIR, VerifiedBackup, create_backup, restore_backup
+from warrener_services.cli.backup_archives import BackupArchives
 from warrener_services.cli.formatting.terminal import print_stderr
 from warrener_services.cli.installation import units as layout
 from warrener_services.cli.installation.host import HostUpdate, UnitStartError, lock_host, run, write_file
@@ -73,20 +72,16 @@ def _write_backup(settings: Settings, directory: Path | None) -> VerifiedBackup:
     return created
 
 
-def _copy_server_files(installation: Installation, target: Path) -> list[str]:
+def _copy_server_files(installation: Installation, archives: BackupArchives) -> list[str]:
     """Fill the directory `server` of a backup, and return the locations of the data that it does not hold."""
+    target = archives.directory / SERVER_DIR
     (target / "pools").mkdir(parents=True)
     shutil.copy(layout.APPLIED_FILE, target)
     write_file(target / "inputs.json", HostFile(json.dumps(installation.inputs), "root"))
     has_files = installation.server.backups.stored_files
     for state in (layout.STATE_DIR / "services", *layout.STATE_DIR.glob("pools/*")):
         names = ["secrets", "ssh", "site/site-id", "site/owners", *["site/store"] * has_files]
-        with (target / f"{state.relative_to(layout.STATE_DIR)}.tar").open("wb") as file:
-            run(
-                "tar", "--create", "--format=posix", "--exclude=site/store/*/incoming", "-C", state, "--files-from=-",
-                input="\n".join(name for name in names if (state / name).exists()),
-                user=state.owner(), stdout=file, accepted=(0, 1),  # With 1, a file has changed or was deleted.
-            )  # fmt: skip
+        archives.create(target / f"{state.relative_to(layout.STATE_DIR)}.tar", state, names)
     omitted = [installation.server.settings.get(key, "") for key in ("storage", "secrets")]
     for name, pool in installation.pools.items():
         omitted += [pool.settings.get(key, "") for key in ("storage", "site_root", "stage_roots", "secrets", "ssh")]
@@ -113,14 +108,15 @@ def restore_server(backup: VerifiedBackup) -> int:
         )
         installation = load_installation(read_applied_file(applied), backup.directory / "keys")
         configured = layout.build_root_settings(installation)
-        settings = Settings.read(**{key: configured.get(key) for key in ("state", "keys", "store")})
+        names = ("state", "keys", "store", "broker", "content_dir")
+        settings = Settings.read(**{key: configured[key] for key in names if key in configured})
         run("systemctl", "stop", "warrener-pool-*", *(f"warrener-{name}.*" for name in layout.SERVICES))
         for archive in sorted(source.rglob("*.tar")):
             state = layout.STATE_DIR / archive.relative_to(source).with_suffix("")
             user = layout.SERVICE_USER if archive.parent == source else f"warrener-{state.name}"
             update.create_user(user, state)
-            with archive.open("rb") as file:
-                run("tar", "--extract", "--preserve-permissions", "-C", state, user=user, stdin=file)
+            backup.extract(archive, state)
+        update.create_user(layout.SERVICE_USER, settings.gateway_store_dir)
         create_database()
         number = asyncio.run(restore_backup(settings, backup))
         write_file(layout.APPLIED_FILE, HostFile(applied.read_text(), "root"))
