@@ -144,7 +144,16 @@ async def _run_ui(options: argparse.Namespace, directory: Path) -> None:
                 _print_metrics(options, {"part": part, **metrics})
 
 
+async def _run_transfers(options: argparse.Namespace, directory: Path) -> None:
+    """Upload and download a large file, and compare the servers' CPU time with that of nginx."""
+    from benchmarks.transfers import measure_transfers
+
+    async with asyncio.timeout(options.timeout):
+        _print_metrics(options, {"on": "fleet", **await measure_transfers(directory, options.megabytes)})
+
+
 _STANDALONE_BENCHMARKS: Mapping[str, Any] = {
+    "transfers": _run_transfers,
     "pilots": _run_pilots,
     "cache": _run_cache,
     "ui": _run_ui,
@@ -228,9 +237,12 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--viewer-rounds", type=int, default=4, help="ui: the rounds of four runs that compare viewers (default 4)"
     )
+    parser.add_argument("--megabytes", type=int, default=1_000, help="transfers: the file's size (default 1,000)")
     parser.add_argument("--minutes", type=float, default=60, help="soak: the duration (default 60)")
     parser.add_argument("--rate", type=float, default=20, help="soak: runs per second (default 20)")
-    parser.add_argument("--timeout", type=float, help="abort after this many seconds (default 300; ui and site 1,800)")
+    parser.add_argument(
+        "--timeout", type=float, help="abort after this many seconds (default 300; ui, transfers and site 1,800)"
+    )
     parser.set_defaults(missed=False)
     return _validate_options(parser)
 
@@ -238,7 +250,7 @@ def _parse_options() -> argparse.Namespace:
 def _validate_options(parser: argparse.ArgumentParser) -> argparse.Namespace:
     options = parser.parse_args()
     if options.timeout is None:
-        options.timeout = 1_800 if options.name in ("ui", SITE) else 300
+        options.timeout = 1_800 if options.name in ("ui", "transfers", SITE) else 300
     if (options.name == MAKESPAN) != bool(options.files):
         parser.error("makespan needs at least one FILE, and the other benchmarks take none")
     if options.slots < 1 or not 0 < options.bound < float("inf"):

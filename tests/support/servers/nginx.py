@@ -81,6 +81,11 @@ class NginxServer:
         """The address for browsers, with the base path."""
         return f"http://{HOST}:{self.port}{self.base_path}"
 
+    @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
     def start(self) -> None:
         nginx = find_program("nginx", package="nginx", search_dirs=[Path("/usr/sbin")])
         self.directory.mkdir(parents=True, exist_ok=True)
