@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -12,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
 from tests.support.kubernetes import build_config
@@ -22,6 +25,7 @@ from tests.support.servers.sshd import SshServer
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener import Client
+from warrener.packaging.uploads import Upload
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
 
@@ -157,6 +161,37 @@ def test_pipeline_survives_a_lost_disk_and_is_cached_across_workers(fleet: Fleet
     tasks["report"]["shell"] += "; echo again >> report"
     assert fleet.read(fleet.run(tasks), "report") == "A B C\nagain\n"
     assert ran.read_text().split() == ["join", "report"]
+
+
+def test_upload_continues_into_the_bucket_which_serves_ranges_and_is_cleaned(fleet: Fleet) -> None:
+    data = os.urandom(12_000_000)
+    digest = hashlib.sha256(data).hexdigest()
+    upload = Upload.from_contents({"data": data})
+    unused = Upload.from_contents({"data": data[::-1]})
+    transport = httpx.HTTPTransport(uds=f"{fleet.services.state}/gateway.sock")
+    with httpx.Client(transport=transport, base_url="http://localhost/api/v1", timeout=60) as http:
+        path = f"/uploads/contents/{digest}"
+        assert http.put(path, content=data[::-1]).json()["rejected"] == {digest: "does not match its digest"}
+        http.put(path, content=data[:700], headers={"Content-Range": f"bytes 0-699/{len(data)}"})
+        assert fleet.client.find_missing_uploads([digest]) == {digest: 700}
+        fleet.client.upload(unused)
+        fleet.client.upload(upload)
+        assert [fleet.bucket.read(key) for key in fleet.bucket.list_keys() if key.endswith(digest)] == [data]
+        assert not [*fleet.services.state.glob("contents/store/*/*/*")]
+
+        run = fleet.run(
+            {"a": {"inputs": ["data"], "outputs": ["out"], "shell": "tail -c +2 data > out"}}, code=upload.code
+        )
+        response = http.get(f"/runs/{run}/files/out", headers={"Range": "bytes=600-8999999"})
+        assert (response.status_code, response.content) == (206, data[601:9_000_001])
+
+    digests = [digest, unused.manifest.entries["data"].digest]
+
+    def clean() -> list[str]:
+        assert not fleet.client.clean().errors
+        return [*fleet.client.find_missing_uploads(digests)]
+
+    assert wait_until_sync(clean, timeout_s=30) == digests[1:]
 
 
 def test_python_values_reach_other_workers_and_the_client(fleet: Fleet, tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ from tests.contract.suites.stores import ContentStoreTestSuite, Damage
 from tests.support.databases import POSTGRESQL
 from tests.support.gateway import TOKEN, WORKFLOW, make_http_client, make_settings, run_gateway
 from tests.support.sampling import sample
+from tests.support.servers.process import find_free_port
 from warrener.api.uploads import CHUNK_BYTES
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
@@ -244,3 +245,23 @@ async def test_no_file_with_a_token_is_uploaded(directory: Path, tmp_path: Path)
             for send in (client.submit, client.deploy):
                 with pytest.raises(InvalidWorkflowError, match="contains a Warrener token"):
                     await send({"workflow": "w", "tasks": {"a": {"argv": ["echo", token]}}})
+
+
+@pytest.mark.slow
+@pytest.mark.root
+@pytest.mark.parametrize("listen", ["socket", "port"])  # Only a shared gateway checks for room beforehand.
+async def test_upload_to_a_full_disk_fails_clearly_and_succeeds_once_there_is_room(
+    listen: str, small_disk: Path, tmp_path: Path
+) -> None:
+    addresses = {"socket": {}, "port": {"listen": f"http://127.0.0.1:{find_free_port()}", "token": TOKEN}}
+    settings = make_settings(tmp_path, content_dir=small_disk, **addresses[listen])
+    earlier = Upload.from_contents({"data": b"earlier"})
+    upload = Upload.from_contents({"data": DATA})
+    async with run_gateway(settings) as client:
+        await client.upload(earlier)
+        (small_disk / "filler").write_bytes(DATA + bytes(200_000))
+        with pytest.raises(ConflictError, match="the gateway's disk has no room"):
+            await client.upload(upload)
+        (small_disk / "filler").unlink()
+        await client.upload(upload)
+        assert await client.find_missing_uploads([DIGEST, earlier.digest]) == {}
