@@ -11,8 +11,10 @@ from tests.support.browser import THEMES, BrowserProblems, find_axe_violations, 
 from tests.support.gateway import TOKEN, WORKFLOW
 from tests.support.servers.nginx import NginxServer
 from tests.support.servers.proxy import FaultyProxy
+from tests.support.users import create_user
 from tests.support.web_ui import UiServer
 from warrener.client.async_client import AsyncClient
+from warrener.db.store import open_store
 
 PAGE = "/runs?state=failed"
 
@@ -50,11 +52,28 @@ async def test_pasted_link_works_through_tunnel_with_another_port(
     async with FaultyProxy(urlsplit(ui_server.url).port) as tunnel:
         page, url = anonymous_page, f"http://localhost:{tunnel.port}"
         await page.goto(url + PAGE)
-        await page.get_by_label("paste the link").fill((await ui_server.client.create_login_url()).url)
+        await page.get_by_label("Paste your token").fill((await ui_server.client.create_login_url()).url)
         await page.get_by_role("button", name="Log in").click()
         await page.wait_for_url(url + PAGE)
         await log_out(page, problems)
         await page.wait_for_url(f"{url}/login")
+
+
+async def test_pasted_token_logs_its_user_in(
+    anonymous_page: Page, ui_server: UiServer, problems: BrowserProblems
+) -> None:
+    problems.allow("HTTP 401: POST .*/login-codes")
+    async with open_store(ui_server.settings.store_url) as store:
+        token = await create_user(store, "ada", {"lab": "viewer"})
+    page = anonymous_page
+    await page.goto(ui_server.url + PAGE)
+    await page.get_by_label("Paste your token").fill(token[:-1])
+    await page.get_by_role("button", name="Log in").click()
+    await expect(page.get_by_role("alert")).to_contain_text("invalid or has expired")
+    await page.get_by_label("Paste your token").fill(token)
+    await page.get_by_role("button", name="Log in").click()
+    await expect(page).to_have_url(ui_server.url + PAGE)
+    await expect(page.get_by_text("ada", exact=True)).to_be_visible()
 
 
 @pytest.mark.parametrize("ui_options", [{"token": TOKEN}], ids=["token"])

@@ -341,7 +341,8 @@ def _print_token(view: NewTokenView, *, as_json: bool) -> None:
     if not as_json:
         print_stderr(
             f"Created the token {view.id} for {view.user}. It expires {_format_expiry(view.expires_at)}, "
-            "and cannot be shown again. Pass it to `warrener auth login --with-token`, or use it as WARRENER_TOKEN."
+            "and cannot be shown again. Paste it into the login page of the web UI, "
+            "pass it to `warrener auth login --with-token`, or use it as WARRENER_TOKEN."
         )
 
 

@@ -1,4 +1,4 @@
-/** The login page: exchanges a one-time code for a session, and then opens the requested page. */
+/** The login page: exchanges a one-time code or an API token for a session, and then opens the requested page. */
 
 const form = document.getElementById("login");
 const progress = document.getElementById("login-progress");
@@ -25,15 +25,37 @@ function findCode(text) {
   return /#code=([0-9a-f]+)/.exec(text)?.[1] ?? null;
 }
 
-async function logIn(code) {
+/** Send JSON and return the response. If none arrives, say so and return `null`. */
+async function post(url, body, headers = {}) {
   progress.textContent = "Logging in…";
-  let response;
   try {
-    const headers = { "Content-Type": "application/json" };
-    response = await fetch(form.action, { method: "POST", headers, body: JSON.stringify({ code }) });
+    const allHeaders = { "Content-Type": "application/json", ...headers };
+    return await fetch(url, { method: "POST", headers: allHeaders, body: JSON.stringify(body) });
   } catch {
-    form.elements.code.value = code;
     showForm("The server did not respond. It may have stopped.");
+    return null;
+  }
+}
+
+async function showFailure(response) {
+  const result = await response.json().catch(() => null);
+  showForm(result?.problems?.[0] ?? `The login failed with status ${response.status}.`);
+}
+
+/** Get a code as `warrener ui` does, for people who have only a browser. The page does not keep the token. */
+async function logInWithToken(token) {
+  form.elements.code.value = "";
+  const response = await post(form.dataset.codesUrl, {}, { Authorization: `Bearer ${token}` });
+  if (response === null) return;
+  if (response.ok) await logIn(findCode((await response.json()).url));
+  else if (response.status === 401) showForm("This token is invalid or has expired. Ask an administrator for a new one.");
+  else await showFailure(response);
+}
+
+async function logIn(code) {
+  const response = await post(form.action, { code });
+  if (response === null) {
+    form.elements.code.value = code;
     return;
   }
   if (response.ok) otherTabs.postMessage("logged-in");
@@ -42,8 +64,7 @@ async function logIn(code) {
     return;
   }
   if (response.status !== 403) form.elements.code.value = code; // The code may still be valid.
-  const result = await response.json().catch(() => null);
-  showForm(result?.problems?.[0] ?? `The login failed with status ${response.status}.`);
+  await showFailure(response);
 }
 
 function start() {
@@ -59,7 +80,8 @@ form.addEventListener("submit", (event) => {
   const text = form.elements.code.value.trim();
   const code = findCode(text) ?? text;
   if (/^[0-9a-f]{1,200}$/.test(code)) logIn(code);
-  else showForm("This is not a login link. A login link ends with #code= and its code.");
+  else if (/^wrn_\w+$/.test(text)) logInWithToken(text);
+  else showForm("This is neither a token, which starts with wrn_, nor a login link, which ends with #code= and its code.");
 });
 otherTabs.addEventListener("message", openNextPage);
 addEventListener("hashchange", start);
