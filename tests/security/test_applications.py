@@ -154,7 +154,7 @@ async def gateway(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Gat
         (base / name).write_text(text)
     async with (
         run_mail_server() as mail,
-        start_ui_server(base / "state", alert_window="1s", mail_servers=(f"plain://127.0.0.1:{mail.port}",)) as server,
+        start_ui_server(base / "state", alert_window="1d", mail_servers=(f"plain://127.0.0.1:{mail.port}",)) as server,
         open_store(server.settings.store_url) as store,
         httpx.AsyncClient(base_url=server.url, timeout=120, trust_env=False) as http,
     ):
@@ -252,6 +252,13 @@ async def test_request_can_set_only_what_is_exposed(gateway: Gateway, body: dict
     assert PRIVATE not in response.text
 
 
+async def test_user_is_told_which_file_is_missing(gateway: Gateway) -> None:
+    sheet = await gateway.upload("eve", "sheet.csv", "sample,file\na,forgotten.txt\n")
+    run = await gateway.run("eve", "sheet", {"param_files": {"sheet": sheet}})
+    problem = "sheet.csv:2: the file forgotten.txt was not uploaded; start another run, and upload it too"
+    assert run["error"] == f"copy: {problem}"
+
+
 async def test_python_application_takes_a_path_only_as_an_upload(gateway: Gateway) -> None:
     files = {
         "param_files": {"sheet": await gateway.upload("eve", "list.txt", "data.txt")},
@@ -307,16 +314,23 @@ async def read_mail(gateway: Gateway, address: str, run: str) -> str:
     return text
 
 
-async def test_email_links_to_the_results_and_has_no_log(gateway: Gateway) -> None:
+async def test_email_is_sent_at_once_and_has_a_link_but_no_log(gateway: Gateway) -> None:
     async with open_store(gateway.server.settings.store_url) as store:
         gateway.callers["kim"] = bearer(await create_user(store, "kim", {"lab": "launcher"}))
     await gateway.send("admin", "POST /email-addresses", {"owner": "kim", "address": "kim@example.org"})
     run = await gateway.run("kim", "cached", {"params": {"text": "a", "code": 3}})
     assert run["error"] == "work: the text is too dull (exit code 3)"
     text = await read_mail(gateway, "kim@example.org", run["id"])
-    assert f"{gateway.server.url}/application-runs/{run['id']}" in text
-    assert PRIVATE not in text
-    assert "warrener " not in text
+    assert text.splitlines() == [
+        "Your run of Cached has failed.",
+        "",
+        "work: the text is too dull (exit code 3)",
+        "",
+        "See the run:",
+        f"{gateway.server.url}/application-runs/{run['id']}",
+        "",
+        "Input: text=a, code=3",
+    ]
 
 
 async def test_portal_chooses_the_address_and_the_link(gateway: Gateway) -> None:

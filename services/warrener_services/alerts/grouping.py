@@ -11,6 +11,8 @@ notification that would be due during quiet hours is postponed until they end.
 
 A warning that is resolved before its notification is sent is taken out of it. Errors and critical alerts stay, because
 a missed deadline or a database outage still matters after it has ended.
+
+The user of an application is waiting for one result, so the end of each run is sent to them at once and by itself.
 """
 
 from __future__ import annotations
@@ -23,6 +25,7 @@ from datetime import datetime, timedelta
 from pydantic import TypeAdapter
 
 from warrener.core.json_utils import dump_json
+from warrener.core.run_states import RunState
 from warrener.db.rows.alerts import AlertRow, NotificationRow, ProcessedAlerts
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, Alert, AlertKind, Severity
 from warrener_services.alerts.routing import AlertDestination
@@ -33,7 +36,28 @@ MAX_LISTED_ALERTS = 12
 URGENT_SPAN = timedelta(seconds=4)
 _SPAN_GROWTH_FACTOR = 2
 _TEST_GROUP_PREFIX = "test:"
+USER_GROUP_PREFIX = "user:"
+"""Starts the group key of an email to the user of an application."""
 _MAX_SPAN_WINDOWS = 12
+
+
+@dataclass(frozen=True, slots=True)
+class UserNotice:
+    """What the user of an application is told when their run has ended.
+
+    Attributes:
+        address: The user's email address.
+        title: The title of the application.
+        state: The state in which the run has ended.
+        error: Why the run has failed, as its page says it.
+        url: The page with the results. It is empty if the web UI has no lasting address.
+    """
+
+    address: str
+    title: str
+    state: RunState
+    error: str
+    url: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +78,7 @@ class RunReport:
     url: str = ""
     affected: list[RunReport] = field(default_factory=list)
     affected_count: int = 0
-    is_application: bool = False
-    """Whether the report is for the user of an application, who has no use for commands."""
+    user_notice: UserNotice | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,11 +182,15 @@ def classify_alerts(
     return done, changes
 
 
-def get_group_key(alert: Alert, destination: AlertDestination) -> str:
+def get_group_key(change: IncidentChange, destination: AlertDestination) -> str:
     """Return the key that decides which alerts share a notification: those with equal severity and quiet hours.
 
-    A test alert always gets a notification of its own.
+    A test alert always gets a notification of its own, and so does the notice to the user of an application.
     """
+    alert = change.row.alert
+    notice = change.report.user_notice if change.report else None
+    if notice is not None and destination.address == f"mail:{notice.address}":
+        return f"{USER_GROUP_PREFIX}{change.row.id}"
     if alert.kind == AlertKind.TEST:
         return f"{_TEST_GROUP_PREFIX}{alert.subject}"
     return f"{alert.severity} {destination.quiet_hours_key}".rstrip()
@@ -184,7 +211,7 @@ def group_into_notifications(
     touched: dict[tuple[str, str], tuple[NotificationRow, IncidentDigest]] = {}
     for change in changes:
         for destination in get_destinations(change.row.alert):
-            key = (destination.address, get_group_key(change.row.alert, destination))
+            key = (destination.address, get_group_key(change, destination))
             if key not in touched:
                 touched[key] = _open_notification(known.get(key), key, destination, now, new_token)
             touched[key][1].add(change)
@@ -231,7 +258,8 @@ def compute_due_time(
         if urgent
         else (destination.window, _MAX_SPAN_WINDOWS * destination.window)
     )
-    due_at = now if urgent or group.startswith(_TEST_GROUP_PREFIX) else now + destination.window / 10
+    is_immediate = urgent or group.startswith((_TEST_GROUP_PREFIX, USER_GROUP_PREFIX))
+    due_at = now if is_immediate else now + destination.window / 10
     span = initial_span
     if last is not None and now < (end := last.due_at + timedelta(seconds=last.window_s)):
         due_at = end

@@ -347,7 +347,7 @@ class AlertProcessor(HealthListener):
             if unreachable:
                 tx.write(ChangeSet(alerts=[(alert, now) for alert in unreachable]))
         groups = {
-            (destination.address, get_group_key(change.row.alert, destination))
+            (destination.address, get_group_key(change, destination))
             for change in changes
             for destination in get_destinations(change.row.alert)
         }

@@ -16,6 +16,7 @@ from email.utils import format_datetime
 from html import escape
 from typing import Any
 
+from warrener.core.run_states import RunState
 from warrener.db.rows.alerts import AlertRow, NotificationRow
 from warrener.scheduling.alerts import (
     MAX_EXCERPT_BYTES,
@@ -25,7 +26,7 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
-from warrener_services.alerts.grouping import IncidentDigest, RunReport
+from warrener_services.alerts.grouping import USER_GROUP_PREFIX, IncidentDigest, RunReport, UserNotice
 
 _MAX_SUBJECT_CHARS = 150
 _COLOURS = {
@@ -38,7 +39,12 @@ _RESOLVED_COLOUR = "#15803d"
 _REPORT_FIELDS = ("run", "workflow", "logical_time", "params", "failed_task", "error", "url")
 _COMMAND_DETAILS = ("Investigate", "Acknowledge", "Open the page")
 _LINK_DETAIL = "Page"
-_RESULTS_DETAIL = "Results"
+_USER_TEXTS = {
+    RunState.SUCCEEDED: ("your results are ready", "has finished", "See the results"),
+    RunState.FAILED: ("your run has failed", "has failed", "See the run"),
+    RunState.CANCELLED: ("your run was cancelled", "was cancelled", "See the run"),
+}
+"""For the user of an application: the subject, the outcome of the run, and the label of the link."""
 _CHAT_ESCAPES = str.maketrans({"<": "\u2039", "@": "\uff20", "`": "'"})
 """Replaces the characters with which a task could mention a whole channel, or leave a code span, by similar ones."""
 _EMAIL_POLICY = SMTP.clone(max_line_length=76)
@@ -142,11 +148,8 @@ def _list_details(notification: NotificationWithAlerts, row: AlertRow) -> list[t
             for pair in (("Affected run", f"{it.run} of {it.workflow}"), (_LINK_DETAIL, it.url))
         ),
         ("More runs", f"{more:,}" if (more := report.affected_count - len(report.affected)) else ""),
-        (_RESULTS_DETAIL if report.is_application else _LINK_DETAIL, report.url),
-        (
-            "Open the page",
-            f"warrener ui {report.run}" if report.run and not (report.url or report.is_application) else "",
-        ),
+        (_LINK_DETAIL, report.url),
+        ("Open the page", f"warrener ui {report.run}" if report.run and not report.url else ""),
         ("Investigate", alert.suggested_command),
         ("Acknowledged", f"by {row.acked_by}: {row.note}" if row.acked_at else ""),
         (
@@ -174,8 +177,6 @@ def _format_omitted(notification: NotificationWithAlerts) -> str:
 
 
 def _format_footer(notification: NotificationWithAlerts) -> str:
-    if notification.alert_rows and all(notification.get_report(row).is_application for row in notification.alert_rows):
-        return "Sent by Warrener."
     opened = notification.row.opened_at
     due = notification.row.due_at
     gathered = f", with alerts collected from {_format_time(opened)} to {_format_time(due)}" if due > opened else ""
@@ -262,7 +263,7 @@ def _render_alert_html(notification: NotificationWithAlerts, row: AlertRow) -> s
 
 
 def _render_detail_value(name: str, value: str) -> str:
-    if name in (_LINK_DETAIL, _RESULTS_DETAIL):
+    if name == _LINK_DETAIL:
         return f'<a href="{escape(value)}">{escape(value)}</a>'
     return _CODE_TEMPLATE.format(code=escape(value)) if name in _COMMAND_DETAILS else escape(value)
 
@@ -275,11 +276,34 @@ def build_email(notification: NotificationWithAlerts, *, sender: str, recipient:
     message = EmailMessage(policy=_EMAIL_POLICY)
     message["From"] = Address("Warrener", addr_spec=sender)
     message["To"] = Address(addr_spec=recipient)
-    message["Subject"] = to_single_line(f"[warrener] {format_headline(notification)}", _MAX_SUBJECT_CHARS)
     message["Date"] = format_datetime(notification.row.due_at)
     message["Message-ID"] = f"<{notification.row.token}@{sender.rpartition('@')[2]}>"
     message["Auto-Submitted"] = "auto-generated"
     message["X-Auto-Response-Suppress"] = "All"
+    report = next(iter(notification.content.reports.values()), None)
+    if report and report.user_notice and notification.row.group.startswith(USER_GROUP_PREFIX):
+        _write_user_notice(message, report, report.user_notice)
+    else:
+        _write_alerts(message, notification)
+    return message
+
+
+def _write_user_notice(message: EmailMessage, report: RunReport, notice: UserNotice) -> None:
+    """Write a few plain sentences with one link. The user of an application may see neither tasks nor logs."""
+    subject, outcome, link_label = _USER_TEXTS[notice.state]
+    paragraphs = [f"Your run of {notice.title} {outcome}."]
+    if notice.error:
+        paragraphs.append(notice.error)
+    if notice.url:
+        paragraphs.append(f"{link_label}:\n{notice.url}")
+    if report.params:
+        paragraphs.append(f"Input: {_format_params(report)}")
+    message["Subject"] = to_single_line(f"{notice.title}: {subject}", _MAX_SUBJECT_CHARS)
+    message.set_content("\n\n".join(paragraphs), cte="quoted-printable")
+
+
+def _write_alerts(message: EmailMessage, notification: NotificationWithAlerts) -> None:
+    message["Subject"] = to_single_line(f"[warrener] {format_headline(notification)}", _MAX_SUBJECT_CHARS)
     message["X-Warrener-Severity"] = str(notification.severity)
     if notification.severity is Severity.CRITICAL:
         message["Importance"] = "high"
@@ -287,7 +311,6 @@ def build_email(notification: NotificationWithAlerts, *, sender: str, recipient:
     message.add_alternative(render_html(notification), subtype="html", cte="quoted-printable")
     # The default is random, but a resent email should be identical.
     message.set_boundary(f"=_{notification.row.token}")
-    return message
 
 
 def render_chat_text(notification: NotificationWithAlerts) -> str:

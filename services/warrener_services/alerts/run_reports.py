@@ -16,7 +16,7 @@ from warrener.core.control_characters import strip_control_characters
 from warrener.core.ids import RunId
 from warrener.core.json_utils import parse_json_object
 from warrener.core.redaction import redact_secrets
-from warrener.core.run_states import INTERRUPTED
+from warrener.core.run_states import INTERRUPTED, RunState
 from warrener.db.base import Transaction
 from warrener.db.rows.alerts import AlertRow
 from warrener.db.rows.runs import RunRow
@@ -32,8 +32,9 @@ from warrener.scheduling.alerts import (
     to_single_line,
     truncate_to_tail,
 )
+from warrener.workflows.spec.application import APPLICATION_FIELD
 from warrener.workflows.spec.notify import OWNER, is_webhook
-from warrener_services.alerts.grouping import IncidentChange, RunReport
+from warrener_services.alerts.grouping import IncidentChange, RunReport, UserNotice
 
 log = structlog.get_logger(__name__)
 
@@ -76,8 +77,8 @@ def add_run_reports(
         alert = replace(alert, project=run.project)  # The run decides whose secrets its recipients refer to.
         row = replace(change.row, alert=alert)
         report = _add_task(tx, reports[run.id], run, alert, ui_url)
-        if run.is_application and alert.kind in OWNER_ALERT_KINDS:  # Its user may see neither tasks nor logs.
-            report = replace(report, is_application=True, excerpt="", url=_build_results_url(run, ui_url))
+        if run.is_application and alert.kind in OWNER_ALERT_KINDS and run.owner in owners:
+            report = replace(report, user_notice=_build_user_notice(tx, run, alert, owners[run.owner], ui_url))
         reported.append(replace(change, row=row, report=report))
         if alert.kind in OWNER_ALERT_KINDS or (alert.kind in _DEADLINE_KINDS and run.notify_late):
             recipients[alert] = _list_recipients(tx, run, alert, is_trusted=is_trusted)
@@ -126,6 +127,17 @@ def _was_interrupted(tx: Transaction, run: RunRow, ended: AlertRow) -> bool:
         if entry.action == "cancel" and not entry.problem and entry.at <= ended.at
     ]
     return reasons[-1:] == [INTERRUPTED]
+
+
+def _build_user_notice(tx: Transaction, run: RunRow, alert: Alert, address: str, ui_url: str) -> UserNotice:
+    definition = parse_json_object(tx.runs.get_definition(run.digest) or "{}")
+    title = to_single_line(definition.get(APPLICATION_FIELD, {}).get("title", run.workflow), MAX_LINE_LENGTH)
+    url = _build_results_url(run, ui_url)
+    if alert.kind == AlertKind.RUN_FAILED:
+        failure = tx.monitoring.find_failure(run.id)
+        return UserNotice(address, title, RunState.FAILED, failure.describe_for_user() if failure else "", url)
+    state = RunState.CANCELLED if run.state == RunState.CANCELLED else RunState.SUCCEEDED
+    return UserNotice(address, title, state, "", url)
 
 
 def _build_results_url(run: RunRow, ui_url: str) -> str:

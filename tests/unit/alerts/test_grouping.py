@@ -231,6 +231,6 @@ def test_alert_of_kind_test_is_not_grouped_and_resolves_immediately() -> None:
 
     done, updates = classify_alerts([one], {})
 
-    assert get_group_key(one.alert, AlertDestination("mail:a", WINDOW)) == "test:x"
+    assert get_group_key(updates[0], AlertDestination("mail:a", WINDOW)) == "test:x"
     assert [(number, at) for number, at, _ in done.resolved] == [(1, one.at)]
     assert [(each.row.id, each.resolved) for each in updates] == [(1, False)]

@@ -7,8 +7,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
+from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import FailureCause
 from warrener.core.ids import RunId
+from warrener.core.redaction import redact_secrets
+from warrener.files.manifest import LAUNCH_FILES_DIR
 from warrener.scheduling.alerts import MAX_LINE_LENGTH, to_single_line
 from warrener.scheduling.scheduling_key import SchedulingKey
 
@@ -94,6 +97,13 @@ class RunFailure:
     def error(self) -> str:
         """The error in one line."""
         return summarize_error(self.cause, self.message)
+
+    def describe_for_user(self) -> str:
+        """Return the task and the error in one line for an application's user, without secrets or internal names."""
+        task = self.task.removesuffix("[]")  # This helper lists the items of the map that the author has named.
+        error = summarize_error(self.cause, redact_secrets(strip_control_characters(self.message)))
+        text = ": ".join(filter(None, (to_single_line(task, MAX_LINE_LENGTH), error)))
+        return text.replace(f"{LAUNCH_FILES_DIR}/", "")
 
 
 def summarize_error(cause: str, message: str) -> str:

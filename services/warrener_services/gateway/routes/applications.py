@@ -18,12 +18,10 @@ from fastapi import Path, Query
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import RunProgressView
 from warrener.api.workflows import ParamView
-from warrener.core.control_characters import strip_control_characters
 from warrener.core.errors import ConflictError, ForbiddenError, InvalidWorkflowError, NotFoundError
 from warrener.core.field_types import SanitizeForStorage
 from warrener.core.ids import RunId
 from warrener.core.json_utils import Json, parse_json_object
-from warrener.core.redaction import redact_secrets
 from warrener.core.run_states import RunState
 from warrener.core.validation_messages import format_name, format_path
 from warrener.db.base import Transaction
@@ -268,7 +266,6 @@ def _build_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[Applicatio
 
     def build(run: RunRow) -> ApplicationRunView:
         failure = failures.get(run.id)
-        error = ": ".join(filter(None, (failure.task, failure.error))) if failure else ""
         params = {
             name: value.removeprefix(f"{LAUNCH_FILES_DIR}/") if isinstance(value, str) else value
             for name, value in parse_json_object(run.params).items()
@@ -278,7 +275,7 @@ def _build_run_views(tx: Transaction, rows: Sequence[RunRow]) -> list[Applicatio
             application=run.workflow,
             params=params,
             progress=RunProgressView.from_row(progress[run.id]),
-            error=redact_secrets(strip_control_characters(error)).replace(f"{LAUNCH_FILES_DIR}/", ""),
+            error=failure.describe_for_user() if failure else "",
         )
 
     return [*map(build, rows)]

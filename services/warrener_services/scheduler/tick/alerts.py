@@ -136,7 +136,7 @@ def build_run_end_alerts(run: RunRow) -> list[Alert]:
     kind = AlertKind.RUN_FAILED if failed else AlertKind.RUN_ENDED
     subject = f"{run.workflow} {run.id}"
     text = f"Run {run.id} of {run.workflow} {outcome}{tasks}."
-    command = "" if run.is_application else f"warrener status {run.id}"
+    command = f"warrener status {run.id}"
     return [Alert(kind, subject, text, owner=run.owner, project=run.project, suggested_command=command)]
 
 
