@@ -114,6 +114,8 @@ def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> 
     from warrener.core.yaml_shorthands import ensure_list
     from warrener_services.cli.formatting.schedules import describe_next_occurrence
 
+    if view.state == "unscheduled" and definition.definition.get("application"):
+        return "The project's members can start it under Applications in the web UI."
     if not (trigger := definition.definition.get("on")):
         return describe_next_occurrence(view)
     by_data = f"Announcements of {', '.join(ensure_list(trigger['datasets']))} start it."
