@@ -39,7 +39,10 @@ from tests.support.browser import (
 )
 from tests.support.sample_data.server import SampleOptions, SampleServer
 from tests.support.servers.process import ServerError, install_cleanup_signal_handlers
+from tests.support.users import create_user
 from tests.support.web_ui import connect_to_ui_server, start_ui_server
+from warrener.client.async_client import AsyncClient
+from warrener.db.store import open_store
 
 _DEFAULT_DIRECTORY = Path(__file__).parents[2] / ".warrener"
 _RUN_NAME = re.compile(r"\{([\w-]+)\}")
@@ -189,6 +192,27 @@ async def _capture_examples(directory: Path) -> None:
             await page.screenshot(path=_DOCS_DIRECTORY / f"ui-{name}.png")
 
 
+async def _capture_application(directory: Path) -> None:
+    """Start the dose-response example as a launcher, and write the picture of its report."""
+    example = _DOCS_DIRECTORY.parents[1] / "examples/dose-response"
+    async with (
+        start_ui_server(directory / "application-state") as ui,
+        launch_browser() as browser,
+        open_page(browser, ui.url, BrowserProblems(), width=_DOCS_WIDTH, height=900) as page,
+    ):
+        async with open_store(ui.settings.store_url) as store:
+            token = await create_user(store, "ada", {"screening": "launcher"})
+        await ui.client.deploy(example / "dose-response.yaml", project="screening")
+        async with AsyncClient(ui.settings.listen_url, token=token) as client:
+            await log_in(page, client)
+        await page.get_by_role("link", name="Dose-response curves").click()
+        await page.get_by_label("Compounds").set_input_files(example / "samples/compounds.csv")
+        await page.get_by_label("Measurements").last.set_input_files(sorted(example.glob("samples/*")))
+        await page.get_by_role("button", name="Start").click()
+        await page.frame_locator(".report-frame").get_by_role("heading").wait_for()
+        await page.screenshot(path=_DOCS_DIRECTORY / "ui-application.png")
+
+
 async def _take_screenshots(server: SampleServer, arguments: argparse.Namespace) -> None:
     paths = select_pages([*_DOCS_PICTURES] if arguments.docs else arguments.pages, server.runs)
     problems = BrowserProblems()
@@ -225,6 +249,7 @@ def main() -> None:
     if arguments.docs:
         with tempfile.TemporaryDirectory() as directory:
             asyncio.run(_capture_examples(Path(directory)))
+            asyncio.run(_capture_application(Path(directory)))
     options = SampleOptions(hostile=arguments.hostile, large_runs=tuple(arguments.large))
     try:
         if arguments.rebuild:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
+import sys
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -12,6 +14,7 @@ import duckdb
 import numpy as np
 import pytest
 from matplotlib.cbook import get_sample_data
+from scipy.optimize import curve_fit
 
 from tests.support.examples import EXAMPLES, Command, Example, copy_example, read_commands
 
@@ -142,14 +145,34 @@ def test_query_service_runs_identical_queries_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow  # It downloads and compiles the packages of its environment.
-def test_gateway_experiment_delivers_a_plot_and_a_report(tmp_path: Path) -> None:
-    with copy_example("gateway-experiment", tmp_path) as example:
+def test_staged_job_delivers_a_plot_and_a_report(tmp_path: Path) -> None:
+    with copy_example("staged-job", tmp_path) as example:
         example.run("warrener run experiment.yaml")
         example.run("cat results/")
         example.run("warrener run experiment.yaml -p first_year=2015")
     for years in ("2012-2015", "2015-2015"):
         assert (example.directory / "results" / years / "seattle-weather.png").read_bytes().startswith(PNG_SIGNATURE)
     assert len(list(example.directory.glob(".warrener/site/envs/*/lib/*/site-packages/matplotlib"))) == 1
+
+
+def test_dose_response_finds_the_same_curve_as_scipy(tmp_path: Path) -> None:
+    def predict(dose: np.ndarray, ic50: float, slope: float, bottom: float, top: float) -> np.ndarray:
+        return bottom + (top - bottom) / (1 + (dose / ic50) ** slope)
+
+    example = Example("dose-response", tmp_path)
+    path = example.directory / "samples/c.csv"
+    fit = json.loads(subprocess.check_output([sys.executable, example.directory / "fit.py", "C", path]))
+    doses, responses = np.loadtxt(path, delimiter=",", skiprows=1, unpack=True)
+    expected, _ = curve_fit(predict, doses, responses, p0=[950, 1, 25, 100])
+    assert [fit["ic50"], fit["slope"], fit["bottom"], fit["top"]] == pytest.approx(expected, rel=1e-3)
+
+
+def test_dose_response_reports_each_compound(tmp_path: Path) -> None:
+    with copy_example("dose-response", tmp_path) as example:
+        example.run("warrener run")
+        example.run("cat results/")
+    report = (example.directory / "results/report.html").read_text()
+    assert (report.count("<svg"), report.count("<polyline")) == (4, 3)
 
 
 # ── the READMEs ─────────────────────────────────────────────────────────────────────────────────────────────────

@@ -45,8 +45,8 @@ def user(project: Project) -> Project:  # noqa: F811
     return project
 
 
-def test_gateway_experiment_runs_on_the_cluster(user: Project, slurm: SlurmServer) -> None:
-    user.run("cp", "-r", f"{EXAMPLES}/gateway-experiment/.", ".")
+def test_staged_job_runs_on_the_cluster(user: Project, slurm: SlurmServer) -> None:
+    user.run("cp", "-r", f"{EXAMPLES}/staged-job/.", ".")
     command = ("warrener", "run", "experiment.yaml", "--target", CLUSTER)
     output = user.run(*command)
     assert "analyze | 1461 days" in output

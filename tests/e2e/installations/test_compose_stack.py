@@ -5,8 +5,10 @@ The test is skipped if no Docker engine is available or the images are missing.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -19,9 +21,11 @@ from random import SystemRandom
 
 import httpx
 import pytest
+from playwright.async_api import expect
 
 from tests.chaos.compose.campaign import query_database
 from tests.chaos.compose.docker import DockerCompose, StackError
+from tests.support.browser import BrowserProblems, launch_browser, open_page
 from tests.support.metrics import Scrape
 from tests.support.sampling import SEED
 from tests.support.servers.process import ManagedProcess, ServerError
@@ -236,3 +240,60 @@ def test_backup_restores_the_stack_into_empty_volumes(
     compose("run --rm -T restore", name)
     compose("up --wait")
     assert describe() == before
+
+
+_EXAMPLE = ROOT / "examples/dose-response"
+
+
+def _read_mail(stack: DockerCompose, address: str) -> str:
+    """Wait for an email to an address, and return the one that the mail catcher has printed."""
+
+    def list_mails() -> list[str]:
+        log = stack.docker("logs", stack.list_containers()["mail-1"].id)
+        return [mail for mail in log.split("-" * 79)[:-1] if f"To: {address}" in mail]
+
+    (mail,) = wait_until_sync(list_mails, timeout_s=240)
+    return mail
+
+
+async def _upload_and_follow_the_email(stack: DockerCompose, token: str) -> None:
+    problems = BrowserProblems()
+    gateway = f"http://127.0.0.1:{os.environ['STACK_PORT']}"
+    measurements = [_EXAMPLE / f"samples/{name}.csv" for name in ("a", "b", "c", "vehicle")]
+    async with launch_browser() as browser, open_page(browser, gateway, problems) as page:
+        await page.goto("login")
+        await page.get_by_label("Paste your token").fill(token)
+        await page.get_by_role("button", name="Log in").click()
+        await page.get_by_role("link", name="Dose-response curves").click()
+        await page.get_by_label("Compounds").set_input_files(_EXAMPLE / "samples/compounds.csv")
+        await page.get_by_label("Measurements").last.set_input_files(measurements)
+        await page.get_by_role("button", name="Start").click()
+        await page.wait_for_url("**/application-runs/*")
+        await page.goto("about:blank")
+
+        mail = await asyncio.to_thread(_read_mail, stack, "ada@example.org")
+        assert "Subject: Dose-response curves: your results are ready" in mail
+        (link,) = re.findall(r"http\S+", mail)
+        await page.goto(link)
+        report = page.frame_locator(".report-frame")
+        await expect(report.get_by_role("row", name="Compound B")).to_contain_text("180.1")
+        await expect(report.get_by_role("img")).to_have_count(4)
+        await expect(page.get_by_role("link", name="ic50.csv").first).to_be_visible()
+    assert problems.unexpected == []
+
+
+@pytest.mark.slow
+@pytest.mark.browser
+@pytest.mark.timeout(900)
+def test_example_gateway_leads_from_an_upload_to_a_report(
+    stack: DockerCompose, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COMPOSE_ENV_FILES", os.devnull)  # The developer's .env may name a real mail server.
+    readme = (_EXAMPLE / "README.md").read_text()
+    start_gateway, start_from_portal = re.findall(r"^```sh\n(.*?)^```$", readme, re.MULTILINE | re.DOTALL)
+
+    token = _run("bash", "-ec", start_gateway).split()[-1]
+    asyncio.run(_upload_and_follow_the_email(stack, token))
+
+    run = json.loads(_run("bash", "-ec", start_from_portal))
+    assert f"See the results:\nhttps://portal.example.org/runs/{run['id']}" in _read_mail(stack, "grace@example.org")

@@ -85,7 +85,11 @@ def test_every_yaml_example_is_valid_and_workflows_round_trip(text: str, tmp_pat
         assert load_workflow(text).task_names
 
 
-@pytest.mark.parametrize("path", EXAMPLE_YAML, ids=lambda path: path.name)
+@pytest.mark.parametrize(
+    "path",
+    [path for path in EXAMPLE_YAML if path.name != "installation.yaml"],  # The Compose test applies that.
+    ids=lambda path: path.name,
+)
 def test_every_example_file_is_valid(path: Path) -> None:
     if path.name == "autoscaler.yaml":
         assert read_autoscaler_config(path).groups

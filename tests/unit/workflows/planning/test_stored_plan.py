@@ -45,7 +45,7 @@ tasks:
 """
 EXAMPLE_FILES = [
     EXAMPLES / name
-    for name in ("gateway-experiment/experiment.yaml", "satellite-ingest/ingest.yaml", "variant-calling/variants.yaml")
+    for name in ("staged-job/experiment.yaml", "satellite-ingest/ingest.yaml", "variant-calling/variants.yaml")
 ]
 
 
