@@ -49,6 +49,7 @@ def _get_app() -> Any:
 
 class _InProcessConnection(BlockingGatewayConnection):
     token = ""
+    remote = None
 
     def __init__(self, events_harness: EventsHarness) -> None:
         self._harness, self._session = events_harness, None
