@@ -46,6 +46,7 @@ COMMAND_SOCKET = "command.sock"
 CONTROL_SOCKET = "control.sock"
 GATEWAY_SOCKET = "gateway.sock"
 HEALTH_SOCKET = "health.sock"
+UI_SOCKET = "ui.sock"
 
 MIN_FREE_BYTES = 256 * 1024
 """With less free space than this, the disk of a state directory counts as full."""
@@ -441,6 +442,6 @@ def _remove_socket_dir(record: ServerRecord) -> None:
     directory = Path(record.socket_dir)
     if directory.name.startswith(_SOCKET_DIR_PREFIX) and _is_owned(directory):
         with suppress(OSError):
-            for name in (COMMAND_SOCKET, CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET):
+            for name in (COMMAND_SOCKET, CONTROL_SOCKET, GATEWAY_SOCKET, HEALTH_SOCKET, UI_SOCKET):
                 (directory / name).unlink(missing_ok=True)
             directory.rmdir()

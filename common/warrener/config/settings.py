@@ -573,6 +573,12 @@ class GatewaySettings(CommonSettings):
 
     Runs then continue without this machine. The default directory is below `~/warrener-projects`.
     """
+    server_job: str = ""
+    """With `on`, the options of `sbatch` for a job that runs the server instead of the login node, or `true` for none.
+
+    The job asks for one core, 2 GB and 12 hours unless the options say otherwise, and hands over to its successor
+    before its time is up. That replays the function of a Python workflow.
+    """
     project: str = ""
     """The project in which clients work. The default is the token's project, or else the user's default project."""
     token: str = ""
@@ -591,7 +597,8 @@ class GatewaySettings(CommonSettings):
     """The port on which the gateway listens for browsers, an address `http://host:port`, or `off` to let none log in.
 
     By default, a gateway on TCP serves the web UI at its own address. A gateway on a Unix socket chooses a free port of
-    127.0.0.1, and keeps it for its state directory.
+    127.0.0.1, and keeps it for its state directory. With `socket`, it listens on `ui.sock` beside its own socket
+    instead, which is how `warrener ui` reaches a server on another host.
     """
     public_url: str = ""
     """The address at which browsers reach the gateway through a proxy, such as `https://example.org/warrener`.
@@ -648,8 +655,8 @@ class GatewaySettings(CommonSettings):
     def _validate_ui_listen(cls, text: str) -> str:
         url = f"http://127.0.0.1:{text}" if text.isdigit() else text.removesuffix("/")
         found = _UI_LISTEN_URL.fullmatch(url)
-        if text not in ("", "off") and not (found and 0 < int(found["port"]) < 2**16):
-            raise ValueError("write a port such as 8080, an address such as http://127.0.0.1:8080, or off")
+        if text not in ("", "off", "socket") and not (found and 0 < int(found["port"]) < 2**16):
+            raise ValueError("write a port such as 8080, an address such as http://127.0.0.1:8080, socket, or off")
         return url
 
     @field_validator("public_url")

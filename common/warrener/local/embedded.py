@@ -188,6 +188,10 @@ def _connect_through_agent(
         )
     if settings.batch_options and target.is_local:
         raise InvalidSettingsError("--batch-options needs --target slurm")
+    if location.host and settings.server_job not in ("", "false") and not target.is_slurm:
+        raise InvalidSettingsError(
+            "the setting `server_job` needs --target slurm, because jobs beside the server would end with it"
+        )
     address = build_remote_address(location, configuration)
     remote = address.remote
     assert remote is not None

@@ -115,7 +115,7 @@ def download_results(
 
 
 def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: Callable[[str], None]) -> PublishedFiles:
-    from warrener.client.endpoints.uploads import TransferProgress
+    from warrener.client.transfer_progress import TransferProgress
     from warrener.core.shell_and_paths import normalize_path
     from warrener.files.delivery import ContentNeededError, open_delivery
     from warrener.files.directory_store import DigestMismatchError, DirectoryStore
@@ -138,7 +138,7 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
             break
         except ContentNeededError as error:
             needed = {entry.digest: entry for entry in error.entries}
-        progress = TransferProgress("Downloading", needed.values(), 0, notify)
+        progress = TransferProgress("Downloading", [entry.size_bytes for entry in needed.values()], 0, notify)
         for digest, entry in needed.items():
             client.download_file(run, entry.path, download, on_progress=progress.add)
             try:

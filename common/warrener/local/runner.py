@@ -57,6 +57,8 @@ class FinishedRun:
     @property
     def ui_hint(self) -> str:
         """Says how to see the run in a browser if its server stops by itself, and is otherwise empty."""
+        if self.connection.location is not None:
+            return f"To see it in a browser: warrener ui {self.id}"
         state = self.connection.state_dir
         if state is None or not self.connection.is_embedded:
             return ""
@@ -120,7 +122,7 @@ def run_to_end(
                     run = follower.retry(start)
                     remember_run(workflow.project or workflow.directory, run.id, connection.location)
                     follower.retry(partial(connection.supply_env, run.id))
-                    _notify_of_page(follower, run, link_stream)
+                    _notify_of_page(follower, run, None if connection.location else link_stream)
                     # An earlier command may have requested the run's cancellation just before this one took it over.
                     if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
                         break
@@ -163,7 +165,7 @@ def start_detached(
         remember_run(workflow.project or workflow.directory, run.id, connection.location)
         connection.supply_env(run.id)
         connection.keep_running()
-        _notify_of_page(follower, run, link_stream)
+        _notify_of_page(follower, run, None if connection.location else link_stream)
         return run
 
 

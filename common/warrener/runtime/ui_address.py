@@ -11,13 +11,14 @@ from __future__ import annotations
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING
 
 import structlog
 
 from warrener.core.errors import InvalidSettingsError
-from warrener.runtime.sockets import is_loopback, open_tcp_socket, resolve_bind_address
+from warrener.runtime.sockets import is_loopback, open_tcp_socket, open_unix_socket, resolve_bind_address
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 PORT_FILE = "ui.port"
+UI_SOCKET = "ui.sock"
 _PORTS = range(16_000, 20_000)
 """The ports to choose from. They tend to stay free, because Linux gives higher ones to outgoing connections."""
 _MAX_RANDOM_PORTS = 20
@@ -45,11 +47,25 @@ def open_ui_socket(settings: Settings) -> Iterator[socket.socket | None]:
         InvalidSettingsError: If `WARRENER_UI_LISTEN` is malformed, or would expose sessions to the network.
     """
     with ExitStack() as stack:
+        if (path := get_ui_socket_path(settings)) is not None:
+            yield stack.enter_context(open_unix_socket(path, setting=_SETTING, listener="web UI"))
+            return
         yield _listen(settings, stack) if _has_own_port(settings) else None
 
 
+def get_ui_socket_path(settings: Settings) -> Path | None:
+    """Return the Unix socket for browsers, if the settings ask for one. Unlike the gateway's own, it needs a login."""
+    if settings.ui_listen != "socket":
+        return None
+    if not settings.listen_url.startswith("unix:"):
+        raise InvalidSettingsError(f"{_SETTING}: `socket` needs a gateway that listens on a Unix socket")
+    return Path(settings.listen_url.removeprefix("unix:")).with_name(UI_SOCKET)
+
+
 def format_socket_url(sock: socket.socket) -> str:
-    """Return the URL at which a browser on this host reaches a listening TCP socket."""
+    """Return the URL at which a browser on this host reaches a listening socket. A tunnel to a Unix one adds a port."""
+    if sock.family == socket.AF_UNIX:
+        return _LOOPBACK_URL
     host, port = sock.getsockname()[:2]
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 - nothing is bound here
     return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
@@ -112,7 +128,7 @@ def find_ui_url(settings: Settings) -> str | None:
 
     Without `public_url`, the address is known only if the gateway runs in the same process as the other services.
     """
-    if settings.ui_listen == "off":
+    if settings.ui_listen in ("off", "socket"):
         return None
     if settings.public_url or not settings.has_memory_broker:
         return settings.public_url or None

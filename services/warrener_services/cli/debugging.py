@@ -21,6 +21,8 @@ from typing import Any
 
 from warrener.api.run_files import TaskInputsView
 from warrener.api.tasks import TaskDetailView
+from warrener.client.local_server import LocalServerSession
+from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.client.sync_client import Client
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import ConflictError, InvalidRequestError
@@ -105,11 +107,14 @@ def debug_task(client: Client, task: TaskDetailView) -> int:
             f"see `warrener status {task.run}/{task.name}`"
         )
     if "function" not in inputs.spec:
+        remote = client._connection.remote  # noqa: SLF001
+        if remote is not None and remote.location.host:
+            return remote.run_on_host("debug", task.run, task.name)
         return _debug_command(client, task, inputs)
     # The function runs in the project, so it gets its upstream files there, as a command with these inputs would.
     spec = {name: value for name, value in inputs.spec.items() if name not in ("code", "environment", "secrets")}
     local = inputs.model_copy(update={"spec": spec | {"workdir": "project"}, "task_queue": ""})
-    has_files = inputs.layers and client._connection.is_local  # noqa: SLF001
+    has_files = inputs.layers and _find_own_session(client) is not None
     with _rebuild_job(client, task, local, {"function": None}) if has_files else nullcontext():
         if not _debug_function(client, task, {"kwargs": {}} | inputs.spec):
             return 1
@@ -148,7 +153,7 @@ def _rebuild_job(
 ) -> Iterator[Callable[[], int]]:
     """Give a job its files, and yield a function that runs it on the terminal. See `JobExecutor.rebuild`."""
     advice = "to debug it, run the workflow on your own machine or on an SSH target"
-    if (session := client._connection.local_session) is None:  # noqa: SLF001
+    if (session := _find_own_session(client)) is None:
         raise InvalidRequestError(f"{task.name} ran on a shared server, whose workers offer no shell; {advice}")
     settings = load_worker_settings(session, get_queue_target(inputs.task_queue))
     run = client.get_status(task.run, max_tasks=0)
@@ -187,6 +192,16 @@ def _rebuild_job(
             runner.run(stack.aclose())
 
 
+def _find_own_session(client: Client) -> LocalServerSession | None:
+    """Return a session that describes the server, if this process can use its directories."""
+    remote = client._connection.remote  # noqa: SLF001
+    if remote is None or remote.location.host:
+        return client._connection.local_session  # noqa: SLF001
+    session = LocalServerSession(remote.configuration)
+    session.state_dir = Path(remote.location.directory, STATE_DIR_NAME)
+    return session
+
+
 def _print_log(_stream: str, text: str, _missing_bytes: int = 0) -> None:
     print_stderr(text.strip())
 
@@ -202,7 +217,7 @@ async def _print_status(assignment: AssignedAttempt) -> None:
 
 
 def _debug_function(client: Client, task: TaskDetailView, spec: Mapping[str, Any]) -> bool:
-    is_own = client._connection.is_local  # noqa: SLF001 - the jobs of such a server run as this user anyway
+    is_own = client._connection.is_own  # noqa: SLF001 - the jobs of such a server run as this user anyway
     file, function = _import_task(spec["function"], is_own=is_own)
     plain = inspect.unwrap(function.function)
     if is_own:  # The variables of another user's task could make this process run any code.

@@ -133,6 +133,12 @@ def open_run_reader(project: str | None = None) -> RunReader:
     return RunReader(_find_gateway(None, submits=False).select_project(project))
 
 
+def find_remote_address() -> GatewayAddress | None:
+    """Return the address of the project's server, if that is behind an agent."""
+    address = _find_gateway(None, submits=False)
+    return None if address.remote is None else address
+
+
 def _find_gateway(directory: Path | str | None, *, submits: bool) -> GatewayAddress:
     from warrener.client.gateway_address import build_remote_address, resolve_gateway_address
     from warrener.client.remote.locations import recall_location

@@ -33,7 +33,7 @@ from warrener.runtime.broker_watchdog import monitor_service
 from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.config_sync import apply_dynamic_config
 from warrener.runtime.service import run_service
-from warrener.runtime.ui_address import format_socket_url, open_ui_socket
+from warrener.runtime.ui_address import format_socket_url, get_ui_socket_path, open_ui_socket
 from warrener.targets.site_files import open_site_files
 from warrener_services.gateway.app import list_route_permissions
 from warrener_services.gateway.cluster_status import GossipMemberRegistry
@@ -65,7 +65,7 @@ async def run(
         list_route_permissions()
     rng = SystemRandom()
     name = f"gateway-{settings.host}-{new_token(rng)[:6]}"
-    tokens = TokenAuthenticator(settings.token)
+    tokens = TokenAuthenticator(settings.token, get_ui_socket_path(settings))
     with (
         open_listen_socket(settings.listen_url, trust_network=settings.trust_network) as sock,
         open_ui_socket(settings) as ui_socket,

@@ -196,6 +196,7 @@ class _Job(NamedTuple):
     queue: str
     body: dict[str, Json]
     layers: list[Layer]
+    has_explicit_needs: bool
 
 
 @dataclass(slots=True)
@@ -287,11 +288,12 @@ async def predict_run(
     """
     predictor = _RunPredictor(gateway, definition, plan, run)
     await predictor.predict()
+    copied_bytes = await predictor.measure_copies()
     has_calls = any(task.policy.is_call for task in plan.tasks)
     tasks = [
         DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in predictor.listed
     ]
-    return DryRunView(workflow=plan.name, tasks=tasks, copied_bytes=await predictor.measure_copies())
+    return DryRunView(workflow=plan.name, tasks=tasks, copied_bytes=copied_bytes)
 
 
 class _RunPredictor:
@@ -348,17 +350,25 @@ class _RunPredictor:
         await self._finish(unfinished)
 
     async def measure_copies(self) -> int:
-        """Return the bytes of existing files that the jobs which would run get copied. Call `predict` first."""
+        """Return the bytes of existing files that the jobs which would run get copied. Call `predict` first.
+
+        This also predicts the failure of a job whose input is missing on its host, unless another task may create it.
+        """
         by_queue: dict[str, list[InputQuery]] = {}
-        for job in self._jobs:
+        for n, job in enumerate(self._jobs):
             if job.prediction.action == "run":
-                query = InputQuery(n=0, job=job.body, layers=job.layers, is_size_only=True)
+                query = InputQuery(n=n, job=job.body, layers=job.layers, is_size_only=True)
                 by_queue.setdefault(job.queue, []).append(query)
         total_bytes = 0
         for queue, queries in by_queue.items():
             with suppress(NoWorkerError):
                 answers = await self._files.query_inputs(queries, queue, self._near)
                 total_bytes += sum(answer.copied_bytes for answer in answers)
+                for answer in answers:
+                    job = self._jobs[answer.n]
+                    if answer.is_task_error and job.body.get("code") and not job.has_explicit_needs:
+                        job.prediction.action = "fail"
+                        job.prediction.reason = answer.problem
         return min(total_bytes, MAX_COPIED_BYTES)
 
     def _iter_writers(self, n: int, path: str) -> Iterator[tuple[str, TaskState | None]]:
@@ -795,7 +805,9 @@ class _RunPredictor:
         if task.kind is TaskKind.JOB and not prefers_project_dir(known.get("workdir"), known.get("function")):
             layers = self._list_layers(task, index, ())
             assert not isinstance(layers, _Prediction)
-            self._jobs.append(_Job(prediction, task.scheduling_key.task_queue, known, layers))
+            builders = (n for n in task.needs if self._plan.tasks[n].role is TaskRole.BUILDER)
+            has_explicit_needs = not {*task.needs} <= {*task.inferred_needs, *builders}
+            self._jobs.append(_Job(prediction, task.scheduling_key.task_queue, known, layers, has_explicit_needs))
         return self._add(prediction)
 
     async def _start_lookup(

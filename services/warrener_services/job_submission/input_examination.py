@@ -24,7 +24,7 @@ from warrener.core.shell_and_paths import get_input_path, is_url
 from warrener.core.system import get_host_name
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES
 from warrener.core.trace_ids import TRACEPARENT_VARIABLE
-from warrener.files.base import JobHost, MissingContentError, Program, UploadedFiles, WaitReporter
+from warrener.files.base import AbsoluteInputs, JobHost, MissingContentError, Program, UploadedFiles, WaitReporter
 from warrener.files.directory_store import DirectoryStore, can_clone
 from warrener.files.manifest import (
     NO_TASK,
@@ -411,6 +411,10 @@ class InputExaminer:
         if query.needs_total_size:
             return InputDigests(n=query.n, size_bytes=await self._measure_declared(batch, query, report_wait))
         if query.touch is None:
+            if query.job.get("code"):  # The client that has uploaded the workflow could not look for these.
+                paths = map(get_input_path, JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT).inputs)
+                if declared := [path for path in paths if path.startswith("/") and "{{" not in path]:
+                    await self._files.host.inspect(batch.dispatch.project, AbsoluteInputs(declared, (), is_fast=True))
             return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
         spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
         await self.list_touched(batch.files, spec, query.touch, SourceReader(self._files.access, None))

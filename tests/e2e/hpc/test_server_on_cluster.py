@@ -130,3 +130,57 @@ def test_impossible_requests_are_explained(project: Project) -> None:
     output = project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=2, WARRENER_TARGET_PYTHON="python0")
     assert "HPC has no Python" in output
     assert "cannot write to /proc/p" in project.run("warrener", "run", "w.yaml", "--on", "HPC:/proc/p", exit_code=2)
+
+
+def test_data_sheets_and_results_may_be_on_the_cluster(project: Project) -> None:
+    data = project.remote_home / "data"
+    project.run("mkdir", data)
+    (data / "samples.csv").write_text(f"sample,path\nA,{data}/a.txt\n")
+    task = {
+        "for_each": {"table": f"{data}/samples.csv"},
+        "inputs": "{{ path }}",
+        "outputs": "{{ sample }}.txt",
+        "shell": "cp {{ inputs }} {{ outputs }}",
+    }
+    project.write("w.yaml", tasks={"copy": task}, publish={"to": f"{data}/results", "files": "*.txt"})
+    assert f"{data}/a.txt" in project.run("warrener", "validate", "w.yaml", "--on", "HPC", exit_code=2)
+    (data / "a.txt").write_text("a")
+    assert "is valid" in project.run("warrener", "validate", "w.yaml", "--on", "HPC")
+    project.run("warrener", "run", "w.yaml", *ON_SLURM)
+    assert (data / "results/A.txt").read_text() == "a"
+
+
+def test_debug_opens_a_shell_on_the_cluster_and_the_web_ui_needs_a_login(project: Project) -> None:
+    project.write("w.yaml", tasks={"fail": {"inputs": "in.txt", "shell": "false"}})
+    project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=1)
+    shell = project.run("sh", "-c", "echo 'echo $(cat in.txt) in $HOME' | python -m warrener_services.cli debug last")
+    assert f"a in {project.remote_home}" in shell
+
+    with project.start("warrener", "ui", "--no-browser") as ui:
+        try:
+            assert ui.stdout is not None
+            base_url, _, code = ui.stdout.readline().strip().partition("/login#code=")
+            browser = ("curl", "-s", "-c", "cookies", "-b", "cookies", "-H", f"Origin: {base_url}")
+            assert "token is missing" in project.run(*browser, f"{base_url}/api/v1/runs")
+            project.run(*browser, "--json", json.dumps({"code": code}), f"{base_url}/login")
+            assert '"state":"failed"' in project.run(*browser, f"{base_url}/api/v1/runs")
+        finally:
+            ui.send_signal(signal.SIGINT)
+
+
+def test_server_job_hands_over_to_its_successor(project: Project, slurm: SlurmServer) -> None:
+    def list_server_jobs(state: str) -> list[str]:
+        jobs = (line.split() for line in slurm.run("squeue", "-h", "-t", state, "-o", "%i %j").splitlines())
+        return [job for job, name in jobs if name.startswith("warrener-server")]
+
+    project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach", WARRENER_SERVER_JOB="--mem=100M --time=30")
+    wait_until_sync(lambda: list_started(project) and list_server_jobs("PENDING"), timeout_s=100)
+    (successor,) = list_server_jobs("PENDING")
+    slurm.run("scontrol", "update", f"JobId={successor}", "Dependency=")
+    wait_until_sync(lambda: list_server_jobs("RUNNING") == [successor] and list_server_jobs("PENDING"), timeout_s=100)
+    slurm.run("scancel", successor)
+    (project.remote_home / "go").touch()
+    wait_until_sync(lambda: list_started(project) == ["first", "second"], timeout_s=100)
+    wait_until_sync(lambda: not list_server_jobs("PENDING,RUNNING"), timeout_s=100)
+    assert get_status(project)["state"] == "succeeded"
+    assert not list_server_jobs("PENDING,RUNNING")

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import time
 from base64 import b64encode
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -24,9 +23,9 @@ from warrener.client.requests import (
     is_python_workflow,
     load_definition,
 )
+from warrener.client.transfer_progress import ProgressMessages, TransferProgress
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
-from warrener.core.sizes import format_size
 from warrener.core.users import TokenScanner
 from warrener.files.manifest import VARIABLES_DIR, Entry, Manifest, parse_entry
 
@@ -35,32 +34,10 @@ if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow, ParamsReader
     from warrener.packaging.uploads import Upload
 
-ProgressMessages = Callable[[str], None]
-"""Receives a line for the user at the start of a transfer, and every few seconds while it lasts."""
 ANY_PARAMS: Sequence[Mapping[str, Json] | None] = ({}, None)
 """The parameters of a deployed workflow's runs: the defaults, and any others."""
-_PROGRESS_INTERVAL_S = 5.0
 _PART_BYTES = 1024 * 1024
 _MAX_TOKEN_BYTES = 1024
-
-
-class TransferProgress:
-    """Reports how much of some files has been transferred."""
-
-    def __init__(self, verb: str, files: Collection[Entry], done_bytes: int, report: ProgressMessages | None) -> None:
-        self._total_bytes = sum(file.size_bytes for file in files)
-        self._done_bytes = done_bytes
-        self._subject = f"{verb} {len(files):,} file{'s' * (len(files) != 1)}"
-        self._report = report if files else None
-        self._next_s = 0.0
-        self.add(0)
-
-    def add(self, size_bytes: int) -> None:
-        self._done_bytes += size_bytes
-        if self._report is not None and time.monotonic() >= self._next_s:
-            self._next_s = time.monotonic() + _PROGRESS_INTERVAL_S
-            done = f"{format_size(self._done_bytes)} of " if self._done_bytes else ""
-            self._report(f"{self._subject}: {done}{format_size(self._total_bytes)}")
 
 
 class UploadApi(ClientApiBase):
@@ -211,7 +188,12 @@ class UploadApi(ClientApiBase):
         )
         missing = await self.find_missing_uploads(reader.files, project=project)
         pending = [files[digest] for digest in missing if digest in files]
-        progress = TransferProgress("Uploading", pending, sum(missing[file.digest] for file in pending), on_progress)
+        progress = TransferProgress(
+            "Uploading",
+            [file.size_bytes for file in pending],
+            sum(missing[file.digest] for file in pending),
+            on_progress,
+        )
         await self._send_contents(reader, missing, project, progress)
         path = build_path("uploads", "manifests", upload.digest)
         register = HttpRequest("PUT", path, {"project": project}, {}, timeout_s=LARGE_TIMEOUT_S)

@@ -23,6 +23,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from warrener.client.remote.protocol import GREETING, AgentUnavailableError, read_greeting
+from warrener.client.transfer_progress import TransferProgress
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.sizes import format_size
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
@@ -178,10 +179,7 @@ async def install(python: RemotePython, platform: HostPlatform, notify: Callable
 
 
 def _read_with_progress(path: Path, notify: Callable[[str], None]) -> Iterator[bytes]:
-    from warrener.client.endpoints.uploads import TransferProgress
-    from warrener.files.manifest import Entry
-
-    progress = TransferProgress("Uploading", [Entry(path.name, "file", size_bytes=path.stat().st_size)], 0, notify)
+    progress = TransferProgress("Uploading", [path.stat().st_size], 0, notify)
     with path.open("rb") as file:
         while part := file.read(_SEND_BYTES):
             yield part

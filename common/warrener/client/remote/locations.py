@@ -48,7 +48,7 @@ class ServerLocation:
     init: str = ""
 
     def __str__(self) -> str:
-        return f"{self.user}@{self.host}:{self.directory}".removeprefix("@")
+        return f"{self.user}@{self.host}:{self.directory}".lstrip("@:")
 
 
 def find_location(configuration: Configuration, directory: Path | None, on: str | None = None) -> ServerLocation | None:

@@ -26,6 +26,7 @@ from warrener.core.errors import GatewayUnavailableError
 GREETING = b"\nwarrener-agent "
 """It is followed by the rest of a line. That is empty, unless a script of the client reports something instead."""
 GATEWAY_SERVICE = "gateway"
+UI_SERVICE = "ui"
 MAX_LINE_BYTES = 4 * 1024 * 1024
 _HEADER = struct.Struct("!IBI")
 _READ_BYTES = 256 * 1024

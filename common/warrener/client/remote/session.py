@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shlex
 import shutil
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -25,6 +26,7 @@ from warrener.client.remote.locations import ServerLocation
 from warrener.client.remote.protocol import (
     GATEWAY_SERVICE,
     GREETING,
+    UI_SERVICE,
     AgentUnavailableError,
     Attached,
     AttachRequest,
@@ -37,6 +39,7 @@ from warrener.client.remote.protocol import (
 from warrener.client.state_directory import GATEWAY_SOCKET, create_socket_dir
 from warrener.config.config_file import PATH_SETTINGS, SECRET_SETTINGS, Configuration
 from warrener.core.errors import InvalidSettingsError, UnavailableError, WarrenerError
+from warrener.core.system import find_local_peer_user
 
 if TYPE_CHECKING:
     from warrener.ssh.startup import RemotePython
@@ -85,6 +88,7 @@ class RemoteServerSession:
         self._serving: asyncio.Task[None] | None = None
         self._multiplexer: Multiplexer | None = None
         self._python: RemotePython | None = None
+        self._ui_listener: asyncio.Server | None = None
         self._socket_dir = ""
         self._pid = os.getpid()
 
@@ -147,16 +151,38 @@ class RemoteServerSession:
         self.get_gateway()
         return self._call(run())
 
-    def call_on_host(self, work: Callable[[RemotePython], Coroutine[Any, Any, T]]) -> T:
-        """Attach, and then run a coroutine that uses the same login to the SSH host."""
+    def serve_ui(self) -> int:
+        """Return a new port of 127.0.0.1 that leads to the server's web UI until `close`."""
+
+        async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            peer = find_local_peer_user(writer.get_extra_info("peername"), writer.get_extra_info("sockname"))
+            with closing(writer), suppress(WarrenerError):  # The browser tries again.
+                if peer in (None, os.geteuid()):
+                    await asyncio.to_thread(self.get_gateway)
+                    if self._multiplexer is not None:
+                        await self._multiplexer.forward(UI_SERVICE, reader, writer)
+
         self.get_gateway()
-        return self._call(work(self._get_python()))
+        self._ui_listener = self._call(asyncio.start_server(forward, "127.0.0.1", 0))
+        return int(self._ui_listener.sockets[0].getsockname()[1])
+
+    def run_on_host(self, *arguments: str) -> int:
+        """Run a `warrener` command in the project's directory on the host, on this terminal. Return its exit status."""
+        self.get_gateway()
+        assert self.attached is not None
+        python = self._get_python()
+        program = f"{INSTALLATIONS_DIR}/{get_installation_name()}/bin/python"
+        command = shlex.join(["-P", "-m", "warrener_services.cli", *arguments])
+        script = f"{python.init}\ncd {shlex.quote(self.attached.directory)} && exec {program} {command}"
+        return self._call(python.hosts.run_interactively(python.host, f"exec bash -l -c {shlex.quote(script)}"))
 
     def close(self) -> None:
         """Detach. The server continues for as long as it has unfinished runs."""
         with self._lock:
             if self._loop is not None and self._pid == os.getpid():
                 try:
+                    if self._ui_listener is not None:
+                        self._loop.call_soon_threadsafe(self._ui_listener.close)
                     self._call(self._detach())
                 finally:
                     self._loop.call_soon_threadsafe(self._loop.stop)

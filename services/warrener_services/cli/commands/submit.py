@@ -25,10 +25,12 @@ from warrener_services.cli.options import (
     EnvOption,
     JsonOption,
     KeyOption,
+    OnOption,
     ParamOption,
     ParamsFileOption,
     WatchOption,
     open_client,
+    select_host,
 )
 from warrener_services.cli.workflow_command import WorkflowCommand
 
@@ -203,11 +205,13 @@ def validate(
     param: ParamOption = None,
     params: ParamsFileOption = None,
     env: EnvOption = None,
+    on: OnOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Check a workflow file for errors without submitting it.
 
     Every problem is reported with its line. If the gateway is reachable, targets and limits are checked too.
+    With --on, inputs with absolute paths are looked for on that host.
 
     A Python workflow is imported, but not called. Clocks and random IDs in its body get a warning.
     """
@@ -224,8 +228,11 @@ def validate(
     from warrener.workflows.spec.schedule import iter_schedule_warnings, load_schedule, serialize_schedule
 
     gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
+    select_host(on)
     try:
         definitions = _read_for_validation(file, env, param or [], params or [])
+        if _is_on_other_host(definitions[0]) and file != "-" and not has_driver(definitions[0].definition):
+            _check_on_host(definitions[0], file, env, param or [], params or [])
     except InvalidWorkflowError as error:
         if not as_json:
             raise
@@ -294,5 +301,29 @@ def _find_problems(definition: WorkflowDefinition, read_params: ParamsReader | N
     return [
         *definition.find_static_problems(),
         *find_unknown_references(definition),
-        *find_missing_inputs(definition, params),
+        *find_missing_inputs(definition, params, has_gateway=_is_on_other_host(definition)),
     ]
+
+
+def _is_on_other_host(definition: WorkflowDefinition) -> bool:
+    from warrener.client.remote.locations import find_location
+    from warrener.config.config_file import load_configuration
+
+    directory = Path(definition.directory or ".")
+    location = find_location(load_configuration(directory), directory)
+    return location is not None and bool(location.host)
+
+
+def _check_on_host(
+    definition: WorkflowDefinition, file: str, env: str | None, pairs: list[str], files: list[Path]
+) -> None:
+    """Raise `InvalidWorkflowError` for the tasks that a dry run on the project's host expects to fail."""
+    from warrener.local.runner import preview_run
+    from warrener.workflows.spec.params import flatten_params
+    from warrener_services.cli.input_parsing import read_workflow
+
+    if pairs or files or not any(declared.required for declared in flatten_params(definition.params).values()):
+        view = preview_run(read_workflow(file, None, env, pairs, files, is_remote=True))
+        problems = [f"{file}: {task.name}: {task.reason}" for task in view.tasks if task.action == "fail"]
+        if problems:
+            raise InvalidWorkflowError(problems)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,10 +12,17 @@ from warrener.core.errors import NotFoundError, WarrenerError
 from warrener_services.cli.browser import has_local_display, open_browser
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_line, print_stderr
-from warrener_services.cli.options import ProfileOption, select_profile, split_run_and_task
+from warrener_services.cli.options import (
+    ProfileOption,
+    find_remote_address,
+    note_named_runs,
+    select_profile,
+    split_run_and_task,
+)
 
 if TYPE_CHECKING:
     from warrener.api.login import LoginUrlView
+    from warrener.client.gateway_address import GatewayAddress
     from warrener.client.sync_client import Client
 
 _EPILOG = """
@@ -37,7 +45,12 @@ _NO_STATE = (
 def ui(
     run: Annotated[
         str | None,
-        typer.Argument(metavar="[RUN[/TASK]]", help="Open the page of this run or task.", show_default=False),
+        typer.Argument(
+            metavar="[RUN[/TASK]]",
+            callback=note_named_runs,
+            help="Open the page of this run or task.",
+            show_default=False,
+        ),
     ] = None,
     *,
     no_browser: Annotated[bool, typer.Option("--no-browser", help="Do not open a browser.")] = False,
@@ -57,6 +70,10 @@ def ui(
 
     select_profile(profile)
     names = split_run_and_task(run) if run else None
+    if (address := find_remote_address()) is not None:
+        with Client(address) as client:
+            _serve_remote_ui(client, address, _find_page(client, *names) if names else "/", no_browser=no_browser)
+        return
     configuration = load_configuration()
     session = None if is_gateway_configured(configuration) else UiSession(configuration)
     is_missing = session is not None and not session.connect()
@@ -84,6 +101,25 @@ def ui(
                             print_stderr("The web UI has moved to another port. This is its new link:")
                             _print_link(login)
             session.stop_unused_server()
+
+
+def _serve_remote_ui(client: Client, address: GatewayAddress, path: str, *, no_browser: bool) -> None:
+    """Show the web UI of a server behind an agent on a port of this host, until Ctrl-C."""
+    from warrener.client.state_directory import get_default_state_dir
+
+    assert address.remote is not None
+    base_url = f"http://127.0.0.1:{address.remote.serve_ui()}"
+
+    def create_login() -> LoginUrlView:
+        login = client.create_login_url(path)
+        return login.model_copy(update={"base_url": base_url, "url": base_url + login.url.removeprefix(login.base_url)})
+
+    _print_link(create_login())
+    if not no_browser and has_local_display():
+        open_browser(create_login().url, get_default_state_dir())
+    with suppress(KeyboardInterrupt):
+        print_stderr(f"Serving the web UI for {address.display_name}. Press Ctrl-C to stop.")
+        threading.Event().wait()
 
 
 def _print_link(login: LoginUrlView) -> None:

@@ -29,6 +29,7 @@ from warrener.client.remote.locations import HOSTED_FILE, read_private_json, wri
 from warrener.client.remote.protocol import (
     GATEWAY_SERVICE,
     GREETING,
+    UI_SERVICE,
     Attached,
     AttachRequest,
     Multiplexer,
@@ -41,9 +42,9 @@ from warrener.config.target_address import read_display_names
 from warrener.core import system
 from warrener.core.errors import InvalidRequestError, InvalidSettingsError, WarrenerError
 from warrener.fs.threads import run_in_thread
-from warrener_services.cli.launch import other_hosts
+from warrener_services.cli.launch import other_hosts, server_job
 
-_DEFAULT_VARIABLES = {"WARRENER_IDLE_TIMEOUT": "30s", "WARRENER_UI_LISTEN": "off"}
+_DEFAULT_VARIABLES = {"WARRENER_IDLE_TIMEOUT": "30s", "WARRENER_UI_LISTEN": "socket"}
 _OTHER_HOST_TIMEOUT_S = 90.0
 
 Notify = Callable[[str], None]
@@ -64,11 +65,15 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, i
         return
     request = AttachRequest(**json.loads(line))
     request.directory = str(Path.home() / request.directory.removeprefix("~/"))
+    state = Path(request.directory, states.STATE_DIR_NAME)
     try:
         if not is_beside_server:
             await run_in_thread(_prepare_project, request)
-        server = await _find_server(request, notify)
+        uses_job = not is_beside_server and os.environ.get(server_job.OPTIONS_VARIABLE, "false") != "false"
+        server = await _find_server(request, notify, uses_job=uses_job)
         attached = None if isinstance(server, tuple) else await run_in_thread(_use_server, server, request)
+        if uses_job and attached is not None and (request.needs_scheduler or _has_unfinished_runs(state)):
+            await run_in_thread(server_job.ensure_job, state)
     except WarrenerError as error:
         send(error=str(error), is_invalid=isinstance(error, InvalidRequestError))
         return
@@ -118,25 +123,32 @@ def _replace_other_version(state: Path, installation: str) -> None:
 
 
 def _has_unfinished_runs(state: Path) -> bool:
-    """Read a database that no server is using. Opening it in the usual way would migrate it."""
+    """Read a database that no other host is using. Opening it in the usual way would migrate it."""
     uri = f"{(state / 'warrener.db').as_uri()}?mode=rw"
     with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as db:
         return db.execute("SELECT 1 FROM runs WHERE finished_at IS NULL").fetchone() is not None
     return False
 
 
-async def _find_server(request: AttachRequest, notify: Notify) -> LocalServerSession | Stream:
+async def _find_server(request: AttachRequest, notify: Notify, *, uses_job: bool) -> LocalServerSession | Stream:
     """Return a session with the server on this host, which may be new, or the streams of an agent on its host."""
     project = Path(request.directory)
     state = project / states.STATE_DIR_NAME
     deadline_s = time.monotonic() + _OTHER_HOST_TIMEOUT_S
     has_waited = False
+    has_waited_for_job = False
     while True:
         record = states.read_record(state)
-        if record is not None and record.host != system.get_host_name():
+        # The server of a job on this very host counts as one elsewhere, so that no command ever replaces it.
+        is_job = uses_job and server_job.has_job_server(state)
+        if record is not None and (is_job or record.host != system.get_host_name()):
             stream = await other_hosts.call_server(state, record.host)
             if stream is not None:
                 return stream
+        if uses_job and (record is None or is_job) and request.needs_scheduler and not has_waited_for_job:
+            has_waited_for_job = True
+            await run_in_thread(server_job.wait_for_job_server, state, notify)
+            continue
         slots = None if request.target else request.slots
         session = LocalServerSession(
             NO_CONFIGURATION, project, creates_state=True, read_only=not request.needs_scheduler, slots=slots
@@ -169,12 +181,14 @@ async def _forward_connections(
     session: LocalServerSession, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
     """Serve the client's channels. If the server ends, so does the agent, and the next one starts a new server."""
-    gateway = (session.live_gateway or "").removeprefix("unix:")
+    assert session.record is not None
+    directory = Path(session.record.socket_dir)
+    sockets = {GATEWAY_SERVICE: directory / states.GATEWAY_SOCKET, UI_SERVICE: directory / states.UI_SOCKET}
     services = list[asyncio.Task[None]]()
 
     async def connect(service: str) -> Stream:
-        if service == GATEWAY_SERVICE:
-            return await asyncio.open_unix_connection(gateway)
+        if service in sockets:
+            return await asyncio.open_unix_connection(sockets[service])
         if service != WHEELS_SERVICE:
             raise ConnectionRefusedError
         own, forwarded = await open_stream_pair()

@@ -12,17 +12,19 @@ import asyncio
 import json
 import os
 import secrets
+import signal
 import socket
 import ssl
 import subprocess
 import sys
 import threading
+import time
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.client.state_directory import explain_os_errors
+from warrener.client.state_directory import explain_os_errors, read_record
 from warrener.core import system
 from warrener.core.errors import GatewayUnavailableError
 
@@ -32,6 +34,8 @@ if TYPE_CHECKING:
 REQUESTS_DIR = "calls"
 _NEW_SUFFIX = ".new"
 _TAKEN_SUFFIX = ".taken"
+_HANDOVER_SUFFIX = ".handover"
+_POLL_S = 0.1
 _TAKE_TIMEOUT_S = 4.0
 _CALL_TIMEOUT_S = 60.0
 _READ_BYTES = 256 * 1024
@@ -80,15 +84,35 @@ async def call_server(state: Path, host: str) -> Stream | None:
 
 
 def answer_calls(state: Path) -> None:
-    """Start an agent for each new request in a server's state directory. This blocks on disk I/O."""
+    """Start an agent for each new request in a server's state directory, or stop for a handover. This blocks."""
     with suppress(OSError):
         for name in os.listdir(f"{state}/{REQUESTS_DIR}"):  # noqa: PTH208 - this runs twice a second
-            if name.endswith(_NEW_SUFFIX):
+            if name == f"{os.getpid()}{_HANDOVER_SUFFIX}":
+                (state / REQUESTS_DIR / name).unlink()
+                os.kill(os.getpid(), signal.SIGTERM)
+            elif name.endswith(_NEW_SUFFIX):
                 new = state / REQUESTS_DIR / name
                 taken = new.rename(new.with_suffix(_TAKEN_SUFFIX))
                 command = [sys.executable, "-P", "-m", f"{__package__}.agent", str(taken)]
                 agent = subprocess.Popen(command, stdin=subprocess.DEVNULL)  # noqa: S603 - this is our own module
                 threading.Thread(target=agent.wait, name="agent reaper", daemon=True).start()
+
+
+def request_handover(state: Path) -> None:
+    """Make a project's server stop, on whichever host it is, and wait for that. Its jobs in Slurm continue."""
+    record = read_record(state)
+    if record is None:
+        return
+    path = state / REQUESTS_DIR / f"{record.pid}{_HANDOVER_SUFFIX}"
+    with explain_os_errors(state):
+        path.parent.mkdir(mode=0o700, exist_ok=True)
+        path.touch()
+    started_s = time.monotonic()
+    while read_record(state) == record:
+        if time.monotonic() > started_s + (_TAKE_TIMEOUT_S if path.exists() else _CALL_TIMEOUT_S):
+            break  # It has crashed.
+        time.sleep(_POLL_S)
+    path.unlink(missing_ok=True)
 
 
 async def call_back(request: Path) -> Stream:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from warrener.core.errors import InvalidSettingsError
@@ -27,8 +28,14 @@ class TokenAuthenticator:
     token in the setting is meant for the clients that share it, and is ignored.
     """
 
-    def __init__(self, setting: str) -> None:
-        """Parse the setting. Raise `InvalidSettingsError` if a token is short enough to be guessed."""
+    def __init__(self, setting: str, ui_socket: Path | None = None) -> None:
+        """Parse the setting. Raise `InvalidSettingsError` if a token is short enough to be guessed.
+
+        Args:
+            setting: The tokens.
+            ui_socket: A Unix socket that counts as a TCP port, because a tunnel leads to it from one.
+        """
+        self._ui_socket = str(ui_socket)
         given = [token.strip() for token in setting.split(",")] if setting else []
         given = [token for token in given if not is_api_token(token)]
         if any(len(token) < MIN_TOKEN_LENGTH for token in given):
@@ -41,7 +48,7 @@ class TokenAuthenticator:
     def authenticate(self, scope: Mapping[str, Any]) -> str | None:
         """Return the valid token that a request has, an empty string if it needs none, and otherwise `None`."""
         if not self.accepted:
-            return "" if _is_from_unix_socket(scope) else None
+            return "" if _is_from_unix_socket(scope) and scope["server"][0] != self._ui_socket else None
         given = get_header(scope, b"authorization").encode("latin-1")
         return next((token for token in self.accepted if hmac.compare_digest(given, f"Bearer {token}".encode())), None)
 
