@@ -41,8 +41,8 @@ _FILE_KEY_SUFFIX = FILE_SUFFIX.lower()
 
 PATH_SETTINGS = frozenset(
     {
-        "alert_routes", "autoscaler", "external_systems", "gossip_key", "keys", "mail_ca", "mail_secret",
-        "secrets", "site_root", "ssh", "state", "webhook_secret",
+        "alert_routes", "autoscaler", "content_dir", "external_systems", "gossip_key", "keys", "mail_ca",
+        "mail_secret", "secrets", "site_root", "ssh", "state", "webhook_secret",
     }
 )  # fmt: skip
 """The settings whose value is a path. In a file, a relative path starts at the file's directory."""
