@@ -182,6 +182,9 @@ class RunReader:
             output: Json = json.loads(text or "{}")
             if "result_list" in output:
                 self._published = await load_result_list(self._gateway, self.run.project, output["result_list"])
+                if not self._sees_all:  # The list has the values of parameters that the caller may not see.
+                    files = (entry for entry in self._published.files if entry.path != RESULT_LIST)
+                    self._published = await asyncio.to_thread(FileTree.build, Manifest(files))
             else:
                 files = output.get("files", ())
                 entries = (Entry(file["path"], "file", size_bytes=file["size_bytes"]) for file in files)

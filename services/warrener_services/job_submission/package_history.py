@@ -23,9 +23,10 @@ from typing import NamedTuple
 from pydantic import TypeAdapter
 
 from warrener.core.package_changes import describe_package_change
-from warrener.fs.safe_io import open_directory, open_for_append, write_atomically
+from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 
+_MAX_HISTORY_BYTES = 64 * 1024 * 1024
 _MAX_GENERATIONS = 20
 
 
@@ -82,7 +83,7 @@ class PackageHistory:
 
     def _read(self, path: Path) -> list[Generation]:
         with suppress(OSError, ValueError):  # Without a history, jobs run again.
-            return self._adapter.validate_json(path.read_bytes())
+            return self._adapter.validate_json(read_regular_file(path, _MAX_HISTORY_BYTES))
         return []
 
 

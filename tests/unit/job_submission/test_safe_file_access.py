@@ -34,10 +34,11 @@ SAFE_CALLS = {
     "store.open",
     "self.stores.open",
     "self._files.open",
+    "self._files.touch",
     "files.open",
     "self.open",
 }
-"""The runner's own helpers, and the methods that open a store or its contents."""
+"""The runner's own helpers, and the methods that work on a store or its contents."""
 ALLOWED = {
     # These open a lock file, /proc and a newly created file.
     "agent_dir.py": {"lock", "kill_leftover_agent", "_write"},
@@ -46,7 +47,9 @@ ALLOWED = {
     "drivers.py": {"create_pipes"},  # This opens pipes that it has just created, before their job starts.
     "sandbox_runner.py": {"main"},  # This opens an inherited pipe.
     "url_inputs.py": {"_download"},  # This opens a URL.
-    "web_inputs.py": {"predict", "_download", "receive"},  # These open URLs.
+    # These open URLs, and a lock file for both reading and writing, which never blocks.
+    "web_inputs.py": {"predict", "_download", "receive", "_lock"},
+    "scripts.py": {"_read_code"},  # This reads the worker's own installed modules.
     "host_checks.py": {"_supports_hard_links"},  # This opens only files that it has created.
     "lifecycle.py": {"_open_lock_file"},  # The lock file is opened for both reading and writing, which never blocks.
     # These open /proc and the cgroup file system, where nobody can create a symlink or a FIFO.
@@ -100,7 +103,6 @@ def find_direct_opens(tree: ast.AST, function: str = "") -> set[str]:
     return found
 
 
-@pytest.mark.sampled
 @pytest.mark.parametrize("path", MODULES, ids=lambda path: path.name)
 def test_module_opens_files_only_through_safe_helpers(path):
     assert find_direct_opens(ast.parse(path.read_text())) <= ALLOWED.get(path.name, set())
