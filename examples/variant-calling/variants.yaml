@@ -25,5 +25,4 @@ tasks:
   plot:
     inputs: vcf/{{ patient }}.vcf
     outputs: somatic.svg
-    shell: python plot.py {{ outputs }} {{ inputs }}
-    target: local
+    shell: python3 plot.py {{ outputs }} {{ inputs }}

@@ -75,6 +75,8 @@ def project(tmp_path: Path, kubernetes_namespace: Namespace, runner_image: str, 
 def test_variant_calling_gives_the_local_results(project: Project, kubernetes_namespace: Namespace) -> None:
     shutil.copytree(Path(__file__).parents[3] / "examples/variant-calling", project / ".", dirs_exist_ok=True)
     subprocess.run(["./prepare.py"], cwd=project / ".", env=project.terminal.environment, check=True)
+    with (project / "variants.yaml").open("a") as workflow:
+        workflow.write("    target: local\n")  # The last task needs Python, which the image lacks.
     layer = build_layer(["bash", "bwa", "samtools", "bcftools"])
     project.config["image"] = kubernetes_namespace.cluster.import_image("localhost/variant-calling:1", [layer])
     calls = []

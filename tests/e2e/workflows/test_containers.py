@@ -260,7 +260,7 @@ def test_variant_calling_gives_the_same_calls_on_every_target(make_user, debian,
     user.run("cp", "-r", f"{Path(__file__).parents[3]}/examples/variant-calling/.", ".")
     user.run(account.python, "prepare.py")
     workflow = yaml.safe_load((user.home / "variants.yaml").read_text()) | {"defaults": {"container": debian}}
-    workflow["tasks"]["plot"]["container"] = False  # The image has no Matplotlib.
+    workflow["tasks"]["plot"]["container"] = False  # The image has no Python.
     user.env |= docker.env | slurm.env | {"PATH": f"{account.python.parent}:{user.env['PATH']}"}
     remote = account.make_directory()
     sshd = SshServer(remote / "sshd", user=account.name, SetEnv=f"HOME={remote} DOCKER_HOST={user.env['DOCKER_HOST']}")
