@@ -48,6 +48,8 @@ class LoadedWorkflow:
     """What identifies the work of the definition, if its digest does not; see `PythonDefinition.work`."""
     project: Path | None = None
     """The root of its project, if that is not to be looked for from `directory`."""
+    local_tasks: tuple[str, ...] = ()
+    """The lines of a Python workflow's decorators that have `target="local"`."""
 
 
 def load_workflow_file(
@@ -199,7 +201,9 @@ def load_python_workflow(
     missing = [] if read_params is None else check_inputs(definition, built.params, is_remote=is_remote)
     if problems := [*check(definition), *missing]:
         raise InvalidWorkflowError(format_problems(problems, builder.locate))
-    return LoadedWorkflow(definition, built.package, directory, built.params, workflow, built.work, builder.directory)
+    return LoadedWorkflow(
+        definition, built.package, directory, built.params, workflow, built.work, builder.directory, built.local_tasks
+    )
 
 
 def has_driver(definition: Mapping[str, Json]) -> bool:

@@ -246,20 +246,29 @@ def _store_variables(connection: Connection, workflow: LoadedWorkflow, project: 
     return replace(workflow, package=replace(package, are_variables_stored=True))
 
 
+def _reject_local_tasks(workflow: LoadedWorkflow, host: str) -> None:
+    """Raise `InvalidWorkflowError` if a task asks for the user's machine, which a server on `host` cannot use."""
+    fields = [f"{line}: target" for line in workflow.local_tasks]
+    for task in workflow.definition.task_templates:
+        is_job = task.kind == TaskKind.JOB and not task.policy.is_driver
+        if is_job and task.spec.get("template", task.spec).get("target") == LOCAL_TARGET:
+            fields.append(f"tasks.{task.name}.target")
+    if fields:
+        problem = (
+            f"`local` asks for your own machine, but with --on, the whole run is on {host}. Remove it, or use "
+            f"--target slurm+ssh://{host} instead of --on"
+        )
+        raise InvalidWorkflowError([f"{field}: {problem}" for field in fields])
+
+
 def _reject_other_targets(workflow: LoadedWorkflow, connection: Connection) -> None:
     """Raise `InvalidWorkflowError` if a task would wait forever, because no worker can join an embedded server."""
     if not connection.is_embedded and connection.location is None:
         return
-    host = connection.location.host if connection.location else ""
+    if connection.location is not None and connection.location.host:
+        _reject_local_tasks(workflow, connection.location.host)
     for task in workflow.definition.task_templates:
         kind, _, name = task.scheduling_key.task_queue.partition(".")
-        is_local = task.kind == TaskKind.JOB and task.spec.get("template", task.spec).get("target") == LOCAL_TARGET
-        if host and is_local and not task.policy.is_driver:
-            message = (
-                f"tasks.{task.name}.target: `local` asks for your own machine, but with --on, the whole run is on "
-                f"{host}. Remove this field, or use --target slurm+ssh://{host} instead of --on"
-            )
-            raise InvalidWorkflowError([message])
         if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, connection.target):
             message = (
                 f"tasks.{task.name}.target: there is no target '{name}'. Remove this field to use the target of "

@@ -84,6 +84,8 @@ class PythonDefinition:
     """The parameter values of the run, including the defaults."""
     work: Json = None
     """If the definition has a program's state, what identifies its work in place of its digest."""
+    local_tasks: tuple[str, ...] = ()
+    """The lines of the decorators that have `target="local"`."""
 
 
 class CallerOptions(NamedTuple):
@@ -214,7 +216,8 @@ class DefinitionBuilder:
         definition = {**header, **drop_empty({"params": declarations}), **triggers, "code": upload.code}
         work = [definition, driver, state.identity] if caller is not None else None
         driver = {**driver, "kwargs": driver["kwargs"] | state.arguments}
-        return PythonDefinition(definition | {"tasks": {DRIVER_TASK: driver}}, upload, params, work)
+        local_tasks = (line for line, options in self._iter_options(package) if options.get("target") == LOCAL_TARGET)
+        return PythonDefinition(definition | {"tasks": {DRIVER_TASK: driver}}, upload, params, work, (*local_tasks,))
 
     def locate(self, path: JsonPath) -> str:
         """Format a field of the definition as the line of the workflow and the name of its option."""

@@ -44,7 +44,7 @@ class PartialResults:
         assert spec.publish is not None
         if (session := client._connection.local_session) is None or is_url(spec.publish.to):  # noqa: SLF001
             raise InvalidRequestError(
-                "that is impossible on a shared server, and for a bucket; "
+                "that is impossible on a shared server, with --on, and for a bucket; "
                 f"use `warrener runs download {summary.run.id} PATH` instead"
             )
         self._settings = load_worker_settings(session)

@@ -127,6 +127,9 @@ def test_other_version_leaves_unfinished_runs_alone(project: Project) -> None:
 def test_impossible_requests_are_explained(project: Project) -> None:
     project.write("local.yaml", tasks={"a": {"target": "local", "shell": "true"}})
     assert "asks for your own machine" in project.run("warrener", "run", "local.yaml", *ON_SLURM, exit_code=2)
+    functions = "@task(target='local')\ndef a(): pass\n@workflow\ndef main(): a()\n"
+    (project.directory / "local.py").write_text(f"from warrener import task, workflow\n{functions}")
+    assert "a: target: `local` asks" in project.run("warrener", "run", "local.py", *ON_SLURM, exit_code=2)
     output = project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=2, WARRENER_TARGET_PYTHON="python0")
     assert "HPC has no Python" in output
     assert "cannot write to /proc/p" in project.run("warrener", "run", "w.yaml", "--on", "HPC:/proc/p", exit_code=2)

@@ -94,6 +94,7 @@ def down() -> None:
     """
     from warrener.client import state_directory as states
     from warrener.client.local_server import find_state_dir
+    from warrener.client.remote.locations import recall_location
     from warrener.config.config_file import load_configuration
 
     own = find_state_dir(load_configuration())
@@ -108,6 +109,10 @@ def down() -> None:
                 )
     hint = "" if own else " To stop a project's server, run this command in that project."
     print_line(f"Stopped {server[0].description} in {state}." if server else f"No server is running in {state}.{hint}")
+    if remote := recall_location():
+        print_line(
+            f"The server on {remote.host} exits by itself after its last run. To stop a run: warrener cancel RUN"
+        )
 
 
 serve = create_group("Run one service of a cluster (needs RabbitMQ and a database).", _SERVE_EPILOG, has_default=False)
