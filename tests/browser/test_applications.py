@@ -36,7 +36,7 @@ tasks:
 """
 
 
-async def log_in_as_launcher(page: Page, ui_server: UiServer, directory: Path) -> str:
+async def log_in_as_launcher(page: Page, ui_server: UiServer, directory: Path, *, has_choice: bool = False) -> str:
     """Deploy the application, open its form, choose its files, and return the launcher's token."""
     files = {"count.yaml": WORKFLOW, "sheet.csv": "sample,file\na,a.txt\nb,b.txt\n", "a.txt": "1\n", "b.txt": "1\n2\n"}
     for name, text in files.items():
@@ -44,11 +44,15 @@ async def log_in_as_launcher(page: Page, ui_server: UiServer, directory: Path) -
     async with open_store(ui_server.settings.store_url) as store:
         token = await create_user(store, "ada", {"lab": "launcher"})
     await ui_server.client.deploy(directory / "count.yaml", project="lab")
+    if has_choice:
+        (directory / "other.yaml").write_text("{workflow: other, application: {title: Other}, tasks: {t: {shell: ls}}}")
+        await ui_server.client.deploy(directory / "other.yaml", project="lab")
     async with AsyncClient(ui_server.settings.listen_url, token=token) as client:
         await log_in(page, client)
     await expect(page.get_by_role("navigation", name="Main").get_by_role("link")).to_have_text(["Applications"])
     await check_layout(page)
-    await page.get_by_role("link", name="Count lines").click()
+    if has_choice:
+        await page.get_by_role("link", name="Count lines").click()
     await page.get_by_label("Sample sheet").set_input_files(directory / "sheet.csv")
     await page.get_by_label("Files that the sheet names").set_input_files([directory / "a.txt", directory / "b.txt"])
     return token
@@ -78,7 +82,7 @@ async def test_start_an_application_and_return_to_its_report(
 
 async def test_cancel_a_run(anonymous_page: Page, ui_server: UiServer, tmp_path: Path) -> None:
     page = anonymous_page
-    await log_in_as_launcher(page, ui_server, tmp_path)
+    await log_in_as_launcher(page, ui_server, tmp_path, has_choice=True)
     await page.get_by_label("Wait").select_option("Yes")
     await page.get_by_role("button", name="Start").click()
     await expect(page.get_by_text("steps done")).to_be_visible()

@@ -205,7 +205,6 @@ async def _capture_application(directory: Path) -> None:
         await ui.client.deploy(example / "dose-response.yaml", project="screening")
         async with AsyncClient(ui.settings.listen_url, token=token) as client:
             await log_in(page, client)
-        await page.get_by_role("link", name="Dose-response curves").click()
         await page.get_by_label("Compounds").set_input_files(example / "samples/compounds.csv")
         await page.get_by_label("Measurements").last.set_input_files(sorted(example.glob("samples/*")))
         await page.get_by_role("button", name="Start").click()

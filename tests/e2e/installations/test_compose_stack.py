@@ -264,7 +264,6 @@ async def _upload_and_follow_the_email(stack: DockerCompose, token: str) -> None
         await page.goto("login")
         await page.get_by_label("Paste your token").fill(token)
         await page.get_by_role("button", name="Log in").click()
-        await page.get_by_role("link", name="Dose-response curves").click()
         await page.get_by_label("Compounds").set_input_files(_EXAMPLE / "samples/compounds.csv")
         await page.get_by_label("Measurements").last.set_input_files(measurements)
         await page.get_by_role("button", name="Start").click()
