@@ -45,7 +45,9 @@ async def log_in_as_launcher(page: Page, ui_server: UiServer, directory: Path, *
         token = await create_user(store, "ada", {"lab": "launcher"})
     await ui_server.client.deploy(directory / "count.yaml", project="lab")
     if has_choice:
-        (directory / "other.yaml").write_text("{workflow: other, application: {title: Other}, tasks: {t: {shell: ls}}}")
+        (directory / "other.yaml").write_text(
+            WORKFLOW.replace("workflow: count", "workflow: other").replace("Count l", "L")
+        )
         await ui_server.client.deploy(directory / "other.yaml", project="lab")
     async with AsyncClient(ui_server.settings.listen_url, token=token) as client:
         await log_in(page, client)
