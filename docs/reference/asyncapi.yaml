@@ -1704,6 +1704,14 @@ components:
           - type: 'null'
           default: null
           title: Timeout S
+        expected_max_s:
+          anyOf:
+          - maximum: 1000000000.0
+            minimum: 0
+            type: number
+          - type: 'null'
+          default: null
+          title: Expected Max S
         lease_s:
           default: 30.0
           maximum: 1000000000.0

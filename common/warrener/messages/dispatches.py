@@ -76,6 +76,8 @@ class Dispatch(AttemptScopedModel):
     body: dict[str, Json]
     priority: int = Field(default=4, ge=0, le=9)
     timeout_s: Seconds | None = None
+    expected_max_s: Seconds | None = None
+    """For a job without a timeout, the duration that its earlier runs suggest it will not exceed."""
     lease_s: Seconds = 30.0
     slots: int = Field(default=1, ge=1, le=MAX_INT32)
     on_lost: Literal["retry", "hold", "fail"] = "retry"

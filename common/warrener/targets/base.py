@@ -163,6 +163,8 @@ class Job:
     process_settings: Sequence[str] = ()
     """That command's group, priority, cores and limits, for a job on its host. See `system.read_process_settings`."""
     timeout_s: float | None = None
+    expected_max_s: float | None = None
+    """Without a timeout, the duration that the job will probably not exceed. Nothing enforces it."""
     lease_until_s: float = float("inf")
     """When the lease expires, on this host's boot-time clock. Only a `LeaseEnforcingTarget` uses it."""
     max_suspension_s: float = 0.0

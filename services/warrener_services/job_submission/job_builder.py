@@ -157,6 +157,7 @@ def build_job(
         container=container,
         secrets={name: _get_secret(dispatch, spec.secrets[name], secrets, key) for name in sorted(secret)},
         timeout_s=dispatch.timeout_s,
+        expected_max_s=dispatch.expected_max_s,
         before=BeforeCommand(commands["before"], spec.before.skip_exit) if spec.before else None,
         after=AfterCommand(commands["after"], after.timeout.total_seconds(), after.always) if after else None,
         checkpoint=_build_checkpoint_config(spec),

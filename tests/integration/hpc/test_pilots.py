@@ -165,10 +165,11 @@ async def test_job_that_fits_no_pilot_is_an_ordinary_job(cluster: Cluster) -> No
     ]
 
 
-async def test_job_waits_for_a_pilot_with_enough_time_left(cluster: Cluster) -> None:
+@pytest.mark.parametrize("field", ["timeout_s", "expected_max_s"])
+async def test_job_waits_for_a_pilot_with_enough_time_left(cluster: Cluster, field: str) -> None:
     cluster.restart(time_s=30, idle_s=600)
     first = await cluster.finish(await cluster.start("sleep 5"))
-    assert (await cluster.finish(await cluster.start("true", timeout_s=26))).job_id != first.job_id
+    assert (await cluster.finish(await cluster.start("true", **{field: 26}))).job_id != first.job_id
 
 
 async def test_task_that_outlasts_its_pilot_is_repeated_as_an_ordinary_job(cluster: Cluster) -> None:

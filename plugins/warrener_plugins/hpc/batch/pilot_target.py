@@ -75,7 +75,7 @@ from warrener_plugins.hpc.batch.target import STOP_POLL_INTERVAL_S, BatchTarget
 log = structlog.get_logger(__name__)
 
 _TIME_MARGIN = 0.1
-"""The share of a pilot's time that is assumed for a job without a timeout, and that no job can count on."""
+"""The share of a pilot's time that is assumed at least for a job without a timeout, and that no job can count on."""
 _MIN_POLL_S = 0.05
 _CLOSE_TIMEOUT_S = 12.0
 _MAX_EXCLUDED_TASKS = 10_000
@@ -101,7 +101,8 @@ class _PilotAttempt:
 def compute_need(job: Job, size: PilotSize) -> PilotSize:
     """Return what a job takes of a pilot. Like a batch job, one that declares no memory gets its cores' share."""
     cpus = max(1, math.ceil(job.resources.cpus or 1))
-    time_s = (job.timeout_s or _TIME_MARGIN * size.time_s) + (job.after.timeout_s if job.after else 0)
+    main_s = job.timeout_s or max(job.expected_max_s or 0, _TIME_MARGIN * size.time_s)
+    time_s = main_s + (job.after.timeout_s if job.after else 0)
     memory_bytes = job.resources.memory_bytes or size.memory_bytes * cpus // size.cpus
     return PilotSize(cpus, memory_bytes, job.resources.gpus or 0, time_s)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from functools import lru_cache, partial
@@ -15,7 +16,7 @@ from warrener.broker.base import Message
 from warrener.broker.topology import DISPATCH_EXCHANGE
 from warrener.core import task_queues
 from warrener.core.errors import FailureCause
-from warrener.core.field_types import MAX_SHORT_STRING_LENGTH
+from warrener.core.field_types import MAX_DURATION_S, MAX_SHORT_STRING_LENGTH
 from warrener.core.ids import DEFAULT_PROJECT, TaskRef, new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import qualify_name
@@ -44,6 +45,7 @@ from warrener_services.scheduler.lifecycle.attempts import (
 from warrener_services.scheduler.lifecycle.files import list_layers
 from warrener_services.scheduler.lifecycle.python import serialize_page
 from warrener_services.scheduler.lifecycle.reuse import get_touch_request, list_known_inputs
+from warrener_services.scheduler.state.run_times import get_max_duration_s
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -251,9 +253,17 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += ',"check_inputs":true' if tick.runs.read_many({row.run})[row.run].check_inputs else ""
         own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
         own_fields += _serialize_quota_error(tick, row)
+        own_fields += _serialize_expected_max(tick, row)
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
+
+
+def _serialize_expected_max(tick: Tick, row: TaskRow) -> str:
+    if row.policy.timeout_s is not None:
+        return ""
+    seconds = get_max_duration_s(tick.state.history, row)
+    return "" if math.isinf(seconds) else f',"expected_max_s":{math.ceil(min(seconds, MAX_DURATION_S))}'
 
 
 def _serialize_quota_error(tick: Tick, row: TaskRow) -> str:

@@ -110,7 +110,8 @@ class RunTimeHistory:
         cached = self._paths.get(key)
         if cached is not None and cached.version in (None, self.get_version(workflow)):
             return cached.seconds
-        uses_history = any(task.policy.expected_duration_s is None for task in plan.tasks)
+        # The calls of a workflow function are not in its plan.
+        uses_history = any(task.policy.expected_duration_s is None or task.policy.is_driver for task in plan.tasks)
         if uses_history and not self.is_loaded(workflow):
             self.load(workflow, tx.run_times.get_means(workflow, MAX_TASKS_PER_WORKFLOW))
         expected_s = [get_planned_duration_s(task, self.get_expected_s(workflow, task.name)) for task in plan.tasks]

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, submit_run
-from warrener.core.ids import RunId
+from tests.support.scheduler_harness import FakeWorker, SchedulerHarness, call, job, make_job_worker, submit_run
+from warrener.core.ids import RunId, qualify_workflow
 from warrener.core.task_kinds import TaskKind
 from warrener.messages.submissions import RunSubmission
 from warrener_services.scheduler.state import run_times
@@ -118,6 +118,25 @@ def test_recorded_run_times_survive_scheduler_restart(harness: SchedulerHarness)
     assert not harness.engine.state.history.has_unsaved
     harness.crash()
     assert get_critical_paths(harness, harness.submit(PARTLY_ESTIMATED_TASKS)) == {"a": 40, "b": 0.5, "estimated": 7}
+
+
+def test_job_without_timeout_is_sent_with_the_duration_that_its_earlier_runs_suggest(harness: SchedulerHarness) -> None:
+    harness.add_workers(worker := make_job_worker("jobs", slots=4))
+    tasks = {"a": job(), "limited": job(timeout="9h")}
+    harness.submit(tasks)
+    for dispatch in [*harness.dispatches]:
+        harness.deliver(worker.report(harness.grant(worker, dispatch), seconds=1000), worker.heartbeat())
+    harness.submit(tasks)
+    sent = [(dispatch.task_name, dispatch.expected_max_s) for dispatch in harness.dispatches]
+    assert sent == [("a", None), ("limited", None), ("a", 1725), ("limited", None)]
+
+
+def test_new_scheduler_knows_the_run_times_of_a_workflow_functions_calls(harness: SchedulerHarness) -> None:
+    harness.engine.state.history.record(qualify_workflow("default", "w"), "fit", 40)
+    harness.transact(lambda tx: harness.engine.save_run_times(tx, harness.now))
+    harness.crash()
+    harness.submit({"workflow": {"function": "flows:main", "is_driver": True, "expected_duration": 0.1}})
+    assert harness.engine.state.history.get_expected_s(qualify_workflow("default", "w"), "fit") == 40
 
 
 def test_recorded_run_times_survive_state_reload(harness: SchedulerHarness) -> None:
