@@ -684,6 +684,11 @@ class GatewaySettings(CommonSettings):
         return self.has_memory_broker and self.listen_url.startswith("unix:")
 
     @property
+    def relies_on_local_mail(self) -> bool:
+        """Whether this is `warrener up` or an embedded server, and no mail server is set for it."""
+        return self.has_memory_broker and self.mail_servers == (LOCAL_MAIL_SERVER,)
+
+    @property
     def gateway_url(self) -> str:
         """The URL for connecting to the gateway. Raises `InvalidSettingsError` if that would be insecure."""
         return check_url(self.gateway or self.listen_url, "WARRENER_GATEWAY", trust_network=self.trust_network)

@@ -94,6 +94,18 @@ def list_registered_targets(state: Path) -> list[TargetAddress]:
     return found
 
 
+def find_local_slurm_options(state: Path) -> str | None:
+    """Return the batch options with which a state directory has last used this host's Slurm, or None if it has not."""
+    found = []
+    for path in (state / TARGETS_DIR).glob("*.json"):
+        with suppress(OSError, ValueError, KeyError):
+            values = json.loads(path.read_bytes())
+            address = parse_target_address(values["target"])
+            if address.is_slurm and not address.host:
+                found.append((path.stat().st_mtime_ns, values.get("batch_options", "")))
+    return max(found)[1] if found else None
+
+
 def read_target_address(state: Path, name: str) -> str:
     """Return the address of a target of a state directory, or an empty string if none has this name."""
     with suppress(OSError, ValueError, KeyError):

@@ -15,6 +15,7 @@ from typing import Any, get_args
 import structlog
 
 from warrener.config.settings import Settings
+from warrener.config.target_address import find_local_slurm_options
 from warrener.core.errors import FailureCause, InvalidSettingsError, TaskFailedError
 from warrener.core.json_utils import dump_json
 from warrener.core.redaction import redact_secrets
@@ -22,10 +23,16 @@ from warrener.events.recipients import PRIVATE_HOST_MESSAGE, resolve_webhook
 from warrener.files.transfers.address_checks import Resolver, resolve_host
 from warrener.files.transfers.http import parse_url, send_checked
 from warrener.runtime.metrics import Sample
-from warrener.scheduling.alerts import to_single_line
+from warrener.scheduling.alerts import Severity, to_single_line
 from warrener.workflows.spec.notify import describe_webhook
 from warrener_services.alerts.metrics import NOTIFICATIONS
-from warrener_services.alerts.rendering import NotificationWithAlerts, build_email, build_webhook_payload
+from warrener_services.alerts.rendering import (
+    NotificationWithAlerts,
+    build_email,
+    build_webhook_payload,
+    format_headline,
+)
+from warrener_services.alerts.slurm_mail import send_through_slurm
 from warrener_services.alerts.smtp import (
     NotificationSendResult,
     SendStatus,
@@ -145,10 +152,18 @@ def get_retry_delay(tries: int) -> timedelta:
 
 
 class NotificationChannels:
-    """Sends each notification by email or by webhook, depending on its destination."""
+    """Sends each notification by email or by webhook, depending on its destination.
 
-    def __init__(self, servers: SmtpSender, webhooks: WebhookSender) -> None:
+    Args:
+        servers: Sends the emails.
+        webhooks: Calls the webhooks.
+        personal_state: The state directory of a personal server for which no mail server is set. If that server uses
+            its host's Slurm, then Slurm sends the emails that the host's own mail server does not take.
+    """
+
+    def __init__(self, servers: SmtpSender, webhooks: WebhookSender, personal_state: Path | None = None) -> None:
         self._servers = servers
+        self._personal_state = personal_state
         self._webhooks = webhooks
         self._send_counts = dict.fromkeys(product(("email", "webhook"), get_args(SendStatus)), 0)
 
@@ -182,4 +197,17 @@ class NotificationChannels:
             )
         if channel == "webhook":
             return await self._webhooks.post(to, build_webhook_payload(notification))
-        return await self._servers.send(build_email(notification, sender=self._servers.sender, recipient=to), to)
+        return await self._send_email(notification, to)
+
+    async def _send_email(self, notification: NotificationWithAlerts, recipient: str) -> NotificationSendResult:
+        email = build_email(notification, sender=self._servers.sender, recipient=recipient)
+        result = await self._servers.send(email, recipient)
+        if result.status not in ("retry", "rejected") or self._personal_state is None:
+            return result
+        options = await asyncio.to_thread(find_local_slurm_options, self._personal_state)
+        if options is None:
+            return result
+        is_failure = notification.severity in (Severity.ERROR, Severity.CRITICAL)
+        only = notification.single_alert
+        headline = format_headline(notification) if only is None else only.alert.text
+        return await send_through_slurm(headline, recipient, options, is_failure=is_failure)

@@ -463,7 +463,8 @@ async def run_alert_processor(
         InvalidSettingsError: If the alert settings are invalid.
     """
     routes = load_alert_router(settings)
-    channels = NotificationChannels(SmtpSender(settings), WebhookSender(settings, routes.webhooks))
+    personal_state = settings.state if settings.relies_on_local_mail else None
+    channels = NotificationChannels(SmtpSender(settings), WebhookSender(settings, routes.webhooks), personal_state)
     embedded = settings.has_memory_broker
     if not settings.store and not embedded:
         log.warning(

@@ -21,7 +21,7 @@ import structlog
 from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
 from warrener.config.dynamic import get_effective_settings
-from warrener.config.settings import LOCAL_MAIL_SERVER, Settings
+from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.ids import new_token
@@ -94,7 +94,7 @@ async def run(
                 state_dir=settings.state,
                 hosts=settings.stage_hosts,
                 is_single_user=settings.is_single_user,
-                relies_on_local_mail=settings.has_memory_broker and settings.mail_servers == (LOCAL_MAIL_SERVER,),
+                relies_on_local_mail=settings.relies_on_local_mail,
                 files=files,
                 installation=_name_installation(settings.store_url),
                 read_full_log=read_full_log,

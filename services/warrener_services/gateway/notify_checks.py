@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from warrener.config.settings import LOCAL_MAIL_SERVER
+from warrener.config.target_address import find_local_slurm_options
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.redaction import is_secret_reference
 from warrener.events.recipients import PRIVATE_HOST_MESSAGE, find_addresses, resolve_webhook
@@ -37,7 +38,7 @@ async def check_recipients(gateway: GatewayContext, recipients: Sequence[str], o
         for recipient, address in addresses.items()
         if address is None
     ]
-    if any(addresses.values()) and gateway.relies_on_local_mail and not await _is_listening(LOCAL_MAIL_SERVER):
+    if any(addresses.values()) and gateway.relies_on_local_mail and not await _can_send_email(gateway):
         problems.append(
             "emails cannot be sent, because this host runs no mail server; "
             "set mail_servers in warrener.toml, or WARRENER_MAIL_SERVERS, to a URL such as smtp://mail.example.org:587"
@@ -64,6 +65,11 @@ async def _check_webhook(gateway: GatewayContext, recipient: str, project: str) 
             if error.cause is FailureCause.REJECTED:
                 return f"{describe_webhook(recipient)}: {PRIVATE_HOST_MESSAGE}"
     return ""
+
+
+async def _can_send_email(gateway: GatewayContext) -> bool:
+    has_slurm = await asyncio.to_thread(find_local_slurm_options, gateway.state_dir) is not None
+    return has_slurm or await _is_listening(LOCAL_MAIL_SERVER)
 
 
 async def _is_listening(url: str) -> bool:
