@@ -47,6 +47,7 @@ class Connection:
         check_inputs: The setting of that name, which is the default for new runs.
         suggests_pilots: Whether the target is the user's own Slurm, and pilots have been turned neither on nor off.
         location: Where the server is, if it is the user's own and is reached through an agent.
+        has_server_job: Whether the server runs in a chain of Slurm jobs, so that Python workflows are replayed.
     """
 
     client: Client
@@ -59,6 +60,7 @@ class Connection:
     check_inputs: bool = False
     suggests_pilots: bool = False
     location: ServerLocation | None = None
+    has_server_job: bool = False
 
     @property
     def site(self) -> SiteLayout | None:
@@ -188,7 +190,8 @@ def _connect_through_agent(
         )
     if settings.batch_options and target.is_local:
         raise InvalidSettingsError("--batch-options needs --target slurm")
-    if location.host and settings.server_job not in ("", "false") and not target.is_slurm:
+    has_server_job = bool(location.host) and settings.server_job not in ("", "false")
+    if has_server_job and not target.is_slurm:
         raise InvalidSettingsError(
             "the setting `server_job` needs --target slurm, because jobs beside the server would end with it"
         )
@@ -221,6 +224,7 @@ def _connect_through_agent(
             check_inputs=settings.check_inputs,
             suggests_pilots=target.is_slurm and not settings.pilots,
             location=location,
+            has_server_job=has_server_job,
         )
 
 

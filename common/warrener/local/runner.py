@@ -7,7 +7,8 @@ import shlex
 import shutil
 import signal
 import threading
-from collections.abc import Iterator
+import warnings
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -218,6 +219,8 @@ def _create_starter(
     connection: Connection, follower: RunFollower, workflow: LoadedWorkflow, options: dict[str, Any]
 ) -> RunStarter:
     _reject_other_targets(workflow, connection)
+    if connection.has_server_job and workflow.function is not None:
+        _warn_of_replays(workflow.function.function)
     workflow = _store_variables(connection, workflow, options.get("project"))
     state_dir = connection.state_dir or Settings.read().state
     options = options | {"target": connection.target}
@@ -231,6 +234,14 @@ def _create_starter(
         host=connection.location.host if connection.location else "",
         supply_env=connection.supply_env,
     )
+
+
+def _warn_of_replays(function: Callable[..., Any]) -> None:
+    from warrener.packaging.user_code import list_replay_warnings
+
+    if problems := list_replay_warnings(function, with_effects=True):
+        heading = "with `server_job`, each handover of the server replays the workflow function, which may fail the run"
+        warnings.warn("\n  ".join([f"{heading}:", *problems]), stacklevel=1)
 
 
 def _store_variables(connection: Connection, workflow: LoadedWorkflow, project: str | None) -> LoadedWorkflow:

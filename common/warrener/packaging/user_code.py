@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import ast
+import glob
 import inspect
 import os
 import secrets
+import shutil
+import subprocess
 import sys
 import sysconfig
 import time
 import traceback
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import date, datetime
 from functools import cache
 from pathlib import Path
@@ -31,6 +34,12 @@ _RANDOM_SOURCES = (
     secrets.token_bytes, secrets.token_hex, secrets.token_urlsafe, secrets.choice, secrets.randbelow,
 )  # fmt: skip
 """The module `random` is not among them, because each run seeds it."""
+_PROGRAM_STARTERS = (
+    os.system, os.popen,
+    subprocess.Popen, subprocess.run, subprocess.call, subprocess.check_call, subprocess.check_output,
+)  # fmt: skip
+_FILE_REMOVERS = (os.remove, os.rename, os.replace, shutil.move, shutil.rmtree)
+_DIRECTORY_LISTERS = (os.listdir, os.scandir, os.walk, glob.glob, glob.iglob)
 
 
 @cache
@@ -95,27 +104,60 @@ def format_user_traceback(error: BaseException) -> str:
     return "".join(summary.format())
 
 
-def list_replay_warnings(function: Callable[..., Any]) -> list[str]:
-    """Return a warning for each clock or source of randomness in the body of a workflow function."""
-    plain = inspect.unwrap(function)
+def list_replay_warnings(function: Callable[..., Any], *, with_effects: bool = False) -> list[str]:
+    """Return a warning for each line of a workflow function, or of its plain helpers, that a replay may not repeat.
+
+    Args:
+        function: The workflow function.
+        with_effects: Whether to name the lines that start programs, delete files or list directories, in addition to
+            clocks and sources of randomness.
+    """
+    warnings = set[tuple[str, int, str]]()
+    functions = [inspect.unwrap(function)]
+    for caller in functions:  # The list grows.
+        for line, name, called in _iter_calls(caller):
+            problem = _describe_changing_value(called) or (with_effects and _describe_effect(name, called))
+            if problem:
+                warnings.add((caller.__code__.co_filename, line, f"{name}() {problem}"))
+            elif inspect.isfunction(called) and is_user_file(called.__code__.co_filename) and called not in functions:
+                functions.append(called)
+    return [f"{format_line(filename, line)}: {text}" for filename, line, text in sorted(warnings)]
+
+
+def _describe_changing_value(called: object) -> str:
+    if called in _CLOCKS:
+        return "gives another value when the workflow is replayed; use warrener.now()"
+    if called in _RANDOM_SOURCES:
+        return "gives another value when the workflow is replayed; call it in a task"
+    return ""
+
+
+def _describe_effect(name: str, called: object) -> str:
+    method = name.rpartition(".")[2] if "." in name else ""
+    if called in _PROGRAM_STARTERS:
+        return "starts its program again when the workflow is replayed; call it in a task"
+    if called in _FILE_REMOVERS or method in ("unlink", "rmdir"):
+        return "could destroy the files of finished tasks when the workflow is replayed; call it in a task"
+    if called in _DIRECTORY_LISTERS or method in ("glob", "rglob", "iterdir"):
+        return "fails a replay of the workflow if the directory has changed by then; call it in a task"
+    return ""
+
+
+def _iter_calls(function: Callable[..., Any]) -> Iterator[tuple[int, str, object]]:
+    """Yield the line and the name of each call in a function's body, and the function if a global name leads to one."""
     try:
-        lines, first = inspect.getsourcelines(plain)
+        lines, first = inspect.getsourcelines(function)
         # The block keeps the source of an indented function valid.
         pending = [*ast.parse("if True:\n " + " ".join(lines)).body[0].body[0].body]  # type: ignore[attr-defined]
     except (OSError, SyntaxError, AttributeError):
-        return []
-    warnings = list[tuple[int, str]]()
+        return
     while pending:
         node = pending.pop()
         pending += () if getattr(node, "decorator_list", None) else ast.iter_child_nodes(node)  # It may be a task.
         if isinstance(node, ast.Call):
             name = ast.unparse(node.func)
             top, *attributes = name.split(".")
-            called = plain.__globals__.get(top)
+            called = function.__globals__.get(top)
             for attribute in attributes:
                 called = getattr(called, attribute, None) if isinstance(called, ModuleType | type) else None
-            if callable(called) and (called in _CLOCKS or called in _RANDOM_SOURCES):
-                advice = "use warrener.now()" if called in _CLOCKS else "call it in a task"
-                line = first + node.lineno - 2
-                warnings.append((line, f"{name}() gives another value when the workflow is replayed; {advice}"))
-    return [f"{format_line(plain.__code__.co_filename, line)}: {text}" for line, text in sorted(warnings)]
+            yield first + node.lineno - 2, name, called if callable(called) else None
