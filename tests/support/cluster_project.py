@@ -29,6 +29,7 @@ class Project:
     directory: Path
     remote_home: Path
     env: dict[str, str]
+    sshd: SshServer
 
     def start(self, *argv: object, **env: str) -> subprocess.Popen[str]:
         account = get_ordinary_account()
@@ -47,6 +48,16 @@ class Project:
         print(*argv, f"\n{output}")  # noqa: T201
         assert process.returncode == exit_code, output
         return output
+
+    def start_on_login_node(self, host: str, *arguments: str) -> subprocess.Popen[str]:
+        """Start a `warrener` command in the project's directory on the cluster, on a node with this host name."""
+        account = get_ordinary_account()
+        command = account.wrap_command(account.python, "-m", "warrener_services.cli", *arguments)
+        return subprocess.Popen(
+            ["unshare", "--uts", "sh", "-c", f'hostname {host} && exec "$@"', "sh", *command],
+            cwd=self.remote_directory, env=self.env | {"HOME": str(self.remote_home)}, text=True,
+            stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        )  # fmt: skip
 
     def write(self, name: str, **workflow: object) -> None:
         (self.directory / name).write_text(json.dumps({"workflow": "w", **workflow}))
@@ -89,7 +100,8 @@ def open_project(slurm: SlurmServer, remote_env: str = "") -> Iterator[Project]:
     subprocess.run(["chown", "-R", account.name, sshd.client], check=True)
     env = {"HOME": str(directory), "PATH": f"{account.python.parent}:/usr/bin:/bin", "WARRENER_SSH": str(sshd.client)}
     env["WARRENER_IDLE_TIMEOUT"] = "0"
-    project = Project(directory, remote, {**slurm.env, **env, "WARRENER_LOAD_THROTTLE": "false", "COLUMNS": "200"})
+    env |= {"WARRENER_LOAD_THROTTLE": "false", "COLUMNS": "200"}
+    project = Project(directory, remote, {**slurm.env, **env}, sshd)
     try:
         yield project
     finally:

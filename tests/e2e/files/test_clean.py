@@ -6,6 +6,7 @@ import hashlib
 import json
 import sqlite3
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -145,7 +146,7 @@ def test_remote_store_is_collected_unless_another_project_shares_it(project: Pro
     assert [*remote.glob("failed/*")] == []
 
     project.run("mkdir", "other")
-    other = Project(project.directory / "other", project.remote_home, project.env | {"WARRENER_STATE": "state"})
+    other = replace(project, directory=project.directory / "other", env=project.env | {"WARRENER_STATE": "state"})
     other.write("w.yaml", tasks={"t": {"outputs": "x", "shell": "echo other >x"}})
     other.run("warrener", "run", "w.yaml", *target)
     assert "shared with the project in" in project.run("warrener", "clean", "--yes")

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import json
 import signal
-import subprocess
 from collections.abc import Iterator
 
 import pytest
 
-from tests.support.account import get_ordinary_account
 from tests.support.cluster_project import Project, open_project
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
@@ -97,18 +95,8 @@ def test_command_on_another_login_node_finds_the_server(project: Project) -> Non
     project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
     wait_until_sync(lambda: list_started(project), timeout_s=100)
     record = read_record(project.remote_directory / ".warrener")
-    account = get_ordinary_account()
-    status = account.wrap_command(account.python, "-m", "warrener_services.cli", "cancel", "last", "--wait")
-    output = subprocess.run(
-        ["unshare", "--uts", "sh", "-c", 'hostname login2 && exec "$@"', "sh", *status],
-        cwd=project.remote_directory,
-        env=project.env | {"HOME": str(project.remote_home)},
-        capture_output=True,
-        text=True,
-        timeout=100,
-        check=False,
-    )
-    assert "has ended: cancelled" in output.stdout, output.stderr
+    output, _ = project.start_on_login_node("login2", "cancel", "last", "--wait").communicate(timeout=100)
+    assert "has ended: cancelled" in output
     assert read_record(project.remote_directory / ".warrener") in (record, None)
 
 
@@ -187,3 +175,11 @@ def test_server_job_hands_over_to_its_successor(project: Project, slurm: SlurmSe
     wait_until_sync(lambda: not list_server_jobs("PENDING,RUNNING"), timeout_s=100)
     assert get_status(project)["state"] == "succeeded"
     assert not list_server_jobs("PENDING,RUNNING")
+
+
+def test_server_job_warns_at_once_of_a_function_that_a_handover_may_fail(project: Project) -> None:
+    source = "import uuid\nfrom warrener import workflow\n@workflow\ndef main():\n    return uuid.uuid4().hex\n"
+    (project.directory / "flow.py").write_text(source)
+    output = project.run("warrener", "run", "flow.py", *ON_SLURM, "--detach", WARRENER_SERVER_JOB="--mem=100M")
+    assert "flow.py:5: uuid.uuid4() gives another value" in output
+    project.run("warrener", "status", "last", "--watch")

@@ -127,7 +127,6 @@ SlurmctldPidFile={directory}/slurmctld.pid
 SlurmdPidFile={directory}/slurmd-%n.pid
 SlurmdParameters=config_overrides
 ReturnToService=2
-MailProg=/bin/true
 {more}
 NodeName={nodes} NodeHostname={host} NodeAddr={address} Port={ports} CPUs={cpus} RealMemory=8000 {gres}
 PartitionName=main Nodes=ALL Default=YES DefMemPerCPU=100 State=UP
@@ -155,6 +154,7 @@ class SlurmServer:
         accounting = (primary or self).accounting
         settings = {**(extra_config or {}), **(accounting.settings if accounting is not None else {})}
         settings.setdefault("SchedulerParameters", "sched_min_interval=20000,batch_sched_delay=0")
+        settings.setdefault("MailProg", "/bin/true")
         if gpus:
             settings["GresTypes"] = "gpu"
         self._requeue_s = requeue_s
