@@ -157,7 +157,7 @@ async def test_acknowledge_one_alert_and_then_several(page: Page, ui_server: UiS
     await page.get_by_label("Select all").check()
     await press(page, "Acknowledge")
     await expect(page.locator(".empty-title")).to_have_text("No open alerts")
-    alerts = await ui_server.client.list_alerts()
+    alerts = await ui_server.client.get("alerts")
     assert [(alert.acked_by, alert.note) for alert in alerts] == [("web UI", ""), ("web UI", ""), ("web UI", "Mine")]
 
 

@@ -95,6 +95,6 @@ async def test_existing_user_is_linked_and_logs_in_with_browser_and_cli(
     assert load_credential(url) is None
     await wait_until(lambda: run_with_input(other_host, *paste, text=credential.token), lambda text: "invalid" in text)
 
-    events = await ui_server.client.list_audit_events()
+    events = await ui_server.client.get("audit-events")
     logins = [(event.user, event.status) for event in events if event.path.endswith(("/callback", "/login"))]
     assert sorted(logins) == [("", 403), ("grace-hopper", 200), ("grace-hopper", 201), ("grace-hopper", 303)]

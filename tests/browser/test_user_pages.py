@@ -86,5 +86,5 @@ async def test_manage_members_and_tokens_and_read_the_audit_log(anonymous_page: 
     await expect(page.locator("#audit-events tr", has_text=GROUP)).to_have_count(3)
     await check_layout(page)
     assert ("/login", 204) in [
-        (event.path, event.status) for event in await ui_server.client.list_audit_events(user="ada")
+        (event.path, event.status) for event in await ui_server.client.get("audit-events", user="ada")
     ]

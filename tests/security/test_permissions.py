@@ -163,7 +163,7 @@ MATRIX = [
     *expect("viewer project", "401 401 404 404 404 200 200 200 200 200 200",
         "GET ~/workflows?wait_reason=true", "GET ~/workflows/nightly", "GET ~/deployments", "GET ~/deployments/nightly",
         "GET ~/workflows/nightly/state",
-        "GET ~/deployments/nightly/occurrences", "GET ~/datasets", "GET ~/dataset?path=nightly",
+        "GET ~/deployments/nightly/occurrences", "GET ~/datasets", "GET ~/datasets/nightly",
         "GET ~/cache/entries", "GET ~/sources", "GET ~/sources/nightly/history",
         "GET ~/sources/nightly", "GET ~/triggers", "GET ~/triggers/$new_trigger", "GET ~/triggers/$new_trigger/history",
         "GET ~/subscriptions/nightly",

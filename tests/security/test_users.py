@@ -338,7 +338,7 @@ async def connect(tmp_path: Path) -> AsyncIterator[Connect]:
         async def add_user(name: str, project: str | None = None, **fields: bool) -> AsyncClient:
             await admin.apply({"users": {name: fields}})
             await admin.set_project_member("red", name, "maintainer")
-            token = (await admin.create_token("test", user=name)).token
+            token = (await admin.request("create", "token", name="test", user=name)).token
             return await stack.enter_async_context(AsyncClient(settings.listen_url, token=token, project=project))
 
         yield add_user
@@ -427,7 +427,7 @@ async def test_nobody_acts_for_a_disabled_user(connect: Connect) -> None:
     ada, root = await connect("ada"), await connect("root", admin=True)
     portal = await connect("portal", service_account=True, impersonate=True)
     await ada.deploy(WORKFLOW)
-    await root.update_user("ada", is_disabled=True)
+    await root.request("update", "user/ada", is_disabled=True)
     with pytest.raises(ForbiddenError, match="ada is disabled"):
         await portal.submit(WORKFLOW, owner="ada")
     with pytest.raises(ConflictError, match="ada is disabled"):
@@ -450,7 +450,7 @@ async def test_leaving_a_project_applies_to_the_next_request(gateway: Gateway, m
     async def advance_clock() -> None:
         gateway.now += users.CACHE_LIFETIME
 
-    monkeypatch.setattr("warrener_services.gateway.routes.users._wait_for_cached_callers", advance_clock)
+    monkeypatch.setattr("warrener_services.gateway.routes.users.wait_for_cached_callers", advance_clock)
     bob = await create_user(gateway.store, "bob", {"default": "submitter"})
     await gateway.call(bob, "DELETE /me/projects/default")
     assert (await gateway.call(bob, "GET /me"))["roles"] == {}
@@ -460,7 +460,7 @@ async def test_leaving_a_project_applies_to_the_next_request(gateway: Gateway, m
 async def test_only_the_user_or_an_administrator_changes_the_default_project(
     gateway: Gateway, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr("warrener_services.gateway.routes.users.CACHE_LIFETIME", timedelta())
+    monkeypatch.setattr("warrener_services.gateway.kinds.users.CACHE_LIFETIME", timedelta())
     rng, projects = Random(seed), ["default", "north", "south"]
     eve = await create_user(gateway.store, "eve", dict.fromkeys(projects, "maintainer"))
     bob = await create_user(gateway.store, "bob", default_project=None)

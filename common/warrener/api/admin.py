@@ -366,3 +366,9 @@ class SchedulingPolicyView(ConfigFileVersionView):
     broken_reserves: ResponseList[LongString] = Field(
         default=[], description="The task queues in which other classes are using strictly reserved slots."
     )
+
+
+class WorkerQuery(RequestModel):
+    """Says what a list of workers includes."""
+
+    tasks: bool = Field(default=False, description="Whether to list the tasks that occupy each worker's slots.")

@@ -11,7 +11,7 @@ from warrener.api.tasks import ReferenceView
 from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.messages.base import NameText
-from warrener.scheduling.alerts import Severity
+from warrener.scheduling.alerts import AlertKind, Severity
 
 
 class DeadLetterQuery(RequestModel):
@@ -126,3 +126,17 @@ class EmailAddressView(ResponseModel):
 
     owner: LongString
     address: LongString
+
+
+class AlertQuery(RequestModel):
+    """The filters for listing alerts."""
+
+    open_only: bool = Field(default=False, description="Only alerts that are neither resolved nor acknowledged.")
+    kind: list[AlertKind] = Field(default=[], description="Only alerts of these kinds.")
+    severity: list[Severity] = Field(default=[], description="Only alerts with these severities.")
+    site: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only alerts for this site.")
+    owner: Annotated[str, SanitizeForStorage] | None = Field(
+        default=None, description="Only alerts for this owner's runs."
+    )
+    before: int | None = Field(default=None, ge=1, le=2**62, description="Only alerts with an ID lower than this.")
+    limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from pydantic import Field
 
-from warrener.api.base import ResponseDict, ResponseList, ResponseModel
-from warrener.core.field_types import Count, LongString, SequenceNumber, UtcDatetime
+from warrener.api.base import MAX_PAGE_SIZE, RequestModel, ResponseDict, ResponseList, ResponseModel
+from warrener.core.field_types import Count, LongString, SanitizeForStorage, SequenceNumber, UtcDatetime
+from warrener.messages.base import ProjectText
 
 _MAX_LISTED_VALUES = 3
 
@@ -38,3 +41,19 @@ class AuditEventView(ResponseModel):
             + (f" (+{len(values) - _MAX_LISTED_VALUES:,})" if len(values) > _MAX_LISTED_VALUES else "")
             for name, values in self.detail.items()
         )
+
+
+_FilterText = Annotated[str, Field(max_length=200), SanitizeForStorage]
+
+
+class AuditEventQuery(RequestModel):
+    """The filters for listing audit events."""
+
+    project: ProjectText | None = Field(default=None, description="Only the events of this project.")
+    user: _FilterText | None = Field(default=None, description="Only the requests of this user.")
+    search: _FilterText | None = Field(default=None, description="Only events with this text in `path` or `detail`.")
+    rejected_only: bool = Field(default=False, description="Only requests that got a status of 400 or higher.")
+    since: UtcDatetime | None = Field(default=None, description="Only events at or after this time.")
+    until: UtcDatetime | None = Field(default=None, description="Only events before this time.")
+    before: int | None = Field(default=None, ge=1, le=2**62, description="Only events with an ID lower than this.")
+    limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)

@@ -299,3 +299,19 @@ class SubscriptionEventPage(ResponseModel):
     subscription: ShortString
     events: ResponseList[dict[str, Json]]
     offset: SequenceNumber
+
+
+class DatasetListQuery(RequestModel):
+    """Selects a page of a project's data sets. `after` is the last name of the previous page."""
+
+    after: Annotated[str, Field(max_length=200), SanitizeForStorage] = ""
+    limit: int = Field(default=MAX_PAGE_SIZE, ge=1, le=MAX_PAGE_SIZE)
+
+
+class DatasetQuery(RequestModel):
+    """Selects the versions of a data set or partition."""
+
+    version: Count | None = Field(default=None, description="Only this version.")
+    lineage: LineageDirection | None = Field(default=None, description="Which related versions to include.")
+    before: SequenceNumber | None = Field(default=None, description="Only versions before this offset.")
+    limit: int = Field(default=20, ge=1, le=MAX_PAGE_SIZE)

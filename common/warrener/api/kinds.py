@@ -17,27 +17,40 @@ from typing import Any, Literal, NamedTuple
 from warrener.core.errors import InvalidRequestError
 from warrener.core.users import Role
 
-Verb = Literal["list", "get", "apply", "delete", "pause", "resume", "history", "replay", "discard"]
+Verb = Literal[
+    "list", "get", "create", "apply", "update", "delete",
+    "pause", "resume", "history", "replay", "discard", "rotate", "revoke", "ack", "test",
+]  # fmt: skip
+Scope = Literal["installation", "project", "projects", "object"]
+"""Where a caller needs a role: in the `installation`, in the selected `project`, in any of the `projects` that the
+request selects, or in the project of the `object`, whose name is a global ID."""
 
-_METHODS = {"list": "GET", "get": "GET", "history": "GET", "apply": "PUT", "delete": "DELETE"}
+_STANDARD_METHODS = {
+    "list": "GET", "get": "GET", "create": "POST", "apply": "PUT", "update": "PATCH", "delete": "DELETE",
+}  # fmt: skip
+"""The verbs that only the HTTP method expresses. Any other verb is the last segment of its path."""
+_COLLECTION_VERBS = ("list", "create", "test")
+"""The verbs that take no name."""
 
 
 class Operation(NamedTuple):
     """One verb of one kind. Models are written as `MODULE:CLASS`, and a list of them as `[MODULE:CLASS]`.
 
     Attributes:
-        role: The lowest role that may use the verb.
+        role: The lowest role that may use the verb. `None` admits every user, and the handler decides what they get.
         response: The model of the response.
         request: The model of the body or, for a verb that only reads, of the query.
         is_idempotent: Whether a client may repeat a request whose outcome it does not know.
         status: The HTTP status of a successful response.
+        scope: Where the caller needs the role, if that is not the kind's scope.
     """
 
-    role: Role
+    role: Role | None
     response: str
     request: str | None = None
     is_idempotent: bool = True
     status: int = 200
+    scope: Scope | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,23 +61,26 @@ class ObjectKind:
         name: The `KIND` in `KIND/NAME`.
         plural: The name of the REST collection, and of the kind's section in a file for `apply`. It equals `name` if
             there is only one object, which then has no name.
-        scope: Where a name is unique, and where the caller needs the role: in the `installation`, in the selected
-            `project`, or in the project of the `object`, whose name is a global ID.
+        scope: Where a name is unique, and where the caller needs the role.
         operations: The verbs that the kind supports.
         pause_effect: What a pause does, as a sentence for users.
         shorthand: The field that a definition sets if it is a single value instead of a mapping.
         other_sections: Further top-level keys of a file that the kind's `apply` reads.
         needs_scheduler: Whether a change can set runs to work, so that a local server must have a scheduler for it.
+        has_path_names: Whether a name may contain slashes.
+        name_field: The field of a listed object that has its name.
     """
 
     name: str
     plural: str
-    scope: Literal["installation", "project", "object"]
+    scope: Scope
     operations: Mapping[Verb, Operation]
     pause_effect: str = ""
     shorthand: str | None = None
     other_sections: tuple[str, ...] = ()
     needs_scheduler: bool = False
+    has_path_names: bool = False
+    name_field: str = "name"
 
     @property
     def is_singleton(self) -> bool:
@@ -79,16 +95,22 @@ class ObjectKind:
     @property
     def path_pattern(self) -> str:
         """A regular expression for the paths of all verbs, without the first slash."""
-        return "|".join(dict.fromkeys("/".join(self.get_route(verb, "[^/]+")[1]) for verb in self.operations))
+        name = ".+" if self.has_path_names else "[^/]+"
+        return "|".join(dict.fromkeys("/".join(self.get_route(verb, name)[1]) for verb in self.operations))
+
+    def takes_name(self, verb: Verb) -> bool:
+        """Return whether a verb concerns one object that has a name."""
+        return verb not in _COLLECTION_VERBS and not self.is_singleton
 
     def get_route(self, verb: Verb, name: str | None = None) -> tuple[str, list[str]]:
         """Return a verb's HTTP method and path segments. Without `name`, the path has a placeholder for it."""
         segments = [self.plural]
-        if verb != "list" and not self.is_singleton:
-            segments.append(f"{{{self.path_parameter}}}" if name is None else name)
-        if verb not in ("list", "get", "apply", "delete"):
-            segments.append(verb)
-        return _METHODS.get(verb, "POST"), segments
+        if self.takes_name(verb):
+            text = f"{{{self.path_parameter}}}" if name is None else name
+            segments += text.split("/") if self.has_path_names else [text]
+        if verb in _STANDARD_METHODS:
+            return _STANDARD_METHODS[verb], segments
+        return "GET" if verb == "history" else "POST", [*segments, verb]
 
 
 def load_model(name: str) -> Any:
@@ -111,11 +133,12 @@ def _build_apply_verb(role: Role, definition: str) -> dict[Verb, Operation]:
     return {"apply": Operation(role, "api.admin:ApplyResponse", definition)}
 
 
+def _build_delete_verb(role: Role | None) -> dict[Verb, Operation]:
+    return {"delete": Operation(role, "api.admin:ObjectChange", is_idempotent=False)}
+
+
 def _build_write_verbs(role: Role, definition: str) -> dict[Verb, Operation]:
-    return {
-        **_build_apply_verb(role, definition),
-        "delete": Operation(role, "api.admin:ObjectChange", is_idempotent=False),
-    }
+    return _build_apply_verb(role, definition) | _build_delete_verb(role)
 
 
 _EVENTS = "api.datasets_and_events"
@@ -156,20 +179,77 @@ _KINDS = (
         _build_pause_verbs(Role.MAINTAINER, "[api.schedules:ScheduleView]"),
         "The schedules with this label start no new runs.",
     ),
-    ObjectKind("user", "users", "installation", _build_apply_verb(Role.ADMIN, "api.users:UserDefinition")),
+    ObjectKind(
+        "user",
+        "users",
+        "installation",
+        {
+            "list": Operation(Role.ADMIN, "[api.users:UserView]", "api.base:NamePageQuery"),
+            **_build_apply_verb(Role.ADMIN, "api.users:UserDefinition"),
+            "update": Operation(Role.ADMIN, "api.users:UserView", "api.users:UpdateUserRequest"),
+        },
+    ),
+    ObjectKind(
+        "token",
+        "tokens",
+        "installation",
+        {
+            "list": Operation(None, "[api.users:TokenView]", "api.users:TokenQuery"),
+            "create": Operation(
+                None, "api.users:NewTokenView", "api.users:CreateTokenRequest", is_idempotent=False, status=201
+            ),
+            **_build_delete_verb(None),
+        },
+    ),
+    ObjectKind(
+        "email-address",
+        "email-addresses",
+        "installation",
+        {
+            "list": Operation(None, "[api.alerts:EmailAddressView]", "api.base:NamePageQuery"),
+            "create": Operation(Role.ADMIN, "api.alerts:EmailAddressView", "api.alerts:SetEmailAddressRequest"),
+            **_build_delete_verb(Role.ADMIN),
+        },
+        name_field="owner",
+    ),
     ObjectKind(
         "project",
         "projects",
         "installation",
-        _build_apply_verb(Role.ADMIN, "api.users:ProjectDefinition") | _SUSPENSION_VERBS,
+        {
+            "list": Operation(None, "[api.users:ProjectView]"),
+            **_build_apply_verb(Role.ADMIN, "api.users:ProjectDefinition"),
+            **_SUSPENSION_VERBS,
+        },
         "Its tasks do not start.",
     ),
     ObjectKind(
         "pool",
         "pools",
         "installation",
-        _build_apply_verb(Role.ADMIN, "api.pools:PoolDefinition"),
+        {
+            "list": Operation(Role.ADMIN, "[api.pools:WorkerPoolView]"),
+            **_build_apply_verb(Role.ADMIN, "api.pools:PoolDefinition"),
+            "rotate": Operation(
+                Role.ADMIN,
+                "api.pools:WorkerPoolChangeResponse",
+                "api.pools:RotateWorkerPoolRequest",
+                is_idempotent=False,
+            ),
+            "revoke": Operation(Role.ADMIN, "api.pools:WorkerPoolChangeResponse"),
+        },
         other_sections=("server",),
+    ),
+    ObjectKind(
+        "dataset",
+        "datasets",
+        "project",
+        {
+            "list": Operation(Role.VIEWER, f"[{_EVENTS}:DatasetView]", f"{_EVENTS}:DatasetListQuery"),
+            "get": Operation(Role.VIEWER, f"{_EVENTS}:DatasetDetailView", f"{_EVENTS}:DatasetQuery"),
+        },
+        has_path_names=True,
+        name_field="dataset",
     ),
     ObjectKind("trigger", "triggers", "project", _CONSUMER_VERBS, "Its events are queued.", needs_scheduler=True),
     ObjectKind(
@@ -197,7 +277,22 @@ _KINDS = (
         },
         shorthand="value",
     ),
-    ObjectKind("worker", "workers", "installation", _SUSPENSION_VERBS, "It gets no new tasks."),
+    ObjectKind(
+        "worker",
+        "workers",
+        "installation",
+        _build_read_verbs(Role.VIEWER, "[api.admin:WorkerView]", "api.admin:WorkerView", "api.admin:WorkerQuery")
+        | _SUSPENSION_VERBS,
+        "It gets no new tasks.",
+    ),
+    ObjectKind("member", "members", "installation", {"list": Operation(Role.VIEWER, "[api.admin:GossipMemberView]")}),
+    ObjectKind("queue", "queues", "installation", {"list": Operation(Role.VIEWER, "[api.overview:QueueView]")}),
+    ObjectKind(
+        "scaling-group",
+        "scaling-groups",
+        "installation",
+        {"list": Operation(Role.ADMIN, "[api.admin:ScalingGroupView]")},
+    ),
     ObjectKind("host", "hosts", "installation", _SUSPENSION_VERBS, "Its present and future workers get no new tasks."),
     ObjectKind("site", "sites", "installation", _SUSPENSION_VERBS, "Its workers get no new tasks."),
     ObjectKind(
@@ -260,6 +355,26 @@ _KINDS = (
         "suspension", "suspensions", "installation", {"list": Operation(Role.VIEWER, "[api.admin:SuspensionView]")}
     ),
     ObjectKind(
+        "alert",
+        "alerts",
+        "object",
+        {
+            "list": Operation(Role.VIEWER, "[api.alerts:AlertView]", "api.alerts:AlertQuery", scope="installation"),
+            "test": Operation(Role.ADMIN, "api.alerts:AlertDetailView", is_idempotent=False, status=202),
+            "get": Operation(Role.VIEWER, "api.alerts:AlertDetailView"),
+            "ack": Operation(
+                Role.MAINTAINER, "api.alerts:AlertView", "api.alerts:AckAlertRequest", is_idempotent=False
+            ),
+        },
+        needs_scheduler=True,
+    ),
+    ObjectKind(
+        "audit-event",
+        "audit-events",
+        "projects",
+        {"list": Operation(Role.MAINTAINER, "[api.audit:AuditEventView]", "api.audit:AuditEventQuery")},
+    ),
+    ObjectKind(
         "dead-letter",
         "dead-letters",
         "installation",
@@ -271,7 +386,7 @@ _KINDS = (
                 "api.alerts:DeadLetterQuery",
             ),
             "replay": Operation(Role.ADMIN, f"{_EVENTS}:AffectedCountResponse", is_idempotent=False),
-            "delete": Operation(Role.ADMIN, "api.admin:ObjectChange", is_idempotent=False),
+            **_build_delete_verb(Role.ADMIN),
         },
         needs_scheduler=True,
     ),
@@ -283,15 +398,11 @@ _LIST_COMMANDS = {
     "run": "warrener runs",
     "schedule": "warrener workflows list",
     "workflow": "warrener workflows list",
-    "worker": "warrener workers",
     "host": "warrener workers",
     "site": "warrener workers",
     "kind": "warrener workers",
     "class": "warrener admin get policy",
     "owner": "warrener admin users",
-    "user": "warrener admin users",
-    "pool": "warrener admin pools",
-    "project": "warrener admin projects",
 }
 """The commands that show the kinds without the verb `get`."""
 
@@ -347,8 +458,8 @@ def parse_reference(verb: Verb, text: str) -> ObjectReference:
         raise InvalidRequestError(f"the kind {kind.name} supports only {', '.join(verbs)}; {hint}")
     if verb == "get" and not slash and not kind.is_singleton:
         return ObjectReference("list", kind, "")
-    if slash and (kind.is_singleton or verb not in kind.operations):
+    if slash and not (verb in kind.operations and kind.takes_name(verb)):
         raise InvalidRequestError(f"the kind {kind.name} takes no name; write only {kind.plural}")
-    if not name and not kind.is_singleton:
+    if not name and kind.takes_name(verb):
         raise InvalidRequestError(f"specify which {kind.name}, as in {kind.name}/NAME")
     return ObjectReference(verb, kind, name)

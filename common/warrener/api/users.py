@@ -196,3 +196,9 @@ class ProjectMemberView(ResponseModel):
     kind: MemberKind
     name: LongString
     role: Role
+
+
+class TokenQuery(RequestModel):
+    """Selects the user whose API tokens are listed."""
+
+    user: UserName | None = Field(default=None, description="The user. Only an administrator may name another one.")

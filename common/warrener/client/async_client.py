@@ -19,7 +19,6 @@ from warrener.client.connection import BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
-from warrener.client.endpoints.pools import PoolApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
@@ -34,7 +33,7 @@ from warrener.core.json_utils import Json
 
 
 class AsyncClient(
-    RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, PoolApi, ObjectApi
+    RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, ObjectApi
 ):
     """An asyncio client for the gateway, with the same methods as `Client`.
 

@@ -40,7 +40,7 @@ DEFAULT_IN_FLIGHT = 1_000
 
 _HANDLED_BY_GATEWAY = re.compile(
     r"/runs/results|/cleanups|/dry-runs|/login-codes|/deployments(?!.*/(trigger|backfills)$).*|/apply"
-    r"|/runs/[^/]+/(check-inputs|delete)|/(cache|me/|projects|tokens|uploads|users).*"
+    r"|/runs/[^/]+/(check-inputs|delete)|/(cache|me/|projects|uploads).*"
     + "".join(f"|/(?:{kind.path_pattern})" for kind in KINDS.values() if not kind.needs_scheduler)
 )
 """The paths of requests that only read or store something, although their method is not GET."""

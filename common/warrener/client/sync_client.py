@@ -32,7 +32,6 @@ from warrener.client.connection import BusyCallback
 from warrener.client.endpoints.admin import AdminApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
-from warrener.client.endpoints.pools import PoolApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
@@ -104,7 +103,7 @@ class Run(BlockingWrapper[AsyncRun]):
 
 
 class _CombinedClientApi(
-    RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, PoolApi, ObjectApi
+    RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, ObjectApi
 ):
     """The coroutines that `Client` wraps."""
 
@@ -182,12 +181,6 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     get_identity = blocking(_CombinedClientApi.get_identity)
     set_default_project = blocking(_CombinedClientApi.set_default_project)
     leave_project = blocking(_CombinedClientApi.leave_project)
-    list_users = blocking(_CombinedClientApi.list_users)
-    update_user = blocking(_CombinedClientApi.update_user)
-    list_tokens = blocking(_CombinedClientApi.list_tokens)
-    create_token = blocking(_CombinedClientApi.create_token)
-    revoke_token = blocking(_CombinedClientApi.revoke_token)
-    list_projects = blocking(_CombinedClientApi.list_projects)
     list_project_members = blocking(_CombinedClientApi.list_project_members)
     set_project_member = blocking(_CombinedClientApi.set_project_member)
     remove_project_member = blocking(_CombinedClientApi.remove_project_member)
@@ -240,6 +233,8 @@ class Client(BlockingWrapper[_CombinedClientApi]):
 
     # Objects that are addressed as KIND/NAME
     get = blocking(_CombinedClientApi.get)
+    list_workers = blocking(_CombinedClientApi.list_workers)
+    request = blocking(_CombinedClientApi.request)
     apply = blocking(_CombinedClientApi.apply)
     delete = blocking(_CombinedClientApi.delete)
     pause = blocking(_CombinedClientApi.pause)
@@ -254,30 +249,12 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     create_login_token = blocking(AdminApi.create_login_token)
     create_login_url = blocking(AdminApi.create_login_url)
     get_overview = blocking(_CombinedClientApi.get_overview)
-    list_queues = blocking(_CombinedClientApi.list_queues)
     list_host_failures = blocking(_CombinedClientApi.list_host_failures)
-    list_members = blocking(_CombinedClientApi.list_members)
-    list_workers = blocking(_CombinedClientApi.list_workers)
-    get_worker = blocking(_CombinedClientApi.get_worker)
-    list_pools = blocking(_CombinedClientApi.list_pools)
-    rotate_pool = blocking(_CombinedClientApi.rotate_pool)
-    revoke_pool = blocking(_CombinedClientApi.revoke_pool)
-    list_scaling_groups = blocking(_CombinedClientApi.list_scaling_groups)
-    list_audit_events = blocking(_CombinedClientApi.list_audit_events)
     list_dead_letter_reasons = blocking(_CombinedClientApi.list_dead_letter_reasons)
-    list_alerts = blocking(_CombinedClientApi.list_alerts)
-    get_alert = blocking(_CombinedClientApi.get_alert)
-    ack_alert = blocking(_CombinedClientApi.ack_alert)
-    send_test_alert = blocking(_CombinedClientApi.send_test_alert)
-    list_email_addresses = blocking(_CombinedClientApi.list_email_addresses)
-    set_email_address = blocking(_CombinedClientApi.set_email_address)
-    remove_email_address = blocking(_CombinedClientApi.remove_email_address)
 
     # Datasets and events
     announce = blocking(_CombinedClientApi.announce)
     announce_many = blocking(_CombinedClientApi.announce_many)
-    list_datasets = blocking(_CombinedClientApi.list_datasets)
-    get_dataset = blocking(_CombinedClientApi.get_dataset)
     get_provenance = blocking(_CombinedClientApi.get_provenance)
     signal = blocking(_CombinedClientApi.signal)
     ingest = blocking(_CombinedClientApi.ingest)

@@ -33,7 +33,7 @@ def status(*, as_json: JsonOption = False) -> None:
     Example: warrener workers autoscaler status
     """
     with open_client() as client:
-        groups = client.list_scaling_groups()
+        groups = client.get("scaling-groups")
     if as_json:
         print_json(groups)
     elif not groups:

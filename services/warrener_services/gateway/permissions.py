@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
-from warrener.api.kinds import KINDS, ObjectKind, Verb
+from warrener.api.kinds import KINDS, ObjectKind, Operation, Verb
 from warrener.api.links import API_PREFIX
 from warrener.core.errors import ForbiddenError, NotFoundError
 from warrener.core.users import USER_HEADER, Role
@@ -59,7 +59,6 @@ USE_PROJECT = Permission(Role.SUBMITTER, RoleScope.PROJECT)
 MAINTAIN_PROJECT = Permission(Role.MAINTAINER, RoleScope.PROJECT)
 VIEW_OBJECT = Permission(Role.VIEWER, RoleScope.OBJECT)
 CHANGE_RUN = Permission(Role.SUBMITTER, RoleScope.OBJECT)
-MAINTAIN_OBJECT = Permission(Role.MAINTAINER, RoleScope.OBJECT)
 SUBMIT = Permission(Role.SUBMITTER, RoleScope.BODY)
 VIEW_LIST = Permission(Role.VIEWER, RoleScope.LIST)
 SUBMIT_LIST = Permission(Role.SUBMITTER, RoleScope.LIST)
@@ -73,15 +72,24 @@ def format_kind_route(kind: ObjectKind, verb: Verb) -> str:
     return f"{method} {API_PREFIX}/{'/'.join(segments)}"
 
 
-def _get_kind_permission(kind: ObjectKind, role: Role) -> Permission:
-    scopes = {"installation": RoleScope.SHARED, "project": RoleScope.PROJECT, "object": RoleScope.OBJECT}
-    return ADMIN if role is Role.ADMIN else Permission(role, scopes[kind.scope])
+_KIND_SCOPES = {
+    "installation": RoleScope.SHARED,
+    "project": RoleScope.PROJECT,
+    "projects": RoleScope.LIST,
+    "object": RoleScope.OBJECT,
+}
+
+
+def _get_kind_permission(kind: ObjectKind, operation: Operation) -> Permission:
+    if operation.role in (None, Role.ADMIN):
+        return Permission(operation.role, RoleScope.INSTALLATION)
+    return Permission(operation.role, _KIND_SCOPES[operation.scope or kind.scope])
 
 
 ROUTE_PERMISSIONS: dict[str, Permission] = {
     # The kinds of objects with common verbs
     **{
-        format_kind_route(kind, verb): _get_kind_permission(kind, operation.role)
+        format_kind_route(kind, verb): _get_kind_permission(kind, operation)
         for kind in KINDS.values()
         for verb, operation in kind.operations.items()
     },
@@ -162,8 +170,6 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /api/v1/application-runs/{run}": LAUNCH_OBJECT,
     "POST /api/v1/application-runs/{run}/cancel": LAUNCH_OBJECT,
     # Datasets, events and the cache
-    "GET /api/v1/datasets": VIEW_PROJECT,
-    "GET /api/v1/dataset": VIEW_PROJECT,
     "GET /api/v1/cache/entries": VIEW_PROJECT,
     "GET /api/v1/subscriptions/{name}/events": VIEW_PROJECT,
     "GET /api/v1/subscriptions/{name}/stream": VIEW_PROJECT,
@@ -174,47 +180,23 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "POST /api/v1/cache/invalidations": MAINTAIN_PROJECT,
     "POST /api/v1/hooks/{source}": PUBLIC,
     "POST /api/v1/callbacks/{token}": PUBLIC,
-    # Alerts
-    "GET /api/v1/alerts": VIEW_SHARED,
-    "GET /api/v1/alerts/{alert_id}": VIEW_OBJECT,
-    "POST /api/v1/alerts/{alert_id}/ack": MAINTAIN_OBJECT,
-    "POST /api/v1/alerts/test": ADMIN,
-    # Workers and scheduling
-    "GET /api/v1/workers": VIEW_SHARED,
-    "GET /api/v1/workers/{name}": VIEW_SHARED,
-    "GET /api/v1/queues": VIEW_SHARED,
-    "GET /api/v1/host-failures": VIEW_SHARED,
-    "GET /api/v1/members": VIEW_SHARED,
-    "GET /api/v1/scaling-groups": ADMIN,
-    "GET /api/v1/pools": ADMIN,
-    "POST /api/v1/pools/{name}/rotate": ADMIN,
-    "POST /api/v1/pools/{name}/revoke": ADMIN,
     # The installation
+    "GET /api/v1/host-failures": VIEW_SHARED,
     "GET /health": PUBLIC,
     "GET /api/v1/openapi.json": ANY_USER,
     "GET /api/v1/schema": ANY_USER,
-    "GET /api/v1/audit-events": MAINTAIN_LIST,
     "GET /metrics": ADMIN,
     "GET /api/v1/dead-letters/reasons": ADMIN,
     # Users
     "GET /api/v1/me": ANY_USER,
     "PUT /api/v1/me/default-project": ANY_USER,
     "DELETE /api/v1/me/projects/{name}": ANY_USER,
-    "GET /api/v1/tokens": ANY_USER,
-    "POST /api/v1/tokens": ANY_USER,
-    "DELETE /api/v1/tokens/{token_id}": ANY_USER,
-    "GET /api/v1/projects": ANY_USER,
     "GET /api/v1/projects/{project}/members": VIEW_PROJECT,
     "PUT /api/v1/projects/{project}/members/{kind}/{name}": MAINTAIN_PROJECT,
     "DELETE /api/v1/projects/{project}/members/{kind}/{name}": MAINTAIN_PROJECT,
-    "GET /api/v1/users": ADMIN,
-    "PATCH /api/v1/users/{name}": ADMIN,
     "GET /api/v1/login": PUBLIC,
     "POST /api/v1/login": PUBLIC,
     "POST /api/v1/login-codes": ANY_USER,
-    "GET /api/v1/email-addresses": ANY_USER,
-    "POST /api/v1/email-addresses": ADMIN,
-    "DELETE /api/v1/email-addresses/{owner}": ADMIN,
     # Pages
     "GET /login": PUBLIC,
     "POST /login": PUBLIC,
@@ -235,7 +217,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "GET /runs/{run}/content": LAUNCH_OBJECT,
     "GET /reports/{run}/{scope}/{code}/{path}": PUBLIC,
     "GET /runs/{run}/tasks/{name}": VIEW_OBJECT,
-    "GET /alerts/{alert_id}": VIEW_OBJECT,
+    "GET /alerts/{alert}": VIEW_OBJECT,
     "GET /workflows": VIEW_PROJECT,
     "GET /workflows/{name}": VIEW_PROJECT,
     "GET /datasets": VIEW_PROJECT,

@@ -139,7 +139,7 @@ def test_many_failed_jobs_stop_at_the_default_quota_until_they_are_cleaned(serve
     run = server.greedy.submit(workflow)
 
     def get_stored_bytes() -> int:
-        return next(project.stored_bytes for project in server.greedy.list_projects() if project.name == "greedy")
+        return next(project.stored_bytes for project in server.greedy.get("projects") if project.name == "greedy")
 
     wait_until_sync(get_stored_bytes, lambda size_bytes: size_bytes >= 120 * MIB)
     assert submit(server.modest, {"shell": "sleep 2"}).wait(120).state == "succeeded"  # Schedulers poll each second.

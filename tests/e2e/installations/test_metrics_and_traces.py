@@ -179,7 +179,7 @@ async def test_prometheus_scrapes_a_fleet_and_every_dashboard_query_has_data(
                 for run in [await client.submit(workflow) for workflow in workflows]:
                     await run.wait()
                 await wait_for_value(prometheus, "sum(warrener_runs_finished_total)", 13 * round_number)
-            await client.send_test_alert()
+            await client.request("test", "alerts")
 
             gauges = {
                 "sum(warrener_runs)": 3,

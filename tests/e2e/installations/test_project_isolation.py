@@ -209,9 +209,9 @@ def test_sources_with_the_same_name_are_independent(server: SharedServer) -> Non
     assert [post("ocean", "land"), post("default", "ocean"), post("ocean", "ocean")] == [401, 401, 202]
     server.land.delete("source/s")
     wait_until_sync(lambda: server.ocean.list_history("source/s"))
-    assert server.ocean.get_dataset("sst").versions
+    assert server.ocean.get("dataset/sst").versions
     with pytest.raises(NotFoundError):
-        server.land.get_dataset("sst")
+        server.land.get("dataset/sst")
 
 
 def test_digest_gives_no_access_to_code_of_another_project(server: SharedServer, tmp_path: Path) -> None:

@@ -87,7 +87,7 @@ def run_tasks(client: Client, **tasks: Any) -> dict[str, Any]:
 def test_data_and_events_documentation_examples_work(terminal: Terminal, client: Client) -> None:
     assert "Announcements of sst/* start it." in terminal.check_output("deploy", "data0.yaml", "data1.yaml")
     client.submit(terminal.directory / "data0.yaml")
-    wait_until_sync(lambda: client.get_dataset("maps").versions)
+    wait_until_sync(lambda: client.get("dataset/maps").versions)
     assert "← sst/2026-03-01 v1  by fetch" in terminal.check_output("data", "show", "maps", "--upstream")
     terminal.check_output("admin", "apply", "data2.yaml")
     terminal.check_output("events", "ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")

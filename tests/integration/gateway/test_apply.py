@@ -39,7 +39,7 @@ def _skip_delay(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def read_everything(client: AsyncClient) -> list[Any]:
-    lists = [await client.list_users(), await client.list_projects(), await client.list_pools()]
+    lists = [await client.get("users"), await client.get("projects"), await client.get("pools")]
     return lists + [await client.get(kind.plural) for kind in list_kinds("apply") if "get" in kind.operations]
 
 
@@ -94,8 +94,8 @@ async def read_objects(client: AsyncClient) -> dict[str, Any]:
     targets = (await client.get("targets")).file
     found = {"targets": targets, "policy": (await client.get("policy")).file}
     views = {kind: await client.get(f"{kind}s") for kind in ("limit", "setting", "source", "subscription")}
-    views |= {"user": await client.list_users(), "pool": await client.list_pools()}
-    views["project"] = await client.list_projects()
+    views |= {"user": await client.get("users"), "pool": await client.get("pools")}
+    views["project"] = await client.get("projects")
     for kind, items in views.items():
         for item in items:
             fields = item.model_dump(exclude={"at", "created_at", "version", "offset", "default_project"})
@@ -164,7 +164,7 @@ async def test_default_targets_of_a_personal_server_return_with_an_empty_file(
 async def test_documented_file_is_applied_and_audited_by_project(client: AsyncClient) -> None:
     text = (ROOT / "docs/operating/running.md").read_text().partition("```yaml")[2].partition("```")[0]
     await client.apply(yaml.safe_load(text))
-    details = {event.project: event.format_detail() for event in await client.list_audit_events()}
+    details = {event.project: event.format_detail() for event in await client.get("audit-events")}
     found = {project: ("limit/gpu" in detail, "subscription/portal" in detail) for project, detail in details.items()}
     assert found == {"": (True, False), "default": (False, True)}
 
@@ -186,17 +186,17 @@ async def test_file_replaces_members_and_reports_what_it_omits(client: AsyncClie
     lab = {"members": {"bob": "maintainer", "eve": "submitter"}, "groups": {"bob": "viewer"}}
     first = {"users": {"ada": {"admin": True}}, "pools": {"old": {"projects": ["old"]}}}
     await client.apply(first | {"projects": {"lab": lab, "old": lab, "open": lab}})
-    await client.update_user("eve", is_disabled=True)
+    await client.request("update", "user/eve", is_disabled=True)
 
     projects = {"lab": {"members": {"bob": "viewer"}}, "open": {"keep_other_members": True}}
     applied = await client.apply({"users": {"eve": {}}, "projects": projects}, prune=True)
 
-    events = await client.list_audit_events()
+    events = await client.get("audit-events")
     assert any(one.project == "lab" and "- members.eve" in one.format_detail() for one in events)
     assert [text.split()[0] for text in applied.omitted] == ["user/ada", "project/old", "pool/old"]
     assert [(one.name, one.role) for one in await client.list_project_members("lab")] == [("bob", "viewer")]
     assert [len(await client.list_project_members(name)) for name in ("old", "open")] == [3, 3]
-    users = [(one.name, one.default_project, one.is_disabled) for one in await client.list_users()]
+    users = [(one.name, one.default_project, one.is_disabled) for one in await client.get("users")]
     assert users == [("ada", None, False), ("bob", "lab", False), ("eve", "lab", True)]
 
 

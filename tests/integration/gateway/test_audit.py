@@ -34,7 +34,7 @@ async def test_every_changing_route_is_recorded_without_secrets(tmp_path: Path) 
                     if path not in READ_ONLY:
                         expected.append((user, method.upper(), path.replace(CANARY, "***"), response.status_code))
         await client.list_runs()
-        events = await client.list_audit_events(limit=1000)
+        events = await client.get("audit-events", limit=1000)
     assert len(expected) > 100
     assert [(event.user, event.method, event.path, event.status) for event in reversed(events)] == expected
     assert not [event for event in events if CANARY in event.model_dump_json()]
@@ -46,7 +46,7 @@ async def test_hostile_text_is_stored_short_and_printable(client: AsyncClient, r
         "/api/v1/subscriptions/%00%1b[2J%0a" + "x" * 5000, content=rb'{"name": "\ud800\u0000\n"}', headers=headers
     )
     await raw.post("/api/v1/runs", content=b"[" * 100_000, headers=headers)
-    events = await client.list_audit_events()
+    events = await client.get("audit-events")
     assert len(events) == 2
     for event in events:
         text = event.format_request() + event.format_detail()
@@ -97,21 +97,21 @@ async def test_maintainers_see_exactly_the_events_of_their_projects(
     ]  # fmt: skip
     assert await read_log("bob") == [("local", 202, [south]), ("ada", 403, [south]), ("local", 202, [south])]
     assert (await send("ada", "GET", "/audit-events?project=south")).status_code == 403
-    assert [event.status for event in await client.list_audit_events(user="bob")] == [404, 404]
-    (granted,) = await client.list_audit_events(search="user/vic")
+    assert [event.status for event in await client.get("audit-events", user="bob")] == [404, 404]
+    (granted,) = await client.get("audit-events", search="user/vic")
     assert granted.detail == {"role": ["submitter"]}
     assert granted.token_id == (await send("ada", "GET", "/me")).json()["token_id"]
-    assert created not in repr(await client.list_audit_events())
+    assert created not in repr(await client.get("audit-events"))
 
 
 async def test_body_that_the_route_ignores_is_not_recorded(client: AsyncClient, raw: httpx.AsyncClient) -> None:
     run = await client.submit(WORKFLOW)
     await raw.post(f"/api/v1/runs/{run.id}/cancel", json={"dry_run": True, "user": "bob"})
     await raw.post("/api/v1/sources/samples/events", json={"name": CANARY})
-    assert [event.detail for event in await client.list_audit_events(limit=2)] == [{}, {}]
+    assert [event.detail for event in await client.get("audit-events", limit=2)] == [{}, {}]
 
 
 async def test_deployment_is_recorded_with_the_name_of_its_workflow(client: AsyncClient) -> None:
     await client.deploy({"workflow": "nightly", "tasks": {"t": {"shell": "date"}}})
-    (event,) = await client.list_audit_events(search="nightly")
+    (event,) = await client.get("audit-events", search="nightly")
     assert event.detail["workflow"] == ["nightly"]

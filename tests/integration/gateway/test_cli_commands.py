@@ -265,7 +265,7 @@ async def test_drain_is_shown_until_resumed(run_cli: CliInvoker, client: AsyncCl
 async def test_pool_accepts_only_its_current_broker_users(
     run_cli: CliInvoker, store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("warrener_services.gateway.routes.pools.PROPAGATION_DELAY_S", 0)
+    monkeypatch.setattr("warrener_services.gateway.kinds.base.PROPAGATION_DELAY_S", 0)
     broker = ("--broker", "amqps://admin:private@one,two/a%2Fb?queues=quorum")
 
     async def list_accepted() -> list[int]:

@@ -8,19 +8,19 @@ from warrener import AsyncClient, InvalidRequestError, NotFoundError
 
 
 async def test_new_address_replaces_the_previous_one(client: AsyncClient) -> None:
-    await client.set_email_address("a@example.org", owner="ada")
-    await client.set_email_address("b@example.org", owner="ada")
-    assert [(item.owner, item.address) for item in await client.list_email_addresses()] == [("ada", "b@example.org")]
+    await client.request("create", "email-address", address="a@example.org", owner="ada")
+    await client.request("create", "email-address", address="b@example.org", owner="ada")
+    assert [(item.owner, item.address) for item in await client.get("email-addresses")] == [("ada", "b@example.org")]
 
 
 async def test_invalid_address_is_rejected(client: AsyncClient) -> None:
     with pytest.raises(InvalidRequestError, match="not an email address"):
-        await client.set_email_address("ada@example.org\nBcc: eve@example.org", owner="ada")
+        await client.request("create", "email-address", address="ada@example.org\nBcc: eve@example.org", owner="ada")
 
 
 async def test_address_can_be_deleted_once(client: AsyncClient) -> None:
-    await client.set_email_address("a@example.org", owner="ada")
-    await client.remove_email_address("ada")
-    assert await client.list_email_addresses() == []
+    await client.request("create", "email-address", address="a@example.org", owner="ada")
+    await client.delete("email-address/ada")
+    assert await client.get("email-addresses") == []
     with pytest.raises(NotFoundError, match="ada has no email address"):
-        await client.remove_email_address("ada")
+        await client.delete("email-address/ada")

@@ -231,4 +231,4 @@ async def test_only_live_settings_can_be_configured(client: AsyncClient) -> None
 
 
 async def test_member_list_is_empty_without_gossip(client: AsyncClient) -> None:
-    assert await client.list_members() == []
+    assert await client.get("members") == []

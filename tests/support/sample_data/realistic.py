@@ -51,9 +51,9 @@ async def acknowledge_alert(client: AsyncClient, text: str, *, by: str, note: st
     """Wait for the first alert that mentions a text, and acknowledge it."""
 
     async def find() -> list[int]:
-        return [alert.id for alert in await client.list_alerts() if text in alert.model_dump_json()]
+        return [alert.id for alert in await client.get("alerts") if text in alert.model_dump_json()]
 
-    await client.ack_alert(min(await poll_until(find)), by=by, note=note)
+    await client.request("ack", f"alert/{min(await poll_until(find))}", by=by, note=note)
 
 
 async def create_realistic_data(client: AsyncClient, broker: Broker) -> dict[str, str]:

@@ -125,7 +125,7 @@ def test_notification_can_arrive_before_launch_returns(tmp_path: Path, service: 
     events_harness.client.ingest("s", ['{"id": 0, "state": "failed", "error": "spilt", "announce": "logs/0"}'])
     events_harness.advance_and_settle()
     events_harness.launch()
-    assert (events_harness.get_task(run).message, events_harness.client.get_dataset("logs/0").versions) == ("spilt", 1)
+    assert (events_harness.get_task(run).message, events_harness.client.get("dataset/logs/0").versions) == ("spilt", 1)
 
 
 def test_rejected_launch_fails_task_without_leaking_secrets(tmp_path: Path, service: Any) -> None:

@@ -98,7 +98,7 @@ def test_notifications_complete_jobs_or_are_dead_lettered_without_effect(tmp_pat
         events_harness.advance_and_settle()
         (delivery,) = events_harness.client.list_history("source/s", limit=1)
         assert (delivery.outcome, delivery.detail[: len(description)]) == (outcome, description)
-    assert (events_harness.get_task(run).output, events_harness.client.get_dataset("spectra/7").versions) == (
+    assert (events_harness.get_task(run).output, events_harness.client.get("dataset/spectra/7").versions) == (
         '"x.csv"',
         1,
     )

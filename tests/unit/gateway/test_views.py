@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from warrener.api.tasks import LogChunkView
 from warrener.db.rows.alerts import AlertRow
 from warrener.scheduling.alerts import Alert, AlertKind
-from warrener_services.gateway.routes.alerts import build_alert_view
+from warrener_services.gateway.kinds.alerts import build_alert_view
 
 
 def test_given_fields_override_row_and_missing_ones_have_defaults() -> None:

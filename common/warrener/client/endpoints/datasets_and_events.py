@@ -39,29 +39,6 @@ class DatasetAndEventApi(ClientApiBase):
             list[api.datasets_and_events.DatasetVersionView], "/announcements", body, project=project
         )
 
-    async def list_datasets(
-        self, *, project: str | None = None, after: str = ""
-    ) -> list[api.datasets_and_events.DatasetView]:
-        """List up to 1,000 datasets, starting after the name `after`."""
-        return await self._get(list[api.datasets_and_events.DatasetView], "/datasets", project=project, after=after)
-
-    async def get_dataset(
-        self, /, path: str, *, project: str | None = None, **extra: Any
-    ) -> api.datasets_and_events.DatasetDetailView:
-        """Return a dataset or one of its partitions, with its newest versions.
-
-        Args:
-            path: The name of the dataset, optionally followed by a partition.
-            project: The dataset's project, if it is not the default project.
-            **extra: The query parameters `version`, `lineage`, `before` and `limit`.
-
-        Raises:
-            NotFoundError: If there is no such dataset or partition.
-        """
-        return await self._get(
-            api.datasets_and_events.DatasetDetailView, "/dataset", project=project, path=path, **extra
-        )
-
     async def get_provenance(
         self, run: str, output_format: Literal["ro-crate", "prov-json"] = "ro-crate"
     ) -> dict[str, Json]:

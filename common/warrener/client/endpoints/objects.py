@@ -12,13 +12,14 @@ from warrener.client.endpoints.base import ClientApiBase
 from warrener.client.requests import LARGE_TIMEOUT_S, TIMEOUT_S, HttpRequest, build_path
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
+from warrener.core.users import is_api_token
 
 
 class ObjectApi(ClientApiBase):
     """The verbs that several kinds of objects have in common.
 
     Each method raises `InvalidRequestError` if the kind is unknown or lacks the verb, and `NotFoundError` if the object
-    does not exist. `project` selects the project of schedules, triggers, sources and subscriptions.
+    does not exist. `project` selects the project of schedules, triggers, sources, subscriptions and data sets.
     """
 
     async def get(self, /, reference: str, *, project: str | None = None, **query: Any) -> Any:
@@ -27,13 +28,17 @@ class ObjectApi(ClientApiBase):
         Args:
             reference: `KIND/NAME` or `KIND`.
             project: The project, if it is not the default project.
-            **query: For `sources` and `triggers`, which come in pages of 200, the name `after` which to start. For
-                `dead-letters`, a `limit`, a `reason`, and the ID `before` which to start.
+            **query: The query parameters of the REST route, such as `open_only` for `alerts`. A list that comes in
+                pages takes the name `after` which to start, or the ID `before` which to start.
 
         Returns:
             The kind's model, such as `LimitDetailView`, or a list of models. `targets` gives one `TargetsFileView`.
         """
-        return await self._send_verb("get", reference, project, **query)
+        return await self.request("get", reference, project=project, **query)
+
+    async def list_workers(self, *, tasks: bool = False) -> list[api.admin.WorkerView]:
+        """List the workers that have sent a heartbeat within the last hour, optionally with their `tasks`."""
+        return [*await self.get("workers", tasks=tasks)]
 
     async def apply(
         self, file: Mapping[str, Json], *, project: str | None = None, prune: bool = False, dry_run: bool = False
@@ -55,7 +60,7 @@ class ObjectApi(ClientApiBase):
 
     async def delete(self, reference: str, *, project: str | None = None) -> api.admin.ObjectChange:
         """Delete an object, such as `limit/gpu`. Raise `ConflictError` if a source or a target is still needed."""
-        return cast("api.admin.ObjectChange", await self._send_verb("delete", reference, project))
+        return cast("api.admin.ObjectChange", await self.request("delete", reference, project=project))
 
     async def pause(
         self,
@@ -78,12 +83,13 @@ class ObjectApi(ClientApiBase):
         Returns:
             The object's model, such as `ScheduleView`, or a `SuspensionView` for a group of workers or tasks.
         """
-        period = {"begins_at": begins_at and begins_at.isoformat(), "ends_at": ends_at and ends_at.isoformat()}
-        return await self._send_verb("pause", reference, project, reason=reason, **period)
+        return await self.request(
+            "pause", reference, project=project, reason=reason, begins_at=begins_at, ends_at=ends_at
+        )
 
     async def resume(self, reference: str, *, reason: str = "", project: str | None = None) -> Any:
         """End a pause, and return the same model as `pause`. Only a run records the `reason`."""
-        return await self._send_verb("resume", reference, project, reason=reason)
+        return await self.request("resume", reference, project=project, reason=reason)
 
     async def list_history(
         self, /, reference: str, *, project: str | None = None, **query: Any
@@ -92,7 +98,7 @@ class ObjectApi(ClientApiBase):
 
         `query` may contain an `outcome`, a `limit`, and the offset `before` which to start.
         """
-        return [*await self._send_verb("history", reference, project, **query)]
+        return [*await self.request("history", reference, project=project, **query)]
 
     async def replay(
         self, reference: str, *, offsets: Iterable[int] = (), project: str | None = None
@@ -103,7 +109,7 @@ class ObjectApi(ClientApiBase):
         """
         return cast(
             "api.datasets_and_events.AffectedCountResponse",
-            await self._send_verb("replay", reference, project, offsets=[*offsets] or None),
+            await self.request("replay", reference, project=project, offsets=[*offsets] or None),
         )
 
     async def discard(
@@ -112,27 +118,50 @@ class ObjectApi(ClientApiBase):
         """Discard the dead letters of a source or trigger, which are selected as for `replay`."""
         return cast(
             "api.datasets_and_events.AffectedCountResponse",
-            await self._send_verb("discard", reference, project, offsets=[*offsets]),
+            await self.request("discard", reference, project=project, offsets=[*offsets]),
         )
 
-    async def _send_verb(self, verb: Verb, text: str, project: str | None, /, **given: Json) -> Any:
-        reference = parse_reference(verb, text)
-        fields = {name: value for name, value in given.items() if value is not None}
-        if unknown := fields.keys() - reference.request_fields:
-            raise InvalidRequestError(f"{verb} {reference} does not take {' or '.join(sorted(unknown))}; omit it")
-        if project is not None and reference.kind.scope == "installation":
-            raise InvalidRequestError(f"{verb} {reference} concerns the whole installation; omit the project")
-        method, segments = reference.kind.get_route(reference.verb, reference.name)
-        if method != "GET":
-            fields["by"] = self._owner
-        query, body = ({}, fields) if method == "POST" else (fields, None)
+    async def request(self, verb: Verb, reference: str, /, *, project: str | None = None, **fields: Any) -> Any:
+        """Use any verb of a kind, as in `request("rotate", "pool/genomics", finish=True)`.
+
+        Args:
+            verb: A verb that the kind supports, such as `update` for a user or `ack` for an alert.
+            reference: `KIND/NAME`, or `KIND` for a verb that takes no name, such as `create` for a token.
+            project: The project, if it is not the default project.
+            **fields: The query parameters or the body of the REST route. Those that are `None` are left out.
+
+        Returns:
+            The model of the route's response.
+        """
+        parsed = parse_reference(verb, reference)
+        if is_api_token(parsed.name):  # Paths appear in logs.
+            raise InvalidRequestError(
+                "give the token's ID instead of its secret; `warrener auth tokens list` shows the IDs"
+            )
+        known = parsed.request_fields
+        if "project" in known:
+            fields["project"] = project
+            project = None
+        sent = {name: _to_json(value) for name, value in fields.items() if value is not None}
+        if unknown := sent.keys() - known:
+            raise InvalidRequestError(f"{verb} {parsed} does not take {' or '.join(sorted(unknown))}; omit it")
+        if project is not None and parsed.kind.scope == "installation":
+            raise InvalidRequestError(f"{verb} {parsed} concerns the whole installation; omit the project")
+        if verb == "delete" or "by" in known:
+            sent.setdefault("by", self._owner)
+        method, segments = parsed.kind.get_route(parsed.verb, parsed.name)
+        has_body = method not in ("GET", "DELETE")
         request = HttpRequest(
             method,
             build_path(*segments),
-            {**query, "project": project},
-            body,
-            idempotent=reference.operation.is_idempotent,
+            {"project": project} | ({} if has_body else sent),
+            sent if has_body else None,
+            idempotent=parsed.operation.is_idempotent,
             # Before a run is resumed, workers may have to read all of its inputs.
-            timeout_s=LARGE_TIMEOUT_S if (verb, reference.kind.name) == ("resume", "run") else TIMEOUT_S,
+            timeout_s=LARGE_TIMEOUT_S if (verb, parsed.kind.name) == ("resume", "run") else TIMEOUT_S,
         )
-        return await self._send(load_model(reference.operation.response), request)
+        return await self._send(load_model(parsed.operation.response), request)
+
+
+def _to_json(value: Any) -> Json:
+    return value.isoformat() if isinstance(value, datetime) else value

@@ -1,24 +1,23 @@
-"""The client's methods for users, API tokens, projects and their members.
+"""The client's methods for the caller's own account, and for the members of a project.
 
 Each method raises `ForbiddenError` if the caller's role is too low, and `NotFoundError` for an unknown name or ID.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from warrener.client.endpoints.base import ClientApiBase
-from warrener.client.requests import HttpRequest, build_path
-from warrener.core.errors import InvalidRequestError
-from warrener.core.users import DEFAULT_TOKEN_LIFETIME, MemberKind, is_api_token
+from warrener.client.requests import build_path
+from warrener.core.users import MemberKind
 
 if TYPE_CHECKING:  # Most commands do not need these models, which take a while to build.
-    from warrener.api.users import IdentityView, NewTokenView, ProjectMemberView, ProjectView, TokenView, UserView
+    from warrener.api.users import IdentityView, ProjectMemberView, UserView
 
 
 class UserApi(ClientApiBase):
-    """Methods for users, API tokens and projects."""
+    """Methods for the caller's account and the members of projects."""
 
     async def get_identity(self) -> IdentityView:
         """Return the caller's name, roles and default project."""
@@ -37,56 +36,6 @@ class UserApi(ClientApiBase):
         from warrener.api.users import UserView
 
         return await self._delete(UserView, build_path("me", "projects", project))
-
-    async def list_users(self, *, after: str = "") -> list[UserView]:
-        """List up to 1,000 users by name, starting after the name `after`. Only administrators may do this."""
-        from warrener.api.users import UserView
-
-        return await self._get(list[UserView], "/users", after=after)
-
-    async def update_user(self, /, name: str, **fields: Any) -> UserView:
-        """Change a user. The `fields` are those of `UpdateUserRequest`, such as `is_disabled`."""
-        from warrener.api.users import UserView
-
-        return await self._send(UserView, HttpRequest("PATCH", build_path("users", name), body=fields))
-
-    async def list_tokens(self, *, user: str | None = None) -> list[TokenView]:
-        """List the caller's API tokens or, for an administrator, those of `user`."""
-        from warrener.api.users import TokenView
-
-        return await self._get(list[TokenView], "/tokens", user=user)
-
-    async def create_token(
-        self, name: str, *, lifetime: str = DEFAULT_TOKEN_LIFETIME, project: str | None = None, user: str | None = None
-    ) -> NewTokenView:
-        """Create an API token. Its secret is the result's `token`, and cannot be read again.
-
-        Args:
-            name: What the token is for.
-            lifetime: How long it is valid, such as `12h`. The maximum is `366d`.
-            project: The only project in which it works. By default, it has all permissions of its user.
-            user: Its user, if an administrator creates it for somebody else.
-        """
-        from warrener.api.users import NewTokenView
-
-        body = {"name": name, "lifetime": lifetime, "project": project, "user": user}
-        return await self._post(NewTokenView, "/tokens", body, idempotent=False)
-
-    async def revoke_token(self, token_id: str) -> TokenView:
-        """Revoke an API token, given its ID. Raise `NotFoundError` if the caller has no such token."""
-        from warrener.api.users import TokenView
-
-        if is_api_token(token_id):  # Paths appear in logs.
-            raise InvalidRequestError(
-                "give the token's ID instead of its secret; `warrener auth tokens list` shows the IDs"
-            )
-        return await self._delete(TokenView, build_path("tokens", token_id))
-
-    async def list_projects(self) -> list[ProjectView]:
-        """List the projects in which the caller has a role."""
-        from warrener.api.users import ProjectView
-
-        return await self._get(list[ProjectView], "/projects")
 
     async def list_project_members(self, project: str) -> list[ProjectMemberView]:
         """List the groups and the users that have a role in a project."""

@@ -64,8 +64,8 @@ def list_alerts(
     Example: warrener admin alerts list --severity critical --site lab
     """
     with open_client() as client:
-        found = client.list_alerts(
-            open_only=open_only, kind=kind or (), severity=severity or (), site=site, owner=owner, limit=limit
+        found = client.get(
+            "alerts", open_only=open_only, kind=kind or (), severity=severity or (), site=site, owner=owner, limit=limit
         )
     rows = [
         (
@@ -105,7 +105,7 @@ def show(alert_id: AlertIdArgument, *, as_json: JsonOption = False) -> None:
     Example: warrener admin alerts show 7
     """
     with open_client() as client:
-        alert = client.get_alert(alert_id)
+        alert = client.get(f"alert/{alert_id}")
     if as_json:
         print_json(alert)
         return
@@ -146,7 +146,7 @@ def ack(
     from warrener.client.gateway_address import get_default_owner
 
     with open_client() as client:
-        alert = client.ack_alert(alert_id, by=by or get_default_owner(), note=note)
+        alert = client.request("ack", f"alert/{alert_id}", by=by or get_default_owner(), note=note)
     print_result(
         alert,
         f"Alert {alert.id} acknowledged by {alert.acked_by}. A notification is still sent when it resolves.",
@@ -161,7 +161,7 @@ def send_test_alert(*, as_json: JsonOption = False) -> None:
     Example: warrener admin alerts test
     """
     with open_client() as client:
-        alert = _wait_for_delivery(client, client.send_test_alert())
+        alert = _wait_for_delivery(client, client.request("test", "alerts"))
     if not alert.processed:
         print_stderr(
             "No alert processor has picked up the test alert, so it remains queued. "
@@ -188,7 +188,7 @@ def _wait_for_delivery(client: Client, alert: AlertDetailView) -> AlertDetailVie
         if ended or waited_s > (_DELIVERY_TIMEOUT_S if alert.processed else _PROCESSING_TIMEOUT_S):
             return alert
         time.sleep(_POLL_INTERVAL_S)
-        alert = client.get_alert(alert.id)
+        alert = client.get(f"alert/{alert.id}")
 
 
 def _format_notification(notification: NotificationView) -> str:

@@ -39,10 +39,17 @@ def audit(
     begin = parse_past_time("--since", since)
     end = parse_past_time("--until", until)
     with open_client() as client:
-        found = client.list_audit_events(
-            project=project, user=user, search=search, rejected_only=rejected,
-            since=begin, until=end, before=before, limit=limit,
-        )  # fmt: skip
+        found = client.get(
+            "audit-events",
+            project=project,
+            user=user,
+            search=search,
+            rejected_only=rejected,
+            since=begin,
+            until=end,
+            before=before,
+            limit=limit,
+        )
     rows = [
         (
             f"{event.at.astimezone():%Y-%m-%d %H:%M:%S}",

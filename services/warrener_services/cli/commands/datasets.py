@@ -52,7 +52,7 @@ def list_datasets(*, project: ProjectOption = None, as_json: JsonOption = False)
     """
     with open_client() as client:
         found = fetch_all_pages(
-            lambda after: client.list_datasets(project=project, after=after), lambda item: item.dataset
+            lambda after: client.get("datasets", project=project, after=after), lambda item: item.dataset
         )
     rows = [(item.dataset, f"{item.versions:,}", format_age(item.newest_at)) for item in found]
     print_list(
@@ -84,7 +84,7 @@ def show(
         raise InvalidRequestError("use either --upstream or --downstream, not both")
     lineage = "upstream" if upstream else "downstream" if downstream else None
     with open_client() as client:
-        view = client.get_dataset(dataset, project=project, version=version, lineage=lineage, limit=count)
+        view = client.get(f"dataset/{dataset}", project=project, version=version, lineage=lineage, limit=count)
     if as_json:
         print_json(view)
         return

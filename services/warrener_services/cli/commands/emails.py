@@ -29,7 +29,7 @@ def list_addresses(*, as_json: JsonOption = False) -> None:
     Example: warrener admin emails list
     """
     with open_client() as client:
-        found = fetch_all_pages(lambda after: client.list_email_addresses(after=after), lambda item: item.owner)
+        found = fetch_all_pages(lambda after: client.get("email-addresses", after=after), lambda item: item.owner)
     rows = [(item.owner, item.address) for item in found]
     empty = "No email addresses are registered. To add one: warrener admin emails set ADDRESS --owner NAME"
     print_list(found, ("OWNER", "ADDRESS"), rows, empty=empty, as_json=as_json)
@@ -47,7 +47,7 @@ def set_address(
     Example: warrener admin emails set ada@example.org --owner ada
     """
     with open_client() as client:
-        view = client.set_email_address(address, owner=owner)
+        view = client.request("create", "email-address", address=address, owner=owner)
     print_result(view, f"Emails about the runs of {view.owner} are now sent to {view.address}.", as_json=as_json)
 
 
@@ -60,5 +60,5 @@ def delete(
     Example: warrener admin emails delete ada
     """
     with open_client() as client:
-        view = client.remove_email_address(owner)
+        view = client.delete(f"email-address/{owner}")
     print_result(view, f"Deleted the email address of {owner}.", as_json=as_json)

@@ -159,7 +159,7 @@ def _revoke_token(address: GatewayAddress) -> None:
     try:
         with suppress(UnauthenticatedError), Client(address) as client:  # The token may already have expired.
             if token_id := client.get_identity().token_id:
-                client.revoke_token(token_id)
+                client.delete(f"token/{token_id}")
     except WarrenerError as error:
         print_stderr(f"warning: the token could not be revoked, so it stays valid until it expires: {error}")
 

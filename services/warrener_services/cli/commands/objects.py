@@ -7,6 +7,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from functools import partial
 from getpass import getpass
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -97,7 +98,7 @@ _ObjectArgument = Annotated[str, typer.Argument(metavar="KIND/NAME", help="The o
 def get(
     text: Annotated[str, typer.Argument(metavar="KIND[/NAME]", help="A kind to list, or an object to show.")],
     *,
-    limit: Annotated[int | None, typer.Option(min=1, max=1000, help="How many dead letters to list.")] = None,
+    limit: Annotated[int | None, typer.Option(min=1, max=1000, help="How many alerts or dead letters to list.")] = None,
     as_yaml: Annotated[bool, typer.Option("--yaml", help="Print the targets or the policy as a file.")] = False,
     project: ProjectOption = None,
     as_json: JsonOption = False,
@@ -112,7 +113,8 @@ def get(
     with open_client() as client:
         if "after" in reference.request_fields:
             found = fetch_all_pages(
-                lambda after: client.get(text, project=project, limit=limit, after=after), lambda item: item.name
+                lambda after: client.get(text, project=project, limit=limit, after=after),
+                attrgetter(reference.kind.name_field),
             )
         else:
             found = client.get(text, project=project, limit=limit)

@@ -50,7 +50,7 @@ def list_pools(*, as_json: JsonOption = False) -> None:
     Example: warrener admin pools list
     """
     with open_client() as client:
-        found = client.list_pools()
+        found = client.get("pools")
     rows = [
         (
             pool.name,
@@ -82,7 +82,7 @@ def rotate(
     """
     address = None if finish else parse_broker_address(broker)
     with open_client() as client:
-        pool = client.rotate_pool(name, finish=finish)
+        pool = client.request("rotate", f"pool/{name}", finish=finish)
     if address is None:
         print_line(f"The pool {name} now accepts only the broker user {pool.users[0]}.{_retire_users(pool)}")
         return
@@ -100,7 +100,7 @@ def revoke(name: _PoolArgument, *, as_json: JsonOption = False) -> None:
     Example: warrener admin pools revoke lab
     """
     with open_client() as client:
-        pool = client.revoke_pool(name)
+        pool = client.request("revoke", f"pool/{name}")
     print_result(pool, f"The pool {name} is revoked.{_retire_users(pool)}", as_json=as_json)
 
 

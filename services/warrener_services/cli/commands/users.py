@@ -111,7 +111,7 @@ def list_tokens(*, user: _UserOption = None, as_json: JsonOption = False) -> Non
     Example: warrener auth tokens list
     """
     with open_client() as client:
-        found = client.list_tokens(user=user)
+        found = client.get("tokens", user=user)
     rows = [(item.id, item.name, item.project or "(all)", _format_expiry(item.expires_at)) for item in found]
     empty = "There are no tokens. To create one: warrener auth tokens create NAME"
     print_list(found, ("ID", "NAME", "PROJECT", "EXPIRES"), rows, empty=empty, as_json=as_json)
@@ -133,7 +133,8 @@ def create_token(
     """
     project = project or context.find_root().params.get("project")
     with open_client() as client:
-        _print_token(client.create_token(name, lifetime=lifetime, project=project, user=user), as_json=as_json)
+        token = client.request("create", "token", name=name, lifetime=lifetime, project=project, user=user)
+    _print_token(token, as_json=as_json)
 
 
 @tokens.command("revoke")
@@ -145,8 +146,8 @@ def revoke_token(
     Example: warrener auth tokens revoke 3f9c01ab77de
     """
     with open_client() as client:
-        view = client.revoke_token(token_id)
-    print_result(view, f"Revoked the token {view.name!r} of {view.user}.", as_json=as_json)
+        view = client.delete(f"token/{token_id}")
+    print_result(view, f"Revoked the token {token_id}.", as_json=as_json)
 
 
 _PROJECTS_EPILOG = """
@@ -168,7 +169,7 @@ def list_projects(*, as_json: JsonOption = False) -> None:
     Example: warrener admin projects list
     """
     with open_client() as client:
-        found = client.list_projects()
+        found = client.get("projects")
     rows = [
         (
             item.name,
@@ -252,7 +253,7 @@ def list_users(*, as_json: JsonOption = False) -> None:
     Example: warrener admin users list
     """
     with open_client() as client:
-        found = fetch_all_pages(lambda after: client.list_users(after=after), lambda item: item.name)
+        found = fetch_all_pages(lambda after: client.get("users", after=after), lambda item: item.name)
     rows = [
         (
             item.name,
@@ -282,8 +283,9 @@ def update_user(
     Example: warrener admin users update bob --disable
     """
     with open_client() as client:
-        view = client.update_user(
-            name,
+        view = client.request(
+            "update",
+            f"user/{name}",
             is_disabled=disable,
             default_project=default_project,
             oidc_issuer=oidc_issuer,

@@ -75,7 +75,7 @@ def list_workers(
         if as_json:
             print_json(client.list_workers())
         else:
-            _print_workers(client.list_workers(), client.list_members())
+            _print_workers(client.list_workers(), client.get("members"))
 
 
 @workers.command()
@@ -86,7 +86,7 @@ def show(name: WorkerArgument, *, as_json: JsonOption = False) -> None:
     """
     with open_client() as client:
         worker = _find_worker(client.list_workers(), name)
-        members = client.list_members()
+        members = client.get("members")
     if as_json:
         print_json(worker)
         return
@@ -103,7 +103,7 @@ def list_members(*, as_json: JsonOption = False) -> None:
     Example: warrener workers members
     """
     with open_client() as client:
-        members = client.list_members()
+        members = client.get("members")
     empty = (
         "No Serf members are known. Check that `warrener serve gossip` is running with WARRENER_GOSSIP or "
         "WARRENER_AGENT."
@@ -275,7 +275,7 @@ def _watch_as_table(client: Client) -> None:
         while True:
             try:
                 found = client.list_workers()
-                members = client.list_members()
+                members = client.get("members")
             except GatewayUnavailableError:
                 live.update(Text("the gateway is unavailable; retrying", style="yellow"), refresh=True)
             else:
@@ -293,7 +293,7 @@ def _watch_as_lines(client: Client) -> None:
     while True:
         try:
             states: dict[str, str] = {f"worker {item.name}": item.state for item in client.list_workers()}
-            states.update((f"member {item.name}", item.status) for item in client.list_members())
+            states.update((f"member {item.name}", item.status) for item in client.get("members"))
         except GatewayUnavailableError:
             if not is_unavailable:
                 print_stderr("the gateway is unavailable; retrying")

@@ -112,7 +112,7 @@ async def check_pool_workers(settings: Settings) -> list[DoctorFinding]:
         return []
     try:
         async with AsyncClient(build_gateway_address(settings)) as client:
-            pools = await client.list_pools()
+            pools = await client.get("pools")
     except WarrenerError:
         return []  # The caller is no administrator, or the check of the gateway reports this.
     remedy = "on its hosts, apply the join file if you have not yet, and read the workers' log"

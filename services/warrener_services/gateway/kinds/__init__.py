@@ -5,27 +5,37 @@ are imported. `gateway/routes/kinds.py` turns these functions into REST routes.
 """
 
 from warrener_services.gateway.kinds import (
+    alerts,
     circuits,
+    datasets,
     dead_letters,
     events,
     limits,
+    pools,
     projects,
     runs,
     secrets,
     settings,
     suspensions,
     targets,
+    users,
+    workers,
 )
 
 __all__ = [
+    "alerts",
     "circuits",
+    "datasets",
     "dead_letters",
     "events",
     "limits",
+    "pools",
     "projects",
     "runs",
     "secrets",
     "settings",
     "suspensions",
     "targets",
+    "users",
+    "workers",
 ]

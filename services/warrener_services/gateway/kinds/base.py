@@ -21,7 +21,9 @@ from warrener.core.validation_messages import (
 from warrener.db.base import Transaction
 from warrener.events.journal import EventJournal
 from warrener.workflows.targets_config import diff_configs
+from warrener_services.gateway.callers import ApiCaller
 from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
+from warrener_services.gateway.permissions import current_access
 
 F = TypeVar("F", bound=Callable[..., Awaitable[Any]])
 M = TypeVar("M", bound=BaseModel)
@@ -48,6 +50,11 @@ class KindRequest:
     project: str = ""
     by: str = ""
     prune: bool = False
+
+    @property
+    def caller(self) -> ApiCaller:
+        """The client that has sent the request."""
+        return current_access.get().caller
 
     def describe_deletion(self, *warnings: str) -> ObjectChange:
         """Return the response to a request that has deleted its object."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Annotated, Any, TypeVar
@@ -137,10 +136,7 @@ def _find_object(tx: Transaction, path_params: dict[str, Any]) -> tuple[str, str
         return run.project, run.owner
     from warrener_services.gateway.queries.alerts import get_alert_row
 
-    alert_id = path_params["alert_id"]
-    if not re.fullmatch(r"[0-9]{1,18}", alert_id):
-        raise InvalidRequestError("alert_id: expected the number of an alert")
-    return get_alert_row(tx, int(alert_id)).alert.project, None
+    return get_alert_row(tx, path_params["alert"]).alert.project, None
 
 
 def create_router(prefix: str = "", tags: Sequence[str] = ()) -> APIRouter:

@@ -11,6 +11,8 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Header, Request
 
 from warrener.api.datasets_and_events import (
+    DatasetAnnouncementBatchRequest,
+    DatasetVersionView,
     IngestEventBatchRequest,
     SignalRequest,
     StoredEventsResponse,
@@ -19,9 +21,14 @@ from warrener.api.datasets_and_events import (
 )
 from warrener.api.links import API_PREFIX
 from warrener.core.ids import DEFAULT_PROJECT
-from warrener.events.journal import publish_event
+from warrener.db.rows.events import DatasetVersionRow
+from warrener.events import datasets as versions
+from warrener.events.journal import EventJournal, publish_event
 from warrener.messages.base import NameText, ProjectText
 from warrener_services.gateway.events import deferred_task_callbacks, ingestion
+from warrener_services.gateway.queries.datasets import (
+    build_version_view,
+)
 from warrener_services.gateway.queries.runs import find_project_run
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep, create_router
 
@@ -101,3 +108,17 @@ async def signal(request: SignalRequest, project: ProjectDep, gateway: GatewayDe
         lambda journal: publish_event(journal, project, request.name, request.key or "", event)
     )
     return StoredEventsResponse(offsets=[offset], new=1)
+
+
+@router.post("/announcements", summary="Announce data set versions")
+async def announce(
+    request: DatasetAnnouncementBatchRequest, project: ProjectDep, gateway: GatewayDep
+) -> list[DatasetVersionView]:
+    """Record new versions of data sets. The response is sent once they are committed."""
+
+    def write(journal: EventJournal) -> list[DatasetVersionRow]:
+        root = find_project_run(journal.tx, project, request.run)
+        items = [versions.DatasetAnnouncement(by=request.by, root=root, **dict(item)) for item in request.announcements]
+        return versions.announce(journal, project, items)
+
+    return [build_version_view(row) for row in await gateway.write_journal(write)]

@@ -10,7 +10,7 @@ from functools import cache, partial
 from inspect import Parameter, Signature, getdoc
 from typing import Annotated, Any
 
-from fastapi import APIRouter, Body, Depends, Path, Request
+from fastapi import APIRouter, Body, Depends, Path, Query, Request
 from pydantic import BaseModel, create_model
 
 from warrener.api.admin import ApplyRequest
@@ -24,7 +24,13 @@ from warrener_services.gateway.kinds.base import (
 )
 from warrener_services.gateway.routes.dependencies import ActorDep, GatewayDep, ProjectDep, create_router
 
-_SUMMARIES = {"apply": "Create or replace", "history": "List the events of", "discard": "Discard the dead letters of"}
+_SUMMARIES = {
+    "ack": "Acknowledge",
+    "apply": "Create or replace",
+    "discard": "Discard the dead letters of",
+    "history": "List the events of",
+    "rotate": "Rotate the broker user of",
+}
 _MAX_NAME_LENGTH = 1_300  # The name of a circuit can include those of several worker pools.
 
 
@@ -35,9 +41,9 @@ def build_kind_router(name: str) -> APIRouter:
     router = create_router(tags=[kind.plural.replace("-", " ")])
     for verb, operation in kind.operations.items():
         method, segments = kind.get_route(verb)
-        noun = kind.plural if verb == "list" else kind.name
+        noun = kind.plural if verb in ("list", "test") else kind.name
         router.add_api_route(
-            "/" + "/".join(segments),
+            "/" + "/".join(segments).replace("}", ":path}" if kind.has_path_names else "}"),
             _build_endpoint(kind, verb),
             methods=[method],
             name=f"{verb}_{noun}".replace("-", "_"),
@@ -74,10 +80,10 @@ def _build_endpoint(kind: ObjectKind, verb: Verb) -> Callable[..., Awaitable[Any
 
 def _list_parameters(kind: ObjectKind, verb: Verb, model: Any) -> Iterator[Parameter]:
     declare = partial(Parameter, kind=Parameter.KEYWORD_ONLY)
-    method, segments = kind.get_route(verb)
+    method, _ = kind.get_route(verb)
     yield declare("http", annotation=Request)
     yield declare("gateway", annotation=GatewayDep)
-    if len(segments) > 1:
+    if kind.takes_name(verb):
         yield declare(
             kind.path_parameter, annotation=Annotated[str, Path(max_length=_MAX_NAME_LENGTH), SanitizeForStorage]
         )
@@ -85,9 +91,13 @@ def _list_parameters(kind: ObjectKind, verb: Verb, model: Any) -> Iterator[Param
         yield declare("project", annotation=ProjectDep)
     if verb in ("apply", "delete"):
         yield declare("by", annotation=ActorDep)
-    if model is not None and method == "POST":
+    if model is None:
+        return
+    if method == "GET":
+        model.model_rebuild()  # FastAPI reads the signature, which a model does not have until it is built.
+        # `Query` gives the whole query to the model, which would reject `project`.
+        yield declare("fields", annotation=Annotated[model, Depends(model) if kind.scope == "project" else Query()])
+    elif verb == "apply" or any(field.is_required() for field in model.model_fields.values()):
+        yield declare("fields", annotation=Annotated[model, Body()])
+    else:
         yield declare("fields", annotation=model, default=None)
-    elif model is not None:
-        if method == "GET":  # FastAPI reads the signature, which a model does not have until it is built.
-            model.model_rebuild()
-        yield declare("fields", annotation=Annotated[model, Depends(model) if method == "GET" else Body()])

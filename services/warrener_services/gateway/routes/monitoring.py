@@ -1,30 +1,37 @@
-"""Routes that look across all runs: the overview, task queues, failures by host, tasks and their statistics."""
+"""Routes about the whole installation: its health and overview, all tasks, failures, and the workflow schema."""
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
+from importlib.metadata import version
 from typing import Annotated
 
-from fastapi import Query
+from fastapi import APIRouter, Query, Response
 from pydantic import Field
 
+from warrener.api.admin import GatewayHealthView
 from warrener.api.alerts import DeadLetterReasonView
 from warrener.api.base import MAX_PAGE_SIZE, RequestModel
-from warrener.api.overview import HostFailureList, OverviewView, QueueView
+from warrener.api.overview import HostFailureList, OverviewView
 from warrener.api.tasks import StatsView, TimedTaskList
+from warrener.core.errors import UnavailableError
 from warrener.core.field_types import SanitizeForStorage, UtcDatetime
+from warrener.core.json_utils import Json
 from warrener.core.task_states import TaskState
 from warrener.messages.base import ProjectText
-from warrener_services.gateway.explain.queues import list_queue_views
+from warrener.messages.heartbeats import HeartbeatRequest
+from warrener.workflows.spec.json_schema import build_json_schema
+from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.queries.monitoring import build_stats, build_timed_task_list
 from warrener_services.gateway.queries.overview import build_host_failures, build_overview
 from warrener_services.gateway.queries.runs import build_views
-from warrener_services.gateway.routes.cluster_status import get_broker_error
 from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
 
 router = create_router()
+health_router = APIRouter(tags=["installation"])
 
-
+_PROBE_TIMEOUT_S = 3.0
 _DEFAULT_PERIOD = timedelta(hours=24)
 _SinceParam = Annotated[
     UtcDatetime | None, Query(description="The time from which failures are included. The default is 24 hours ago.")
@@ -69,13 +76,6 @@ async def get_overview(gateway: GatewayDep, since: _SinceParam = None) -> Overvi
     return await gateway.read(lambda tx: build_overview(tx, since or now - _DEFAULT_PERIOD, now, broker_error))
 
 
-@router.get("/queues", tags=["installation"], summary="List task queues")
-async def list_queues(gateway: GatewayDep) -> list[QueueView]:
-    """List the task queues that have tasks or workers, starting with the one whose oldest task has waited longest."""
-    create_explainer = await gateway.get_explainer_factory()
-    return await gateway.read(lambda tx: list_queue_views(create_explainer(tx)))
-
-
 @router.get("/host-failures", tags=["installation"], summary="List recent failed attempts by host")
 async def list_host_failures(
     gateway: GatewayDep,
@@ -98,3 +98,49 @@ async def list_dead_letter_reasons(
     """List the reasons of the dead letters, most frequent first."""
     rows = await gateway.read(lambda tx: tx.diagnostics.count_dead_letters_by_reason(limit))
     return build_views(rows, DeadLetterReasonView.from_row)
+
+
+@health_router.get("/health", summary="Check the gateway's health", responses={503: {"model": GatewayHealthView}})
+async def get_health(gateway: GatewayDep, response: Response) -> GatewayHealthView:
+    """Report the health of the gateway's database and broker. This route does not require a token.
+
+    The status is 200 if the database is available, and 503 otherwise. While the broker is unavailable, runs are still
+    accepted and start later.
+    """
+    store, error = await asyncio.gather(gateway.store_health(lambda: _check_store(gateway)), get_broker_error(gateway))
+    response.status_code = 200 if store else 503
+    return GatewayHealthView(store=store, broker=not error, broker_error=error, version=version("warrener"))
+
+
+@router.get("/schema", tags=["installation"], summary="Get the JSON Schema of workflow files")
+async def get_schema() -> Json:
+    """Return the JSON Schema of workflow files, for editors. `warrener validate` performs additional checks."""
+    return build_json_schema()
+
+
+async def _check_store(gateway: GatewayContext) -> bool:
+    try:
+        async with asyncio.timeout(_PROBE_TIMEOUT_S):
+            await gateway.read(lambda tx: tx.diagnostics.list_dead_letters(1))
+    except (UnavailableError, TimeoutError):
+        return False
+    return not gateway.submission_writer.has_recent_failure
+
+
+async def get_broker_error(gateway: GatewayContext) -> str:
+    """Return the broker's error as of the last second, or an empty string if it is healthy."""
+    return await gateway.broker_health(lambda: _check_broker(gateway))
+
+
+async def _check_broker(gateway: GatewayContext) -> str:
+    """Return the broker's current error, or an empty string if it is healthy.
+
+    The check publishes a message, because RabbitMQ reports memory and disk alarms only to publishers.
+    """
+    try:
+        async with asyncio.timeout(_PROBE_TIMEOUT_S):
+            if not gateway.broker.get_error():
+                await gateway.publish_control("probe", HeartbeatRequest())
+    except (UnavailableError, TimeoutError) as error:
+        return gateway.broker.get_error() or str(error) or "the broker did not respond in time"
+    return gateway.broker.get_error()

@@ -26,8 +26,8 @@ from tests.support.web_ui import UiServer
 from warrener.api.admin import GossipMemberView, ScalingGroupView
 from warrener.api.links import build_task_path
 from warrener.workflows.loader import parse_yaml
-from warrener_services.gateway.routes import cluster_status
 from warrener_services.gateway.web.pages import overview as overview_page
+from warrener_services.gateway.web.pages import workers as worker_pages
 from warrener_services.gateway.web.rendering import NAVIGATION, OPERATOR_NAVIGATION, USER_NAVIGATION
 
 
@@ -228,8 +228,8 @@ async def test_workers_page_distinguishes_failed_hosts_from_those_that_left(
             GossipMemberView(name="head", status="alive", since=since, workers=[]),
         ]
 
-    monkeypatch.setattr(cluster_status, "list_workers", list_workers)
-    monkeypatch.setattr(cluster_status, "list_members", list_members)
+    monkeypatch.setattr(worker_pages, "list_workers", list_workers)
+    monkeypatch.setattr(worker_pages, "list_members", list_members)
     page = await ui_server.fetch("/workers")
     assert (
         get_text(page, "#worker-killed .capacity"),
@@ -270,7 +270,7 @@ async def test_lists_of_a_large_fleet_are_bounded_and_start_with_problems(
         ("list_members", list_members),
         ("list_scaling_groups", list_scaling_groups),
     ):
-        monkeypatch.setattr(cluster_status, name, route)
+        monkeypatch.setattr(worker_pages, name, route)
     members = list_texts(await ui_server.fetch("/workers?view=members"), "#worker-view .state")
     assert members == ["Failed"] + ["Alive"] * 49
     assert get_text(await ui_server.fetch("/workers?view=groups"), "#worker-view .fill") == "No quota"
@@ -319,7 +319,7 @@ async def test_each_question_is_answered_within_two_clicks(sample: UiServer, sam
 @pytest.mark.slow
 async def test_sample_alert_is_as_old_as_its_failure(sample: UiServer, sample_server: SampleServer):
     run = await sample.client.get_status(sample_server.runs["failed"])
-    (alert,) = (alert for alert in await sample.client.list_alerts() if alert.subject == f"{run.id}/transform")
+    (alert,) = (alert for alert in await sample.client.get("alerts") if alert.subject == f"{run.id}/transform")
     assert run.accepted_at < alert.at < run.finished_at + timedelta(minutes=5)
 
 

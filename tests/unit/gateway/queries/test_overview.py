@@ -71,7 +71,7 @@ def test_withheld_slots_of_a_queue_are_not_in_use(harness: EventsHarness, attemp
     row = WorkerRow.from_heartbeat(harness.worker.heartbeat(), harness.now)
     row = row._replace(slots=8, free=5 - attempts, withheld=3, attempts=attempts)
     harness.transact(lambda tx: tx.workers.save([row]))
-    (queue,) = harness.client.list_queues()
+    (queue,) = harness.client.get("queues")
     assert (queue.slots, queue.used, queue.free) == (8, attempts, 5 - attempts)
 
 
@@ -80,13 +80,13 @@ def test_queues_and_workers_show_what_waits_and_what_runs(harness: EventsHarness
     run = harness.start_run({"busy": call(), "a": call("absent.f"), "b": call("absent.f")})
     harness.deliver(harness.worker.claim(*harness.list_in_flight()))
     harness.advance_and_settle()
-    blocked, served = harness.client.list_queues()
+    blocked, served = harness.client.get("queues")
     assert (blocked.name, blocked.ready, blocked.oldest_ready_at, blocked.slots) == ("call.absent", 2, began, 0)
     assert (blocked.wait_reason.run, blocked.wait_reason.is_stuck) == (run, True)
     assert (served.ready, served.in_flight, served.workers, served.wait_reason) == (0, 1, ["hand"], None)
-    assert [(task.run, task.task) for task in harness.client.get_worker("hand").tasks] == [(run, "busy")]
+    assert [(task.run, task.task) for task in harness.client.get("worker/hand").tasks] == [(run, "busy")]
     with pytest.raises(InvalidRequestError, match="404"):
-        harness.client.get_worker("absent")
+        harness.client.get("worker/absent")
 
 
 def test_host_failures_include_attempts_that_were_retried(harness: EventsHarness) -> None:
@@ -96,7 +96,7 @@ def test_host_failures_include_attempts_that_were_retried(harness: EventsHarness
     harness.finish_attempts()
     fail_run(harness, "no")
     (host,) = harness.client.list_host_failures().hosts
-    assert (host.host, host.workers) == (harness.client.get_worker("hand").host, ["hand"])
+    assert (host.host, host.workers) == (harness.client.get("worker/hand").host, ["hand"])
     assert [(attempt.task, attempt.error) for attempt in host.latest] == [("a", "no"), ("flaky", "too slow")]
     assert (host.count, host.causes) == (2, {"error": 1, "timeout": 1})
     (rated,) = harness.client.list_host_failures(rates=True).hosts
@@ -106,8 +106,8 @@ def test_host_failures_include_attempts_that_were_retried(harness: EventsHarness
 
 def test_alert_refers_to_its_task(harness: EventsHarness) -> None:
     run = fail_run(harness, "no")
-    harness.client.send_test_alert()
-    references = [alert.reference and alert.reference.model_dump() for alert in harness.client.list_alerts()]
+    harness.client.request("test", "alerts")
+    references = [alert.reference and alert.reference.model_dump() for alert in harness.client.get("alerts")]
     assert references == [None, {"type": "task", "name": "a", "run": run, "project": None}]
 
 
@@ -115,9 +115,9 @@ def test_dataset_names_its_latest_producer_and_its_waiting_tasks(harness: Events
     producer = harness.start_run({"make": call(produces="sst/1")})
     harness.finish_attempts()
     waiter = harness.start_run({"use": call(awaits={"dataset": "sst/2"})})
-    (view,) = harness.client.list_datasets()
+    (view,) = harness.client.get("datasets")
     assert (view.latest.dataset, view.latest.run, view.latest.task) == ("sst/1", producer, "make")
-    waiting = {path: harness.client.get_dataset(path).waiting for path in ("sst", "sst/1", "sst/2")}
+    waiting = {path: harness.client.get(f"dataset/{path}").waiting for path in ("sst", "sst/1", "sst/2")}
     assert [(task.run, task.task) for task in waiting["sst"]] == [(waiter, "use")]
     assert (waiting["sst/1"], waiting["sst/2"]) == ([], waiting["sst"])
 

@@ -69,13 +69,13 @@ def test_chained_items_wait_and_announce_using_upstream_outputs(events_harness: 
     events_harness.finish_attempts(output=7)
     events_harness.finish_attempts()
     assert events_harness.get_run(run).state == "succeeded"
-    assert events_harness.client.get_dataset("e/7").versions == 1
+    assert events_harness.client.get("dataset/e/7").versions == 1
 
 
 def test_map_level_dataset_is_announced_once_alongside_item_datasets(events_harness: EventsHarness) -> None:
     events_harness.start_run({"a": call(for_each=[1, 2], produces=["part/{{ item }}", "whole"])})
     events_harness.finish_attempts()
-    assert [events_harness.client.get_dataset(name).versions for name in ("part", "whole")] == [2, 1]
+    assert [events_harness.client.get(f"dataset/{name}").versions for name in ("part", "whole")] == [2, 1]
 
 
 def test_job_continuing_from_checkpoint_needs_no_second_approval(events_harness: EventsHarness) -> None:

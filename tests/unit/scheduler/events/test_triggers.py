@@ -96,18 +96,18 @@ def test_all_pending_batches_are_processed_when_they_exceed_one_step(
 def test_lineage_records_producing_run_and_source_versions(events_harness: EventsHarness) -> None:
     product = "b/{{ output.day }}"
     deploy_with_trigger(events_harness, {"a": call(produces=product, awaits={"dataset": "mask"})}, datasets="a/1")
-    assert (events_harness.client.get_dataset("a").starts, events_harness.client.get_dataset("a/2").starts) == (
+    assert (events_harness.client.get("dataset/a").starts, events_harness.client.get("dataset/a/2").starts) == (
         ["w"],
         [],
     )
     announce(events_harness, "a/1", "mask")
     events_harness.finish_attempts(output={"day": 7})
-    made, *sources = events_harness.client.get_dataset("b/7", lineage="upstream").lineage
+    made, *sources = events_harness.client.get("dataset/b/7", lineage="upstream").lineage
     assert (made.run, [source.dataset for source in sources]) == (
         *events_harness.list_runs(),
         ["a/1", "mask"],
     )
-    assert [item.dataset for item in events_harness.client.get_dataset("mask", lineage="downstream").lineage] == [
+    assert [item.dataset for item in events_harness.client.get("dataset/mask", lineage="downstream").lineage] == [
         "mask",
         "b/7",
     ]
@@ -120,7 +120,7 @@ def test_invalid_produced_dataset_name_fails_task_and_announces_nothing(
 ) -> None:
     run = events_harness.start_run({"a": call(produces=["a", "b/{{ output.day }}"])})
     events_harness.finish_attempts(output=output)
-    assert (events_harness.get_task(run).cause, events_harness.client.list_datasets()) == ("template", [])
+    assert (events_harness.get_task(run).cause, events_harness.client.get("datasets")) == ("template", [])
     assert "produces[1].dataset" in events_harness.get_task(run).message
 
 
@@ -130,7 +130,7 @@ def test_map_announces_per_item_if_dataset_path_uses_item(
 ) -> None:
     events_harness.start_run({"a": call(for_each=[1, 2, 3], produces=path)})
     events_harness.finish_attempts()
-    assert events_harness.client.get_dataset("a").versions == versions
+    assert events_harness.client.get("dataset/a").versions == versions
 
 
 def test_repeated_key_creates_no_new_version(events_harness: EventsHarness) -> None:
@@ -161,7 +161,7 @@ def test_entries_are_retained_while_consumer_is_paused_and_purged_afterwards(eve
     assert (
         list_consumed_announcements(events_harness),
         outcomes(events_harness),
-        events_harness.client.get_dataset("a").newest[0].consumed_by,
+        events_harness.client.get("dataset/a").newest[0].consumed_by,
     ) == (["a/1"], [], events_harness.list_runs())
 
 
@@ -189,7 +189,7 @@ def test_job_that_announces_its_own_trigger_stops_with_an_alert(
     events_harness.finish_attempts()
     events_harness.advance_and_settle()
     assert len(events_harness.list_runs_of("w")) == 1
-    assert "trigger each other in a loop" in str(events_harness.client.list_alerts())
+    assert "trigger each other in a loop" in str(events_harness.client.get("alerts"))
 
 
 @pytest.mark.parametrize("action", [{"run": "w"}, {"announce": "d/{{ event }}"}])
@@ -204,7 +204,7 @@ def test_cycle_through_a_source_stops_with_an_alert(
         events_harness.finish_attempts()
         monkeypatch.setenv("WARRENER_RUN", events_harness.list_runs_of("w")[0].id)
     assert len(events_harness.list_runs_of("w")) == 1
-    assert "trigger each other in a loop" in str(events_harness.client.list_alerts())
+    assert "trigger each other in a loop" in str(events_harness.client.get("alerts"))
 
 
 @pytest.mark.parametrize(

@@ -142,7 +142,7 @@ def test_first_answer_completes_deferred_task(events_harness: EventsHarness, ans
         events_harness.client.complete(token[:-8] + "0" * 8)
     assert [events_harness.client.complete(token, n).result for n in (1, 2)] == ["accepted", "duplicate"]
     events_harness.finish_attempts(output={"deferred": True})
-    assert (events_harness.get_task(run).output, events_harness.client.get_dataset("a/1").versions) == ("1", 1)
+    assert (events_harness.get_task(run).output, events_harness.client.get("dataset/a/1").versions) == ("1", 1)
 
 
 def test_late_answer_is_recorded_and_does_not_complete_next_attempt(events_harness: EventsHarness) -> None:

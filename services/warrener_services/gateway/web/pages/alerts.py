@@ -6,12 +6,12 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request, Response
 
-from warrener.api.alerts import DeadLetterQuery
+from warrener.api.alerts import AlertQuery, DeadLetterQuery
 from warrener.core.field_types import SanitizeForStorage
 from warrener.scheduling.alerts import Severity
-from warrener_services.gateway.kinds import dead_letters
+from warrener_services.gateway.kinds import alerts, dead_letters
 from warrener_services.gateway.kinds.base import KindRequest
-from warrener_services.gateway.routes import alerts, monitoring
+from warrener_services.gateway.routes import monitoring
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.web.rendering import render
 
@@ -32,10 +32,10 @@ async def show_alerts(
     before: _BeforeParam = None,
 ) -> Response:
     """Show a page of alerts, newest first. By default, it has those that are neither resolved nor acknowledged."""
-    query = alerts.ListAlertsRequest(
+    query = AlertQuery(
         open_only=view == "open", severity=[severity] if severity else [], before=before, limit=_PAGE_SIZE + 1
     )
-    found = await alerts.list_alerts(query, gateway)
+    found = await alerts.list_alerts(KindRequest(gateway), query)
     return render(
         request,
         "alerts.html",
@@ -47,10 +47,10 @@ async def show_alerts(
     )
 
 
-@router.get("/alerts/{alert_id}")
-async def show_alert(request: Request, alert_id: alerts.AlertIdParam, gateway: GatewayDep) -> Response:
+@router.get("/alerts/{alert}")
+async def show_alert(request: Request, alert: str, gateway: GatewayDep) -> Response:
     """Show an alert with its cause and its log excerpt."""
-    return render(request, "alert.html", alert=await alerts.get_alert(alert_id, gateway))
+    return render(request, "alert.html", alert=await alerts.get_alert(KindRequest(gateway, alert)))
 
 
 @router.get("/dead-letters")

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Any
 
 from fastapi import APIRouter, Request, Response
 
-from warrener.api.datasets_and_events import PathText
+from warrener.api.datasets_and_events import DatasetDetailView, DatasetListQuery, DatasetQuery, PathText
 from warrener.core.errors import NotFoundError
 from warrener.core.field_types import Count, SanitizeForStorage, SequenceNumber
+from warrener_services.gateway.kinds import datasets
+from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.queries.runs import load_run_views
-from warrener_services.gateway.routes import datasets
+from warrener_services.gateway.request_errors import parse_query
 from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
 from warrener_services.gateway.web.charts.lineage import build_lineage
 from warrener_services.gateway.web.rendering import render
@@ -26,7 +28,8 @@ async def show_datasets(
     request: Request, project: ProjectDep, gateway: GatewayDep, after: Annotated[str, SanitizeForStorage] = ""
 ) -> Response:
     """Show a page of datasets, each with its latest version and what made it."""
-    found = await datasets.list_datasets(project, gateway, after, _PAGE_SIZE + 1)
+    query = parse_query(DatasetListQuery, {"after": after, "limit": _PAGE_SIZE + 1})
+    found = await datasets.list_datasets(KindRequest(gateway, project=project), query)
     ids = {dataset.latest.run for dataset in found if dataset.latest and dataset.latest.run}
     return render(
         request,
@@ -51,17 +54,19 @@ async def show_dataset(
 ) -> Response:
     """Show one version of a dataset or partition, by default the latest, above the versions of the whole dataset."""
     name = path.partition("/")[0]
+
+    async def get_dataset(path: str, **query: Any) -> DatasetDetailView:
+        return await datasets.get_dataset(KindRequest(gateway, path, project=project), DatasetQuery(**query))
+
     try:
-        listing = await datasets.get_dataset(name, project, gateway, before=before, limit=_LISTED_VERSIONS + 1)
+        listing = await get_dataset(name, before=before, limit=_LISTED_VERSIONS + 1)
     except NotFoundError:  # A task can wait for a dataset that nothing has mentioned yet.
         return render(request, "dataset.html", project=project, path=path, name=name, dataset=None)
-    dataset = await datasets.get_dataset(path, project, gateway, version=version, lineage="upstream", limit=1)
+    dataset = await get_dataset(path, version=version, lineage="upstream", limit=1)
     selected = next(iter(dataset.newest), None)
     lineage = None
     if selected is not None:
-        derived = await datasets.get_dataset(
-            selected.dataset, project, gateway, version=selected.version, lineage="downstream", limit=1
-        )
+        derived = await get_dataset(selected.dataset, version=selected.version, lineage="downstream", limit=1)
         lineage = build_lineage(selected, dataset.lineage, derived.lineage)
     ids = {item.run for item in (*listing.newest, *dataset.newest) if item.run} | {task.run for task in dataset.waiting}
     ids |= {node.run for node in lineage.nodes if node.run} if lineage else set()

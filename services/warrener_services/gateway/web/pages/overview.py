@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from fastapi import APIRouter, Request, Response
 
+from warrener.api.alerts import AlertQuery
 from warrener.api.runs import RunView
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
+from warrener_services.gateway.kinds.alerts import list_alerts
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.kinds.workers import list_queues
 from warrener_services.gateway.permissions import is_allowed
-from warrener_services.gateway.routes import alerts, monitoring, runs, workflows
+from warrener_services.gateway.routes import monitoring, runs, workflows
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 from warrener_services.gateway.web.pages import applications
 from warrener_services.gateway.web.rendering import choose_project, get_selected_project, render
@@ -34,7 +38,7 @@ async def show_overview(request: Request, caller: CallerDep, gateway: GatewayDep
     # With `until`, runs are sorted by their end, and unfinished ones are left out.
     query = runs.ListRunsRequest(until=gateway.clock.now(), limit=_EXAMINED_RUNS)
     finished = (await runs.list_runs(query, gateway)).runs
-    open_alerts = await alerts.list_alerts(alerts.ListAlertsRequest(open_only=True), gateway)
+    open_alerts = await list_alerts(KindRequest(gateway), AlertQuery(open_only=True))
     failed = {run for group in overview.failures for run in group.runs}  # These have a section of their own.
     open_alerts = [
         one for one in open_alerts if not (one.reference and {one.reference.run, one.reference.name} & failed)
@@ -53,7 +57,7 @@ async def show_overview(request: Request, caller: CallerDep, gateway: GatewayDep
         has_more_unfinished=sum(overview.unfinished.values()) > _EXAMINED_RUNS,
         finished=finished,
         deployments=[item.deployment for item in known if item.deployment and item.deployment.state != "removed"],
-        backlog=[queue for queue in await monitoring.list_queues(gateway) if queue.ready],
+        backlog=[queue for queue in await list_queues(KindRequest(gateway)) if queue.ready],
         alerts=sorted(open_alerts, key=lambda alert: alert.severity.rank)[:_LISTED_ALERTS],
         unfinished_states=_UNFINISHED_STATES,
         has_scheduler=gateway.has_scheduler,

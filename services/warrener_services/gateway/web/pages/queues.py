@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from fastapi import APIRouter, Request, Response
 
+from warrener.api.admin import WorkerQuery
 from warrener_services.gateway.kinds import circuits, limits
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.kinds.targets import list_targets
+from warrener_services.gateway.kinds.workers import list_queues, list_workers
 from warrener_services.gateway.permissions import current_access, is_allowed
 from warrener_services.gateway.queries.runs import load_run_views
-from warrener_services.gateway.routes import cluster_status, monitoring
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.web.pages.workers import PAGE_SIZE, load_worker_page
 from warrener_services.gateway.web.rendering import render
@@ -31,7 +32,7 @@ async def show_queues(request: Request, gateway: GatewayDep, search: str = "") -
         "queues.html",
         search=search,
         page_size=PAGE_SIZE,
-        queues=[queue for queue in await monitoring.list_queues(gateway) if text in queue.name.lower()],
+        queues=[queue for queue in await list_queues(KindRequest(gateway)) if text in queue.name.lower()],
         limits=sorted(found_limits, key=lambda limit: (-limit.waiting, -limit.used)),
         shares=[share for share in policy.shares if text in share.task_queue.lower() or text in share.key.lower()],
         pauses=[pause for pause in policy.paused if pause.scope not in ("worker", "host")],
@@ -44,8 +45,9 @@ async def show_queues(request: Request, gateway: GatewayDep, search: str = "") -
 @router.get("/queues/{name:path}")
 async def show_queue(request: Request, name: str, gateway: GatewayDep) -> Response:
     """Show a queue with its workers. A queue exists only while it has tasks or workers, so any name has a page."""
-    queue = next((queue for queue in await monitoring.list_queues(gateway) if queue.name == name), None)
-    workers = [worker for worker in await cluster_status.list_workers(gateway) if name in worker.task_queues]
+    queue = next((queue for queue in await list_queues(KindRequest(gateway)) if queue.name == name), None)
+    all_workers = await list_workers(KindRequest(gateway), WorkerQuery())
+    workers = [worker for worker in all_workers if name in worker.task_queues]
     shares = (await limits.get_policy(KindRequest(gateway))).shares
     return render(
         request,

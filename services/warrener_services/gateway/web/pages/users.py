@@ -6,13 +6,15 @@ from typing import Literal
 
 from fastapi import APIRouter, Request, Response
 
-from warrener.api.users import UserName
+from warrener.api.audit import AuditEventQuery
+from warrener.api.users import TokenQuery, UserName
 from warrener.core.durations import parse_duration
+from warrener_services.gateway.kinds import users
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.kinds.secrets import list_secrets
 from warrener_services.gateway.request_errors import parse_query
-from warrener_services.gateway.routes import audit, users
-from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep
+from warrener_services.gateway.routes.dependencies import GatewayDep, ProjectDep
+from warrener_services.gateway.routes.users import list_members
 from warrener_services.gateway.web.rendering import get_selected_project, render
 
 router = APIRouter()
@@ -21,15 +23,15 @@ _PAGE_SIZE = 50
 
 
 @router.get("/projects")
-async def show_projects(request: Request, caller: CallerDep, gateway: GatewayDep) -> Response:
+async def show_projects(request: Request, gateway: GatewayDep) -> Response:
     """Show the caller's projects, from which they choose the one that the other pages show."""
-    return render(request, "projects.html", projects=await users.list_projects(caller, gateway))
+    return render(request, "projects.html", projects=await users.list_projects(KindRequest(gateway)))
 
 
 @router.get("/members")
 async def show_members(request: Request, project: ProjectDep, gateway: GatewayDep) -> Response:
     """Show the users and groups that have a role in a project."""
-    members = await users.list_members(project, gateway)
+    members = await list_members(project, gateway)
     return render(request, "members.html", project=project, name=project, members=members)
 
 
@@ -41,25 +43,23 @@ async def show_secrets(request: Request, project: ProjectDep, gateway: GatewayDe
 
 
 @router.get("/tokens")
-async def show_tokens(
-    request: Request, caller: CallerDep, gateway: GatewayDep, user: UserName | Literal[""] = ""
-) -> Response:
+async def show_tokens(request: Request, gateway: GatewayDep, user: UserName | Literal[""] = "") -> Response:
     """Show the caller's API tokens or, to an administrator, those of `user`. No page contains a token's secret."""
-    tokens = await users.list_tokens(caller, gateway, user or None)
-    projects = await users.list_projects(caller, gateway)
+    tokens = await users.list_tokens(KindRequest(gateway), TokenQuery(user=user or None))
+    projects = await users.list_projects(KindRequest(gateway))
     return render(request, "tokens.html", user=user, tokens=tokens, projects=projects, now=gateway.clock.now())
 
 
 @router.get("/audit")
 async def show_audit_log(
-    request: Request, caller: CallerDep, gateway: GatewayDep, since: Literal["", "1h", "24h", "7d", "30d"] = ""
+    request: Request, gateway: GatewayDep, since: Literal["", "1h", "24h", "7d", "30d"] = ""
 ) -> Response:
     """Show a page of audit events. The other query parameters are those of `GET /audit-events`."""
     names = ("project", "user", "search", "rejected_only", "before")
     given = {name: text for name in names if (text := request.query_params.get(name, "").strip())}
     earliest = gateway.clock.now() - parse_duration(since) if since else None
-    query = parse_query(audit.ListAuditEventsRequest, {**given, "since": earliest, "limit": _PAGE_SIZE + 1})
-    found = await audit.list_audit_events(query, caller, gateway)
+    query = parse_query(AuditEventQuery, {**given, "since": earliest, "limit": _PAGE_SIZE + 1})
+    found = await users.list_audit_events(KindRequest(gateway), query)
     return render(
         request,
         "audit.html",

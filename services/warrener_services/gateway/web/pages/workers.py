@@ -9,14 +9,17 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request, Response
 
-from warrener.api.admin import GossipMemberView, WorkerView, count_used_slots
+from warrener.api.admin import GossipMemberView, WorkerQuery, WorkerView, count_used_slots
 from warrener.core.errors import ForbiddenError, NotFoundError
 from warrener.messages.heartbeats import merge_labels
 from warrener.scheduling.alerts import CAUSE_EXPLANATIONS
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.kinds.base import KindRequest
+from warrener_services.gateway.kinds.pools import list_pools
+from warrener_services.gateway.kinds.workers import get_worker, list_members, list_scaling_groups, list_workers
 from warrener_services.gateway.permissions import is_allowed
 from warrener_services.gateway.queries.workers import add_worker_tasks
-from warrener_services.gateway.routes import cluster_status, monitoring, pools
+from warrener_services.gateway.routes import monitoring
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep
 from warrener_services.gateway.web.rendering import render
 
@@ -42,14 +45,14 @@ async def show_workers(
     offset: Annotated[int, Query(ge=0)] = 0,
 ) -> Response:
     """Show a summary of all workers, and a page of one tab. `search` is part of a name, a host, a queue or a label."""
-    workers = await cluster_status.list_workers(gateway)
+    workers = await list_workers(KindRequest(gateway), WorkerQuery())
     text = search.strip().lower()
     forbidden = {name for name, route in _RESTRICTED_VIEWS.items() if not is_allowed(caller, route)}
     if view in forbidden:
         raise ForbiddenError("this view needs the role admin; ask an administrator")
-    members = [member for member in await cluster_status.list_members(gateway) if not member.is_query_only]
-    groups = [] if "groups" in forbidden else await cluster_status.list_scaling_groups(gateway)
-    worker_pools = [] if "pools" in forbidden else await pools.list_pools(gateway)
+    members = [member for member in await list_members(KindRequest(gateway)) if not member.is_query_only]
+    groups = [] if "groups" in forbidden else await list_scaling_groups(KindRequest(gateway))
+    worker_pools = [] if "pools" in forbidden else await list_pools(KindRequest(gateway))
     failures = await monitoring.list_host_failures(gateway, rates=view == "failures")
     matching: Sequence[object]
     rows: Sequence[object] | None = None
@@ -108,7 +111,7 @@ async def show_worker(request: Request, name: str, gateway: GatewayDep) -> Respo
     """Show a worker. Tasks link to workers that stopped long ago, so an unknown worker also has a page."""
     worker = None
     with suppress(NotFoundError):
-        worker = await cluster_status.get_worker(name, gateway)
+        worker = await get_worker(KindRequest(gateway, name))
     hosts = (await monitoring.list_host_failures(gateway)).hosts
     failures = next((host for host in hosts if name in host.workers or (worker and host.host == worker.host)), None)
     return render(request, "worker.html", name=name, worker=worker, failures=failures, page_size=PAGE_SIZE)

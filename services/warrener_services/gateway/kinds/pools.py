@@ -1,8 +1,7 @@
-"""Routes for worker pools. The gateway assigns the names of their broker users, and never learns a password."""
+"""Worker pools. The gateway assigns the names of their broker users, and never learns a password."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from datetime import datetime
 
@@ -16,48 +15,46 @@ from warrener.core.validation_messages import format_name
 from warrener.db.base import Transaction
 from warrener.db.rows.pools import PoolRow
 from warrener.db.rows.workers import WorkerRow
-from warrener_services.gateway.context import PROPAGATION_DELAY_S, GatewayContext
-from warrener_services.gateway.routes.dependencies import GatewayDep, create_router
-
-router = create_router(tags=["pools"])
+from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.kinds.base import KindRequest, handles, wait_for_schedulers
 
 
-@router.get("/pools", summary="List worker pools")
-async def list_pools(gateway: GatewayDep) -> list[WorkerPoolView]:
+@handles("list", "pool")
+async def list_pools(request: KindRequest) -> list[WorkerPoolView]:
     """List all worker pools, including `default` and the revoked ones."""
+    gateway = request.gateway
     now = gateway.clock.now()
     pools, workers = await gateway.read(lambda tx: (tx.pools.load(), tx.workers.list_recent(now)))
     return [_build_view(row, workers, now) for row in pools.rows.values()]
 
 
-@router.post("/pools/{name}/rotate", summary="Rotate the broker user of a worker pool")
-async def rotate_pool(name: str, request: RotateWorkerPoolRequest, gateway: GatewayDep) -> WorkerPoolChangeResponse:
+@handles("rotate", "pool")
+async def rotate_pool(request: KindRequest, body: RotateWorkerPoolRequest) -> WorkerPoolChangeResponse:
     """Give a pool another broker user. The earlier ones are accepted until the request is repeated with `finish`.
 
     A revoked pool becomes active again, and accepts only the new user.
     """
+    name = request.name
 
     def change(row: PoolRow) -> PoolRow:
         number = row.user_number + 1
         if row.revoked_at is None:
-            return (
-                row._replace(oldest_user_number=row.user_number) if request.finish else row._replace(user_number=number)
-            )
-        if request.finish:
+            return row._replace(oldest_user_number=row.user_number) if body.finish else row._replace(user_number=number)
+        if body.finish:
             raise ConflictError(f"the pool {name} is revoked; `warrener admin pools rotate {name}` gives it a new user")
         return row._replace(user_number=number, oldest_user_number=number, revoked_at=None)
 
-    return await _change_pool(gateway, name, change)
+    return await _change_pool(request.gateway, request.name, change)
 
 
-@router.post("/pools/{name}/revoke", summary="Revoke a worker pool")
-async def revoke_pool(name: str, gateway: GatewayDep) -> WorkerPoolChangeResponse:
+@handles("revoke", "pool")
+async def revoke_pool(request: KindRequest) -> WorkerPoolChangeResponse:
     """Stop sending work to a pool, and ignore its messages. Its projects do not fall back to the pool `default`."""
 
     def change(row: PoolRow) -> PoolRow:
-        return row._replace(revoked_at=row.revoked_at or gateway.clock.now())
+        return row._replace(revoked_at=row.revoked_at or request.gateway.clock.now())
 
-    return await _change_pool(gateway, name, change)
+    return await _change_pool(request.gateway, request.name, change)
 
 
 async def _change_pool(
@@ -77,7 +74,7 @@ async def _change_pool(
         )
 
     response = await gateway.write(write)
-    await asyncio.sleep(PROPAGATION_DELAY_S)
+    await wait_for_schedulers()
     return response
 
 
