@@ -253,7 +253,7 @@ async def test_request_can_set_only_what_is_exposed(gateway: Gateway, body: dict
 
 
 async def test_user_is_told_which_file_is_missing(gateway: Gateway) -> None:
-    sheet = await gateway.upload("eve", "sheet.csv", "sample,file\na,forgotten.txt\n")
+    sheet = await gateway.upload("eve", "sheet.csv", "sample,file,folder,note\na,forgotten.txt,x,y\n")
     run = await gateway.run("eve", "sheet", {"param_files": {"sheet": sheet}})
     problem = "sheet.csv:2: the file forgotten.txt was not uploaded; start another run, and upload it too"
     assert run["error"] == f"copy: {problem}"

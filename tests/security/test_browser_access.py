@@ -30,8 +30,8 @@ from warrener.files import workspace
 from warrener.files.manifest import Entry, Manifest
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.files import Layer
+from warrener_services.gateway import run_reader
 from warrener_services.gateway.app import _build_app, _load_plugin_routers
-from warrener_services.gateway.routes import run_files
 from warrener_services.gateway.routes.runs import ListRunsRequest
 from warrener_services.gateway.web.app import get_web_app
 from warrener_services.gateway.web.login import PUBLIC_STATIC_FILES
@@ -260,7 +260,7 @@ async def test_files_of_runs_are_never_active_content(
     files = workspace.open_store(SiteLayout(settings.site, settings.site_dir), "default")
     script, names = b"<script>alert(1)</script>", ("a.html", "a.svg", "a.js")
     manifest = Manifest(Entry(name, "file", 0o644, 0, len(script), files.add_bytes(script)) for name in names)
-    monkeypatch.setattr(run_files, "list_run_layers", lambda *_: [Layer(0, files.add_bytes(manifest.to_bytes()))])
+    monkeypatch.setattr(run_reader, "list_run_layers", lambda *_: [Layer(0, files.add_bytes(manifest.to_bytes()))])
     for name in names:
         headers = (await browser.get(f"/api/v1/runs/{run.id}/files/{name}", headers=NAVIGATION)).headers
         assert (headers["Content-Type"], headers["X-Content-Type-Options"]) == ("application/octet-stream", "nosniff")

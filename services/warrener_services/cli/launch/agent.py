@@ -79,7 +79,7 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, i
         return
     if isinstance(server, tuple):
         server[1].write(json.dumps(asdict(request)).encode() + b"\n")
-        await other_hosts.splice((reader, writer), server)
+        await other_hosts.relay((reader, writer), server)
         return
     assert attached is not None
     send(ready=asdict(attached))

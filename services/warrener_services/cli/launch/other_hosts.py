@@ -143,7 +143,7 @@ async def call_back(request: Path) -> Stream:
     sys.exit(f"cannot call back a command at port {listener['port']} of {', '.join(listener['addresses'])}")
 
 
-async def splice(first: Stream, second: Stream) -> None:
+async def relay(first: Stream, second: Stream) -> None:
     """Copy bytes between two connections until either has ended."""
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -137,6 +137,7 @@ def test_sample_workflow_covers_every_text_field() -> None:
     known = [*JobSpec.model_fields.items(), *WorkflowFieldsSpec.model_fields.items()]
     set_by_warrener = {name for name, field in known if SkipJsonSchema() in field.metadata}
     assert fields - used - without_text - set_by_warrener == {
+        "application",
         "description",
         "external",
         "include",
