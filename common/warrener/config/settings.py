@@ -684,11 +684,6 @@ class GatewaySettings(CommonSettings):
         return self.has_memory_broker and self.listen_url.startswith("unix:")
 
     @property
-    def relies_on_local_mail(self) -> bool:
-        """Whether this is `warrener up` or an embedded server, and no mail server is set for it."""
-        return self.has_memory_broker and self.mail_servers == (LOCAL_MAIL_SERVER,)
-
-    @property
     def gateway_url(self) -> str:
         """The URL for connecting to the gateway. Raises `InvalidSettingsError` if that would be insecure."""
         return check_url(self.gateway or self.listen_url, "WARRENER_GATEWAY", trust_network=self.trust_network)
@@ -852,6 +847,11 @@ class Settings(AlertSettings, SiteSettings, WorkerSettings, SchedulerSettings, G
     def default_target(self) -> str | None:
         """The name of the target for runs that choose none. Only a server that runs its own workers has one."""
         return (self.target_name or None) if self.has_memory_broker and not self.target_address.is_local else None
+
+    @property
+    def relies_on_local_mail(self) -> bool:
+        """Whether this is `warrener up` or an embedded server, and no mail server is set for it."""
+        return self.has_memory_broker and self.mail_servers == (LOCAL_MAIL_SERVER,)
 
     def dump_target_settings(self) -> dict[str, Any]:
         """Return the JSON values of the settings that describe the target, as far as the user has set them."""

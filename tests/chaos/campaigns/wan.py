@@ -146,7 +146,7 @@ async def run_campaign(directory: Path, options: CampaignOptions) -> CampaignRep
         https = await stack.enter_async_context(FaultyProxy(nginx.port, address=DRIVER))
         amqps.delay_s = https.delay_s = _DELAY_S
         client = await stack.enter_async_context(AsyncClient(gateway_url, token=_TOKEN))
-        await wait_until(client.list_pools, ignore=(UnavailableError,), timeout_s=120)
+        await wait_until(lambda: client.get("pools"), ignore=(UnavailableError,), timeout_s=120)
         await client.apply({"pools": {"lab": {"projects": [DEFAULT_PROJECT]}}})
         user = BrokerUser("pool.lab.1", PASSWORD, get_pool_permissions("lab"))
         stack.enter_context(fleet.rabbitmq.import_users(json.dumps(build_definitions("/", [user]))))

@@ -214,7 +214,8 @@ async def test_openapi_has_security_scheme_error_responses_and_operation_ids(
         for kind in KINDS.values()
         for verb in kind.operations
     }
-    assert set(names) - methods == without_client_method | with_common_verb
+    assert set(names) - methods - with_common_verb == without_client_method
+    assert with_common_verb <= set(names)
     assert [path for path in described["paths"] if not path.startswith("/api/v1/")] == ["/health"]
     statuses = {"400", "401", "404", "408", "409", "413", "415", "422", "429", "503"}
     assert all(statuses <= set(operation["responses"]) for operation in operations)

@@ -34,7 +34,8 @@ from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.events import consumers, deferred_task_callbacks, ingestion, subscriptions
 from warrener_services.gateway.kinds import events
 from warrener_services.gateway.kinds.base import KindRequest
-from warrener_services.gateway.routes import cache, events
+from warrener_services.gateway.routes import cache
+from warrener_services.gateway.routes.events import announce
 
 SUBSCRIPTION_TOPIC = "subscription:default/all"
 _CALL = {"call": {"function": "app.f"}}
@@ -80,7 +81,7 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
 
     def announce(path: str) -> Callable[[], Awaitable[object]]:
         announcements = DatasetAnnouncementBatchRequest(announcements=[{"dataset": path, "key": path}], by="tester")
-        return partial(events.announce, announcements, "default", gateway)
+        return partial(announce, announcements, "default", gateway)
 
     trigger = KindRequest(gateway, rng.choice([*_TRIGGERS]), "trigger", "default")
     trigger_args = (trigger, PauseRequest(by="tester"))

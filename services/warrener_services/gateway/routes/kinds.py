@@ -30,6 +30,7 @@ _SUMMARIES = {
     "discard": "Discard the dead letters of",
     "history": "List the events of",
     "rotate": "Rotate the broker user of",
+    "test": "Test the delivery of",
 }
 _MAX_NAME_LENGTH = 1_300  # The name of a circuit can include those of several worker pools.
 
@@ -41,7 +42,7 @@ def build_kind_router(name: str) -> APIRouter:
     router = create_router(tags=[kind.plural.replace("-", " ")])
     for verb, operation in kind.operations.items():
         method, segments = kind.get_route(verb)
-        noun = kind.plural if verb in ("list", "test") else kind.name
+        noun = kind.plural if verb == "list" else kind.name
         router.add_api_route(
             "/" + "/".join(segments).replace("}", ":path}" if kind.has_path_names else "}"),
             _build_endpoint(kind, verb),

@@ -218,7 +218,7 @@ async def test_workers_page_distinguishes_failed_hosts_from_those_that_left(
     removed = {"name": "removed", "host": "b", "state": "gone", "gossip": "left"}
     since = real.last_heartbeat_at
 
-    async def list_workers(_: object) -> object:
+    async def list_workers(*_: object) -> object:
         return [real.model_copy(update=killed), real.model_copy(update=removed)]
 
     async def list_members(_: object) -> object:
@@ -246,7 +246,7 @@ async def test_lists_of_a_large_fleet_are_bounded_and_start_with_problems(
     fleet = [real.model_copy(update={"name": f"w{n:05}", "host": f"h{n:05}", "state": "up"}) for n in range(10_000)]
     fleet[-1] = fleet[-1].model_copy(update={"state": "silent"})
 
-    async def list_fleet(_: object) -> object:
+    async def list_fleet(*_: object) -> object:
         return fleet
 
     async def list_members(_: object) -> object:
