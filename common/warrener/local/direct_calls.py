@@ -1,4 +1,4 @@
-"""Runs a command or a wait in this process, for `warrener.sdk.direct.DirectRunner`."""
+"""Runs a command or a wait in this process, for `warrener.sdk.futures.DirectRunner`."""
 
 from __future__ import annotations
 

@@ -25,10 +25,9 @@ from warrener.local.ui_links import is_private_terminal
 from warrener.packaging.python_definitions import CallerOptions
 from warrener.packaging.user_code import format_line, locate_caller
 from warrener.sdk.decorators import WorkflowFunction
-from warrener.sdk.direct import DirectRunner
-from warrener.sdk.futures import Request
+from warrener.sdk.futures import DirectRunner, Request
 
-_JOB_MODULE = "warrener.sdk.job"
+_JOB_MODULE = "warrener.sdk.job_main"
 
 
 def run_workflow(

@@ -35,12 +35,12 @@ from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, 
 from warrener.packaging.source_trees import list_tree_files
 from warrener.packaging.uploads import Upload
 from warrener.sdk import pickling
+from warrener.sdk.code_references import reduce_code
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.decorators import DecoratedFunction
 from warrener.sdk.job import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
 from warrener.sdk.serialization import get_class_tag
 from warrener.sdk.storage import ConstantStore
-from warrener.sdk.variables import reduce_code
 
 Function = Callable[..., Any]
 

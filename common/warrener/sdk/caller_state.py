@@ -33,11 +33,12 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from warrener.sdk import members, variables
+from warrener.sdk.code_references import NOTEBOOK, is_user_module
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
 from warrener.sdk.pickling import load_with_references
 from warrener.sdk.random_streams import apply_seeds, read_seeds
-from warrener.sdk.variables import MISSING, NOTEBOOK, Digest, ReadFinder, Variable, is_user_module
+from warrener.sdk.variables import MISSING, Digest, ReadFinder, Variable
 
 IMPORTS_DIR = "imports"
 """The directory of a journal that has the `ImportValues` of its workflow function."""

@@ -1,4 +1,4 @@
-"""The entry point of a function job, which calls one function in a process of its own.
+"""Calls the function of a job, in a process of its own that `warrener.sdk.job_main` has started.
 
 The worker describes the call as JSON in the variables `WARRENER_CALL_0`, `WARRENER_CALL_1` and so on, because a single
 variable is limited to 128 KiB:
@@ -84,7 +84,7 @@ import warrener
 warrener.__path__.extend(installed and installed.submodule_search_locations or ())
 import warrener.core
 warrener.core.__path__.extend(path + "/core" for path in warrener.__path__[1:])
-from warrener.sdk.job import main
+from warrener.sdk.job_main import main
 del installed, warrener
 main()
 """
@@ -527,13 +527,8 @@ def _unwrap(function: Any) -> Any:
 def _refuse(message: str) -> NoReturn:
     """Fail the job at once. The user's code could catch an exception."""
     sys.stderr.write(f"{message}\n")
-    _write_answer({"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": False})
+    write_answer({"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": False})
     os._exit(1)
-
-
-def _write_answer(answer: dict[str, Any], path: str = "") -> None:
-    with open(path or os.environ["WARRENER_OUTPUT"], "wb") as file:
-        file.write(json.dumps(answer, separators=(",", ":")).encode())
 
 
 def is_executor_call(function: str) -> bool:
@@ -601,32 +596,7 @@ def _describe_error(error: BaseException) -> str:
     return message.removeprefix("warrener.sdk.encoding.").removeprefix(f"{__name__}.UndeclaredFileError: ")
 
 
-def main() -> None:
-    """Run the call that the environment describes, and exit."""
-    if "WARRENER_PRELOAD" in os.environ:
-        importlib.import_module("warrener.sdk.preload").serve(main)
-        os._exit(0)
-    if sys.argv[1:2] == ["worker"]:
-        importlib.import_module("warrener.sdk.worker_process").main()
-    parts = list[str]()
-    output = os.environ["WARRENER_OUTPUT"]
-    process = os.getpid()
-    while (name := f"{CALL_ENV_PREFIX}{len(parts)}") in os.environ:
-        parts.append(os.environ.pop(name))
-    request = json.loads("".join(parts))
-    call = FunctionCall(request)
-    try:
-        if request.get("is_driver"):
-            importlib.import_module("warrener.sdk.driver_process").DriverProcess(call, request).run()
-        answer = call.run()
-        details = ""
-    except BaseException as error:
-        if os.getpid() != process:
-            raise  # This is a child that the function has forked.
-        answer, details = call.describe_failure(error)
-    if os.getpid() == process:
-        _write_answer(answer, output)
-    if details:
-        if not is_executor_call(request["function"]):  # The program would print it, even if it handles the exception.
-            sys.stderr.write(details)
-        sys.exit(1)
+def write_answer(answer: dict[str, Any], path: str = "") -> None:
+    """Write the answer of a job to a path, by default `WARRENER_OUTPUT`."""
+    with open(path or os.environ["WARRENER_OUTPUT"], "wb") as file:
+        file.write(json.dumps(answer, separators=(",", ":")).encode())

@@ -38,6 +38,8 @@ def dump(value: Any, reduce: Callable[[Any], Any] = lambda _: NotImplemented) ->
 
 def create_pickler(file: Any, reduce: Callable[[Any], Any], refer: Callable[[Any], Any] | None = None) -> Any:
     """Return a pickler with the `reduce` of `dump`. `refer` is its `persistent_id`."""
+    from warrener.sdk.code_references import reduce_code
+
     script = get_module_name("__main__")
 
     class Pickler(importlib.import_module("cloudpickle").Pickler):  # type: ignore[misc]
@@ -50,7 +52,7 @@ def create_pickler(file: Any, reduce: Callable[[Any], Any], refer: Callable[[Any
             if isinstance(item, type) and item.__module__ == "__main__" != script and "<" not in item.__qualname__:
                 return find_object, (f"{script}:{item.__qualname__}",)
             if reduced is NotImplemented and _is_notebook_method(item):
-                reduced = importlib.import_module("warrener.sdk.variables").reduce_code(item)
+                reduced = reduce_code(item)
             if reduced is NotImplemented and isinstance(item, CodeType):
                 return _restore_code, (self.dispatch_table[CodeType](item)[1], *_get_source(item))
             return super().reducer_override(item) if reduced is NotImplemented else reduced

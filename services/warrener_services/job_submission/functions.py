@@ -1,6 +1,6 @@
 """The worker's side of function jobs: their command, their code, their stored values, and the files that they use.
 
-A function job is an ordinary job whose command is `warrener.sdk.job`. The stored values in its arguments are outputs of
+A function job is an ordinary job that runs `warrener.sdk.job_main`. The stored values in its arguments are outputs of
 upstream tasks below `.values/`, which it gets in the `support/` directory of its workspace. It writes all stored values
 of its result to `results/.values/` there, even those that it has only passed on, so its manifest is complete by itself.
 

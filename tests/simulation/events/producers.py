@@ -35,7 +35,7 @@ from warrener_services.gateway.events import consumers, deferred_task_callbacks,
 from warrener_services.gateway.kinds import events
 from warrener_services.gateway.kinds.base import KindRequest
 from warrener_services.gateway.routes import cache
-from warrener_services.gateway.routes.events import announce
+from warrener_services.gateway.routes import events as event_routes
 
 SUBSCRIPTION_TOPIC = "subscription:default/all"
 _CALL = {"call": {"function": "app.f"}}
@@ -81,7 +81,7 @@ async def send_events(gateway: GatewayContext, rng: Random) -> None:
 
     def announce(path: str) -> Callable[[], Awaitable[object]]:
         announcements = DatasetAnnouncementBatchRequest(announcements=[{"dataset": path, "key": path}], by="tester")
-        return partial(announce, announcements, "default", gateway)
+        return partial(event_routes.announce, announcements, "default", gateway)
 
     trigger = KindRequest(gateway, rng.choice([*_TRIGGERS]), "trigger", "default")
     trigger_args = (trigger, PauseRequest(by="tester"))
