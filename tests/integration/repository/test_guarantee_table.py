@@ -9,7 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs/explanation/reliability.md").read_text()
-ROWS = re.findall(r"(?m)^\| ([\d, ]+) \| `(\S+)` \| `(\w+)` \|$", PAGE)
+ROWS = re.findall(r"(?m)^\| ([\d, ]+) \| \[\S+\]\(\.\./\.\./(\S+)\) \| `(\w+)` \|$", PAGE)
 
 
 def test_every_guarantee_has_a_test() -> None:
