@@ -66,6 +66,7 @@ class Faults:
             try:
                 agents = wait_until_sync(lambda: list_processes(self._project, "launch.agent"), timeout_s=100)
                 self._project.sshd.drop_connections()
+                self._project.sshd.start()
             finally:
                 watcher.kill()
         wait_until_sync(lambda: not agents & list_processes(self._project, "launch.agent"), timeout_s=100)
