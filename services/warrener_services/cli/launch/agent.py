@@ -17,7 +17,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -50,6 +50,14 @@ _OTHER_HOST_TIMEOUT_S = 90.0
 Notify = Callable[[str], None]
 
 
+@dataclass(frozen=True, slots=True)
+class _LocalServer:
+    """A server on this host that is ready for the client's request."""
+
+    session: LocalServerSession
+    attached: Attached
+
+
 async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, is_beside_server: bool) -> None:
     """Attach a client to the server that it asks for, and pass on its connections until it or the server has gone."""
     loop = asyncio.get_running_loop()
@@ -71,19 +79,17 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, i
             await run_in_thread(_prepare_project, request)
         uses_job = not is_beside_server and os.environ.get(server_job.OPTIONS_VARIABLE, "false") != "false"
         server = await _find_server(request, notify, uses_job=uses_job)
-        attached = None if isinstance(server, tuple) else await run_in_thread(_use_server, server, request)
-        if uses_job and attached is not None and (request.needs_scheduler or _has_unfinished_runs(state)):
+        if uses_job and isinstance(server, _LocalServer) and (request.needs_scheduler or _has_unfinished_runs(state)):
             await run_in_thread(server_job.ensure_job, state)
     except WarrenerError as error:
         send(error=str(error), is_invalid=isinstance(error, InvalidRequestError))
         return
-    if isinstance(server, tuple):
+    if isinstance(server, _LocalServer):
+        send(ready=asdict(server.attached))
+        await _forward_connections(server.session, reader, writer)
+    else:
         server[1].write(json.dumps(asdict(request)).encode() + b"\n")
         await other_hosts.relay((reader, writer), server)
-        return
-    assert attached is not None
-    send(ready=asdict(attached))
-    await _forward_connections(server, reader, writer)
 
 
 def _prepare_project(request: AttachRequest) -> None:
@@ -130,8 +136,8 @@ def _has_unfinished_runs(state: Path) -> bool:
     return False
 
 
-async def _find_server(request: AttachRequest, notify: Notify, *, uses_job: bool) -> LocalServerSession | Stream:
-    """Return a session with the server on this host, which may be new, or the streams of an agent on its host."""
+async def _find_server(request: AttachRequest, notify: Notify, *, uses_job: bool) -> _LocalServer | Stream:
+    """Return the server on this host, which may be new, or the streams of an agent on its host."""
     project = Path(request.directory)
     state = project / states.STATE_DIR_NAME
     deadline_s = time.monotonic() + _OTHER_HOST_TIMEOUT_S
@@ -154,19 +160,19 @@ async def _find_server(request: AttachRequest, notify: Notify, *, uses_job: bool
             NO_CONFIGURATION, project, creates_state=True, read_only=not request.needs_scheduler, slots=slots
         )
         try:
-            await run_in_thread(session.connect)
-        except states.ServerOnOtherHostError:
+            return _LocalServer(session, await run_in_thread(_use_server, session, request))
+        except states.ServerOnOtherHostError:  # Another host can also take the project while this server is starting.
+            session.close(wait=False)
             if time.monotonic() > deadline_s:
                 raise
             if record is not None and not has_waited:
                 has_waited = True
                 notify(f"The project's server on {record.host} does not respond. Waiting until it can be replaced.")
-        else:
-            return session
 
 
 def _use_server(session: LocalServerSession, request: AttachRequest) -> Attached:
     """Wait until the server is ready for the request, and make it finish all runs. This blocks."""
+    session.connect()
     session.on_interrupted_runs = session.keep_running
     if request.needs_scheduler:
         session.keep_running()
