@@ -232,7 +232,7 @@ class PauseRequest(AttributedRequest):
 
 
 class GossipMemberView(ResponseModel):
-    """A member of the gossip pool, which is either a host or a service with its own Serf agent."""
+    """A member of the Serf cluster, which is either a host or a service with its own Serf agent."""
 
     name: LongString
     status: Literal["alive", "leaving", "left", "failed"]

@@ -75,10 +75,10 @@ class TaskView(ResponseModel):
     state: TaskState
     priority: Int64
     slots: Int64 = 1
-    is_driver: bool = Field(
+    is_workflow_function: bool = Field(
         default=False, description="Whether it executes the function of a Python workflow. It has a single attempt."
     )
-    is_call: bool = Field(default=False, description="Whether the function of a Python workflow has added it.")
+    is_dynamic: bool = Field(default=False, description="Whether the function of a Python workflow has added it.")
     is_counted: bool = Field(
         default=True,
         description="False for a workflow function and for its reads of the time and the state. "

@@ -36,6 +36,6 @@ def add_overrides(workflow: LoadedWorkflow, configuration: Configuration) -> Loa
 def warn_of_unused(patterns: Iterable[str], jobs: Collection[str], *, are_calls: bool = False) -> None:
     """Warn of each name or pattern of the overrides that selects none of some jobs."""
     for pattern in patterns:
-        if not any(match_overrides([pattern], name, is_call=are_calls) for name in jobs):
+        if not any(match_overrides([pattern], name, is_dynamic=are_calls) for name in jobs):
             advice = suggest_name(pattern, {name.partition("[")[0] for name in jobs}) or "; correct or remove it"
             warnings.warn(f"{pattern!r} in the setting overrides matches no job of this run{advice}", stacklevel=1)

@@ -208,4 +208,6 @@ def load_python_workflow(
 
 def has_driver(definition: Mapping[str, Json]) -> bool:
     """Return whether a definition is that of a Python workflow."""
-    return any(isinstance(task, dict) and task.get("is_driver") for task in definition.get("tasks", {}).values())
+    return any(
+        isinstance(task, dict) and task.get("is_workflow_function") for task in definition.get("tasks", {}).values()
+    )

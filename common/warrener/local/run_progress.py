@@ -324,7 +324,7 @@ def _estimate_time_left(estimator: TimeLeftEstimator, run: RunDetailView) -> Tim
     if run.omitted or run.state != RunState.RUNNING or run.paused_at is not None:
         return None
     time_left = estimator.update(list_top_level_tasks(run), datetime.now(UTC))
-    if time_left is not None and any(task.is_driver for task in run.tasks):
+    if time_left is not None and any(task.is_workflow_function for task in run.tasks):
         return time_left._replace(uncounted=["other calls"])  # Only the function knows what it will do next.
     return time_left
 
@@ -439,12 +439,12 @@ class _OutputReader:
 
     def _find_attempts(self, run: RunDetailView) -> None:
         with_logs = {*run.tasks_with_logs}
-        for driver in (task for task in run.tasks if task.is_driver and task.n in with_logs):
+        for driver in (task for task in run.tasks if task.is_workflow_function and task.n in with_logs):
             self._add_task(run.id, driver)
         for task in list_own_tasks(run):
             if task.n not in with_logs:
                 continue
-            if task.is_call:
+            if task.is_dynamic:
                 self._add_call(run.id, task)
             elif task.items is None:
                 self._add_task(run.id, task)
@@ -478,7 +478,7 @@ class _OutputReader:
         if is_old or task.cache_hit or not task.attempt:
             return
         # A task that waits for a retry has printed something, too.
-        has_run = task.started_at is not None or task.tries > 0 or task.is_driver
+        has_run = task.started_at is not None or task.tries > 0 or task.is_workflow_function
         key = (task.name, task.attempt)
         if has_run and key not in self._attempts and self._can_show_more(run):
             self._attempts[key] = _AttemptOutput(run, task.name, task.attempt)
@@ -584,7 +584,7 @@ class _WaitExplainer:
                 self.needs[edge.task].append(edge.needs)
             self._has_needs = True
         # Like the items of a map, the queued calls of a function need no explanation while one of them is running.
-        calls = [(task, get_function_name(task.name)) for task in run.tasks if task.is_call]
+        calls = [(task, get_function_name(task.name)) for task in run.tasks if task.is_dynamic]
         active = {function for task, function in calls if task.state in (TaskState.DISPATCHED, TaskState.RUNNING)}
         queued = {task.n for task, function in calls if task.state is TaskState.READY and function in active}
         blocked: dict[str, TaskView | None] = {t.name: t for t in run.tasks if t.n not in queued and _is_blocked(t)}
@@ -592,7 +592,7 @@ class _WaitExplainer:
             blocked = {"": None}
         previous, self._waits = self._waits, {name: _identify_wait(task) for name, task in blocked.items()}
         same = {name for name, wait in self._waits.items() if name in previous and previous[name] == wait}
-        questions = {task.name for task in run.tasks if task.is_call and task.wait_type == DeferredWaitType.APPROVAL}
+        questions = {task.name for task in run.tasks if task.is_dynamic and task.wait_type == DeferredWaitType.APPROVAL}
         self._due_s = {
             name: self._due_s[name] if name in same else now_s + _EXPLAIN_AFTER_S * (name not in questions)
             for name in blocked
@@ -681,7 +681,7 @@ class ProgressPrinter:
             output[get_map_name(line.task)].append(f"{line.task} | {line.text}")
         for failure in progress.failures if self._show_tasks else ():
             output[get_map_name(failure.task)].append(failure.text)
-        drivers = [task.name for task in run.tasks if task.is_driver] if run is not None else []
+        drivers = [task.name for task in run.tasks if task.is_workflow_function] if run is not None else []
         # Several tasks may have run since the previous update, so each task's output goes between its own lines.
         for task in sorted(tasks, key=lambda task: (task.finished_at is None, task.finished_at or task.n, task.n)):
             if _is_routine_build(task) and task.name not in output and task.name not in self._states:
@@ -705,7 +705,7 @@ class ProgressPrinter:
 
     def _is_shown(self, run: RunDetailView, task: TaskView) -> bool:
         """Return whether a task gets its own lines. Most calls of a long loop or a large map are only counted."""
-        if not task.is_call:
+        if not task.is_dynamic:
             return True
         shown = self._shown_calls[get_function_name(task.name)]
         if len(shown) < MAX_REPEATED_CALLS and not (run.omitted and "[" in task.name):

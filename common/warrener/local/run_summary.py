@@ -82,13 +82,13 @@ class TaskFailure:
         """Whether it has a shell, or is a call that has raised an exception in an importable function."""
         if self.command:
             return self.has_shell
-        is_exception = self.task.is_call and self.task.kind == TaskKind.JOB and self.task.cause == FailureCause.ERROR
+        is_exception = self.task.is_dynamic and self.task.kind == TaskKind.JOB and self.task.cause == FailureCause.ERROR
         return is_exception and self.has_log and not any(line.startswith('  File "<') for line in self.log_tail)
 
     def format_lines(self, *, with_commands: bool = True) -> list[str]:
         """Return the lines that describe the failure, by default with the command that shows the full log."""
         attempts = f" after {self.task.tries} attempts" if self.task.tries > 1 else ""
-        subject = "The workflow function" if self.task.is_driver else f"Task {self.task.name}"
+        subject = "The workflow function" if self.task.is_workflow_function else f"Task {self.task.name}"
         lines = [f"{subject} failed{attempts}: {self.reason}", *(f"  | {line}" for line in self.log_tail)]
         lines += format_command_lines(self.command)
         lines += [f"Job: {clean_output_line(format_job(self.task))}"] if self.task.job_id else []
@@ -147,7 +147,7 @@ class RunSummary:
         """Return the lines that name the failed tasks and items, or none if `failure` is the only one."""
         failed = list_failed_tasks(self.run)
         # A workflow function that has gone on after a failed call has dealt with it.
-        names = [task.name for task in failed if not (task.is_call and task.excused)]
+        names = [task.name for task in failed if not (task.is_dynamic and task.excused)]
         if not names or (self.failure is not None and names == [self.failure.task.name]):
             return []
         listed = names[:MAX_NAMED_FAILURES]
@@ -229,7 +229,7 @@ def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> C
 def _count_task(task: TaskView, noted: list[TaskView]) -> Counter[str]:
     if task.has_note and task.state is TaskState.SUCCEEDED:
         noted.append(task)
-    if task.is_call and task.excused:  # An approval that was not given is an answer, and not a failure.
+    if task.is_dynamic and task.excused:  # An approval that was not given is an answer, and not a failure.
         return Counter([] if task.kind == TaskKind.WAIT else ["handled"])
     if task.state is TaskState.SUCCEEDED and not (task.attempt or task.cache_hit or task.cache_miss):
         return Counter()  # There was nothing to run, as for a switch or a map without items.
@@ -257,7 +257,7 @@ def _read_failure(client: Client, run: RunDetailView) -> TaskFailure | None:
     reason = shorten_reason(first)
     details = [*map(clean_output_line, others)]
     tail = read_log_tail(client, run.id, task, _MAX_TRACEBACK_LINES)
-    driver_error = next((one.message for one in run.tasks if one.is_driver and task.is_call), None)
+    driver_error = next((one.message for one in run.tasks if one.is_workflow_function and task.is_dynamic), None)
     caller = re.match(r"(\S+:\d+): ", driver_error or "")
     return TaskFailure(
         run.id,

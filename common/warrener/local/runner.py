@@ -141,7 +141,7 @@ def run_to_end(
         if workflow.function and (overrides := workflow.definition.definition.get(OVERRIDES_FIELD)):
             calls = follower.retry(partial(list_all_tasks, connection.client, run.id))
             warn_of_unused(
-                overrides, [call.name for call in calls if call.is_call and call.kind == "job"], are_calls=True
+                overrides, [call.name for call in calls if call.is_dynamic and call.kind == "job"], are_calls=True
             )
         if connection.suggests_pilots and summary.counts["ran"] >= MIN_SHORT_JOBS:
             _suggest_pilots(follower, run.id, is_python=workflow.function is not None)
@@ -261,7 +261,7 @@ def _reject_local_tasks(workflow: LoadedWorkflow, host: str) -> None:
     """Raise `InvalidWorkflowError` if a task asks for the user's machine, which a server on `host` cannot use."""
     fields = [f"{line}: target" for line in workflow.local_tasks]
     for task in workflow.definition.task_templates:
-        is_job = task.kind == TaskKind.JOB and not task.policy.is_driver
+        is_job = task.kind == TaskKind.JOB and not task.policy.is_workflow_function
         if is_job and task.spec.get("template", task.spec).get("target") == LOCAL_TARGET:
             fields.append(f"tasks.{task.name}.target")
     if fields:

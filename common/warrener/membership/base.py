@@ -32,7 +32,7 @@ class MemberStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class GossipMember:
-    """A member of the gossip pool."""
+    """A member of the Serf cluster."""
 
     name: str
     status: MemberStatus
@@ -49,7 +49,7 @@ class MembershipChange:
 
 
 class ClusterMembership(AsyncCloseable, Protocol):
-    """The gossip pool as seen through the local agent."""
+    """The Serf cluster as seen through the local agent."""
 
     async def list_members(self) -> Sequence[GossipMember]:
         """Return all members that the agent currently knows.

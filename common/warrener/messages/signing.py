@@ -6,7 +6,7 @@
   It is never stored, because any leader of the shard can derive it again. The dispatch of a direct call carries a token
   derived from the attempt and the app instead. The restore number increases whenever a backup is restored. It is
   omitted until the first restore.
-* A gossip broadcast starts with an Ed25519 signature (see `encode_signed`), because every member of the gossip pool can
+* A gossip broadcast starts with an Ed25519 signature (see `encode_signed`), because every Serf member can
   broadcast but only some are trusted.
 
 An installation's keys are files with mode 0600 in one directory: `submit.key`, `claims.key`, `dispatch.key`,

@@ -64,7 +64,7 @@ from warrener.workflows.spec.params import (
 )
 
 _DRIVER_FIELDS = {
-    "is_driver": True,
+    "is_workflow_function": True,
     "target": LOCAL_TARGET,
     "cache": False,
     "expected_duration": 0.1,

@@ -131,10 +131,10 @@ class TaskPolicy(BaseModel):
     """Whether the task may read a temporary output of another task."""
     continue_exit: int | None = None
     """The exit code with which a job requests another attempt. It does not count as a failure."""
-    is_driver: bool = False
+    is_workflow_function: bool = False
     """Whether the job executes a workflow function, whose calls become the other tasks of its run."""
-    is_call: bool = False
-    """Whether a driver has added the task."""
+    is_dynamic: bool = False
+    """Whether a workflow function or an Executor has added the task while its run was active."""
     group: str | None = None
     """The group in which the task is shown and counted."""
     groups: tuple[str, ...] = ()

@@ -22,8 +22,8 @@ variable is limited to 128 KiB:
     journal     the directory of the chain's journal, if this host has it; see `warrener.sdk.journal`
     attempt     the name of the attempt there
     writer      the name of the call there
-    is_call     whether a workflow function has called the function
-    is_driver   whether the function is a workflow; see `warrener.sdk.driver_process`
+    is_dynamic     whether a workflow function has called the function
+    is_workflow_function   whether the function is a workflow; see `warrener.sdk.driver_process`
 
 The job answers in `WARRENER_OUTPUT`, with `{"result": …, "files": …}` and exit code 0, or with
 `{"error": …, "retry": …, "exception": …}` and exit code 1. `files` comes from `FileWatcher.finish`, and also has
@@ -221,7 +221,7 @@ class FunctionCall:
     def load_function(self) -> Any:
         """Import the function, and return it."""
         function = self._load_function()
-        if self._request["is_call"]:  # The caller has executed the decorators above `@task`.
+        if self._request["is_dynamic"]:  # The caller has executed the decorators above `@task`.
             function = getattr(find_decorated(function), "function", function)
         plain = _unwrap(function)
         if (code := getattr(plain, "__code__", None)) is not None:

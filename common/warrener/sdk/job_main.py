@@ -28,7 +28,7 @@ def main() -> None:
     request = json.loads("".join(parts))
     call = FunctionCall(request)
     try:
-        if request.get("is_driver"):
+        if request.get("is_workflow_function"):
             from warrener.sdk.driver_process import DriverProcess
 
             DriverProcess(call, request).run()

@@ -50,7 +50,7 @@ from warrener.worker.protocol.claims import AttemptClaimSender
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
 from warrener.worker.protocol.reports import DirectCallReportSender, SpooledReportSender, clean_up_attempt
-from warrener.worker.slots import SlotPool, is_direct
+from warrener.worker.slots import SlotAllocator, is_direct
 
 T = TypeVar("T")
 ClaimTask: TypeAlias = asyncio.Future[GrantedClaim | ClaimRejection | None]
@@ -141,7 +141,7 @@ class AttemptManager:
         self,
         instance: WorkerInstanceContext,
         executor: TaskExecutor,
-        slots: SlotPool,
+        slots: SlotAllocator,
         *,
         claims: AttemptClaimSender,
         leases: AttemptLeaseTracker,

@@ -29,7 +29,7 @@ from warrener.runtime.crash_points import crash_point
 from warrener.worker.attempt_manager import AttemptManager
 from warrener.worker.instance_context import WorkerInstanceContext
 from warrener.worker.models import DispatchDelivery
-from warrener.worker.slots import SlotPool
+from warrener.worker.slots import SlotAllocator
 
 _CALL_FETCH_LIMIT = 64
 _PAUSE_TIMEOUT_S = 2.0
@@ -50,7 +50,7 @@ class DispatchConsumer:
     def __init__(
         self,
         instance: WorkerInstanceContext,
-        slots: SlotPool,
+        slots: SlotAllocator,
         attempts: AttemptManager,
         on_queue_lost: Callable[[str], None],
     ) -> None:

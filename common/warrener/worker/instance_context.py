@@ -28,7 +28,7 @@ from warrener.runtime.crash_points import crash_point
 from warrener.worker.host.load_throttle import HostLoadSample, LoadThresholds
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.spool import WorkerStorage
-from warrener.worker.slots import JobResourcePool
+from warrener.worker.slots import JobResourceAllocator
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator
 
 _MAX_REASON_CHARS = 1000
@@ -172,7 +172,7 @@ class WorkerDependencies:
     sample_host: Callable[[], HostLoadSample | None] = lambda: None
     failover: WorkerFailoverCoordinator | None = None
     """Holds the active role, if the worker can be replaced by a standby."""
-    resource_pool: JobResourcePool | None = None
+    resource_pool: JobResourceAllocator | None = None
 
 
 @dataclass(frozen=True, slots=True)

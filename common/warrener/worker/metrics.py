@@ -8,7 +8,7 @@ from warrener.core.task_queues import get_kind_queues, remove_account
 from warrener.messages.reports import AttemptOutcome
 from warrener.runtime.metrics import Metric, Sample
 from warrener.worker.models import WorkerIdentity
-from warrener.worker.slots import SlotPool
+from warrener.worker.slots import SlotAllocator
 
 SLOTS = Metric(
     "warrener_worker_slots",
@@ -32,7 +32,7 @@ PENDING_REPORTS = Metric(
 
 
 def build_worker_samples(
-    identity: WorkerIdentity, slots: SlotPool, outcomes: Mapping[AttemptOutcome, int], pending_reports: int
+    identity: WorkerIdentity, slots: SlotAllocator, outcomes: Mapping[AttemptOutcome, int], pending_reports: int
 ) -> Iterator[Sample]:
     """Yield a worker's samples. A worker with several task queues is labelled with the first."""
     queue = remove_account(get_kind_queues(identity.kind, identity.apps)[0])

@@ -35,7 +35,7 @@ from warrener.worker.protocol.inbox import WorkerInbox
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.log_sender import LogSender
 from warrener.worker.protocol.reports import SpooledReportSender
-from warrener.worker.slots import SlotPool
+from warrener.worker.slots import SlotAllocator
 
 _RECEIPT_TIMEOUT_S = 1.0
 _FINAL_REPORT_TIMEOUT_S = 3.0
@@ -65,7 +65,7 @@ class WorkerService:
         self.ready = asyncio.Event()
         """Set once the worker is consuming dispatches."""
         self._config = config
-        self.slots = SlotPool(identity.slots, dependencies.resource_pool)
+        self.slots = SlotAllocator(identity.slots, dependencies.resource_pool)
         self._log_sender = LogSender(instance)
         self._history = WorkerRestartHistory(identity, storage)
         self._slot_limiter = SlotLimiter(

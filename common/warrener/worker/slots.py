@@ -18,7 +18,7 @@ from warrener.scheduling.placement.resources import ResourceVector, get_required
 from warrener.worker.models import DispatchDelivery, PendingDispatch
 
 
-class JobResourcePool:
+class JobResourceAllocator:
     """Tracks the free resources of a job worker. `gpus` holds the names of its GPU devices."""
 
     def __init__(self, total: ResourceVector, gpus: Sequence[str]) -> None:
@@ -55,7 +55,7 @@ class JobResourcePool:
             return ResourceVector(0)
 
 
-class SlotPool:
+class SlotAllocator:
     """Tracks a worker's slots, and queues the dispatches that wait for them.
 
     Args:
@@ -63,7 +63,7 @@ class SlotPool:
         resource_pool: The resources that jobs need in addition to slots.
     """
 
-    def __init__(self, count: int, resource_pool: JobResourcePool | None = None) -> None:
+    def __init__(self, count: int, resource_pool: JobResourceAllocator | None = None) -> None:
         self._resource_pool = resource_pool
         self.count = count
         self.free = count

@@ -44,7 +44,7 @@ from warrener.worker.instance_context import WorkerConfig, WorkerDependencies
 from warrener.worker.models import WorkerIdentity
 from warrener.worker.persistence.restart_history import hold_instance_lock
 from warrener.worker.service import SHUTDOWN_RESERVE_S, WorkerService
-from warrener.worker.slots import JobResourcePool
+from warrener.worker.slots import JobResourceAllocator
 from warrener.worker.standby_takeover import WorkerFailoverCoordinator
 
 log = structlog.get_logger("warrener.worker")
@@ -197,10 +197,10 @@ def _build_host_attributes(settings: Settings, kind: TaskKind, directory: Path) 
 
 def _build_resource_pool(
     identity: WorkerIdentity, attributes: HostAttributes, settings: WorkerSettings
-) -> JobResourcePool | None:
+) -> JobResourceAllocator | None:
     if identity.kind is not TaskKind.JOB or identity.detached_jobs:
         return None
-    return JobResourcePool(get_worker_resources(attributes, is_remote=False), settings.gpus or list_gpu_devices())
+    return JobResourceAllocator(get_worker_resources(attributes, is_remote=False), settings.gpus or list_gpu_devices())
 
 
 async def _get_member_name(membership: ClusterMembership) -> str | None:

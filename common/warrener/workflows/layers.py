@@ -71,7 +71,9 @@ class DependencyGraph:
     def from_rows(cls, rows: Collection[TaskRow], edges: Iterable[Edge]) -> DependencyGraph:
         """Return the graph of a run's top-level tasks."""
         tasks = {row.n: row.for_each for row in rows}
-        has_driver = any(row.policy.is_driver for row in rows)  # Its calls come after the task that publishes.
+        has_driver = any(
+            row.policy.is_workflow_function for row in rows
+        )  # Its calls come after the task that publishes.
         last = [row.n for row in rows if row.policy.is_finally or (has_driver and row.role is TaskRole.PUBLISH)]
         graph = cls(tasks, edges, last)
         graph.numbers = {row.name: row.n for row in rows}

@@ -592,7 +592,7 @@ def _has_open_condition(task: TaskPlan) -> bool:
 def may_create_any_file(task: TaskPlan) -> bool:
     """Return whether a task may create files, in the run directory or in the workflow's, that it does not declare."""
     if task.kind is TaskKind.JOB:
-        return not task.spec.get("outputs") or task.policy.is_driver
+        return not task.spec.get("outputs") or task.policy.is_workflow_function
     if task.kind is TaskKind.STAGE:
         items = task.spec.get("items", ())
         return any(not isinstance(item, dict) or str(item["to"]).startswith(("file:", TEMPLATE_OPEN)) for item in items)

@@ -37,7 +37,7 @@ def adapt_definition(definition: Mapping[str, Any], stubbed: Collection[str], pu
     fields = _without(definition, _DEPLOYMENT_FIELDS)
     # A workflow function needs no environment of its own, because the test has been able to import it.
     tasks = {
-        name: adapt_task(task, is_stubbed=name in stubbed or "is_driver" in task)
+        name: adapt_task(task, is_stubbed=name in stubbed or "is_workflow_function" in task)
         for name, task in definition["tasks"].items()
     }
     if stubbed and (awaits := fields.pop("awaits", None)):

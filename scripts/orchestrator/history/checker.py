@@ -9,7 +9,7 @@ There are five kinds of violation:
     unexpected  A run ended in the wrong state, a submission was never answered, or two rows contradict each other.
     late        A time exceeded the limit of a guarantee, or a recovery never happened. Other times are only reported.
 
-A task whose worker was killed three times is quarantined as a poison task, and its run fails. That is the documented
+A task whose worker was killed three times fails as a poison task, and its run fails. That is the documented
 behaviour, so it is counted separately and is not a violation, provided that the task had three attempts.
 
 If N trials have no failure, the failure rate is below 3/N with 95 % confidence (the rule of three).

@@ -73,7 +73,7 @@ def load_task(client: Client, run: str, name: str | None) -> TaskDetailView:
         InvalidRequestError: If the task has not started, or is a map.
     """
     status = client.get_status(run, max_tasks=200)
-    failed = [task.name for task in status.tasks if task.state is TaskState.FAILED and not task.is_driver]
+    failed = [task.name for task in status.tasks if task.state is TaskState.FAILED and not task.is_workflow_function]
     hint = f"; the failed tasks are {', '.join(failed[:10])}" if failed else ""
     if name is None and not (status.failure and status.failure.task):
         raise InvalidRequestError(f"run {status.id} has not failed because of a task; specify one{hint}")
@@ -96,12 +96,12 @@ def debug_task(client: Client, task: TaskDetailView) -> int:
         InvalidRequestError: If this task cannot be debugged here, or its code or arguments are not available.
         ConflictError: If its inputs are no longer stored.
     """
-    if task.is_driver:
+    if task.is_workflow_function:
         raise InvalidRequestError(
             "this is the workflow function itself; to debug it, add breakpoint() and use `warrener run --in-process`"
         )
     inputs = client.get_task_inputs(task.run, task.name)
-    if task.kind != TaskKind.JOB or ("function" in inputs.spec and not task.is_call):
+    if task.kind != TaskKind.JOB or ("function" in inputs.spec and not task.is_dynamic):
         raise InvalidRequestError(
             f"{task.name} is neither a command nor a call of a @task function in a job, so it cannot be debugged; "
             f"see `warrener status {task.run}/{task.name}`"

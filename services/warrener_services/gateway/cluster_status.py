@@ -32,7 +32,7 @@ class _GossipMemberRecord(NamedTuple):
 
 
 class GossipMemberRegistry:
-    """Tracks the status of the members of the gossip pool."""
+    """Tracks the status of the members of the Serf cluster."""
 
     def __init__(self, get_max_members: Callable[[], int] = lambda: 5_000) -> None:
         """Create an empty registry. `get_max_members` returns the current limit on its size."""

@@ -289,7 +289,7 @@ async def predict_run(
     predictor = _RunPredictor(gateway, definition, plan, run)
     await predictor.predict()
     copied_bytes = await predictor.measure_copies()
-    has_calls = any(task.policy.is_call for task in plan.tasks)
+    has_calls = any(task.policy.is_dynamic for task in plan.tasks)
     tasks = [
         DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in predictor.listed
     ]
@@ -426,7 +426,7 @@ class _RunPredictor:
             layers = list[Layer]()
             for n, is_whole, is_direct in self._graph.list_upstream(task.n):
                 outcome = self._outcomes[n]
-                if task.policy.is_call and not is_direct:  # Its workflow function has chosen the files that it gets.
+                if task.policy.is_dynamic and not is_direct:  # Its workflow function has chosen the files that it gets.
                     continue
                 if is_whole or outcome.items is None:
                     self._upstream.whole.add(n)
@@ -827,7 +827,7 @@ class _RunPredictor:
         blockers = [item for items in after.values() for item in items if item.entry is None]
         found: list[Layer] | _Prediction = body if isinstance(body, _Prediction) else []
         if not isinstance(body, _Prediction) and needs_input_digests(spec, body):
-            is_function_call = task.policy.is_call and "function" in body  # It gets only the files that it names.
+            is_function_call = task.policy.is_dynamic and "function" in body  # It gets only the files that it names.
             # Finding out what it reads takes long, and matters only if something upstream may write files.
             found = self._list_layers(task, index, None)
             if isinstance(found, _Prediction):
@@ -927,7 +927,7 @@ class _RunPredictor:
 
     def _may_files_appear(self, task: TaskPlan) -> bool:
         """Return whether a file that no task declares may appear between now and the start of a task."""
-        if task.policy.is_call or self._definition.definition.get("awaits"):
+        if task.policy.is_dynamic or self._definition.definition.get("awaits"):
             return True
         written = self._definition.definition["tasks"]
         upstream = {one.n for one in self._graph.list_upstream(task.n)}

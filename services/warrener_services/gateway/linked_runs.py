@@ -226,7 +226,7 @@ def _check_can_continue(tx: Transaction, run: RunRow) -> TaskRow | None:
 
 
 def _load_driver(tx: Transaction, run: RunId) -> TaskRow | None:
-    return next((row for row in tx.tasks.load([TaskRef(run, 0)]).values() if row.policy.is_driver), None)
+    return next((row for row in tx.tasks.load([TaskRef(run, 0)]).values() if row.policy.is_workflow_function), None)
 
 
 def _suggest_from(run: RunRow) -> str:
@@ -275,7 +275,7 @@ def _check_selected_names(tx: Transaction, run: RunRow, names: Sequence[str]) ->
                 raise ConflictError(f"{row.name} runs only on demand; select the task that it belongs to instead")
         unknown -= numbers.keys()
         if unknown:
-            unknown -= {row.policy.group for row in tx.tasks.list_top_level(member.id) if row.policy.is_call}
+            unknown -= {row.policy.group for row in tx.tasks.list_top_level(member.id) if row.policy.is_dynamic}
         if not unknown:
             return
     check_task_names(tx, run, sorted(unknown))

@@ -1,4 +1,4 @@
-"""Publish the installation's addresses and live configuration to the gossip pool, signed with `dispatch.key`."""
+"""Publish the installation's addresses and live configuration to the Serf cluster, signed with `dispatch.key`."""
 
 from __future__ import annotations
 

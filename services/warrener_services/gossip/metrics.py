@@ -12,7 +12,7 @@ from warrener.runtime.metrics import Metric, Sample
 MEMBERS = Metric(
     "warrener_gossip_members",
     "gauge",
-    "Hosts in the gossip pool that are `alive`, `leaving`, `left` or `failed`, as this service sees them. "
+    "Hosts in the Serf cluster that are `alive`, `leaving`, `left` or `failed`, as this service sees them. "
     "Each gossip service sees the whole pool, so combine several with `max`.",
     ("status",),
 )

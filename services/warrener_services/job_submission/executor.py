@@ -256,7 +256,7 @@ class JobExecutor:
             isolation = ContainerIsolation(self._files, kind)
         elif self._files.sandbox is not None:
             isolation = SandboxIsolation(self._files, kind, self._files.sandbox)
-        elif dispatch.check_inputs and self._is_on_own_host and not spec.is_driver:
+        elif dispatch.check_inputs and self._is_on_own_host and not spec.is_workflow_function:
             isolation = TracingIsolation(self._files, kind)
         else:
             isolation = Isolation(self._files, kind)
@@ -578,7 +578,9 @@ class JobExecutor:
                 continue
             try:
                 assignment = self._launcher.adopt(handle)
-                if assignment.dispatch.body.get("is_driver"):  # Its pipes are closed, and its turn is repeated.
+                if assignment.dispatch.body.get(
+                    "is_workflow_function"
+                ):  # Its pipes are closed, and its turn is repeated.
                     await self._remove_driver(handle.ref)
                 else:
                     # It may have to wait for a scheduler's key before it is launched.

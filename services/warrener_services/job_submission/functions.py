@@ -131,8 +131,8 @@ class FunctionJobs:
             "journal": self._get_journal_dir(dispatch),
             "attempt": dispatch.ref.file_name,
             "writer": get_writer(dispatch),
-            "is_call": spec.gets_upstream,
-            "is_driver": spec.is_driver,
+            "is_dynamic": spec.gets_upstream,
+            "is_workflow_function": spec.is_workflow_function,
         }
         text = dump_json(request)
         parts = (text[start : start + _ENV_VALUE_CHARS] for start in range(0, len(text), _ENV_VALUE_CHARS))
@@ -216,7 +216,7 @@ class FunctionJobs:
             for reference in references
             if "parameter" in reference
         }
-        if spec.is_driver:
+        if spec.is_workflow_function:
             found |= {entry.digest: [entry] for entry in await fetch_callers_values(spec, files)}
         return await select_values(references, upstream, files, constants, found)
 
@@ -345,7 +345,7 @@ async def fetch_callers_values(driver: JobSpec, files: RunFiles) -> list[Entry]:
 def _lacks_project(spec: JobSpec, project_dir: Path | None) -> bool:
     """Return whether a function has a private directory only because its host cannot see the workflow's."""
     # A Python workflow always has a project, but no directory if its files have been uploaded.
-    has_project = spec.directory is not None or spec.is_driver or spec.gets_upstream
+    has_project = spec.directory is not None or spec.is_workflow_function or spec.gets_upstream
     return project_dir is None and spec.workdir is None and has_project
 
 

@@ -333,7 +333,7 @@ class OnDemandExecutor:
             "journal": ProjectWrites(self._stores.site).open_journal(dispatch.chain_id).directory,
             "attempt": dispatch.ref.file_name,
             "writer": get_writer(dispatch),
-            "is_call": True,
+            "is_dynamic": True,
             "is_isolated": is_isolated,
             "has_timeout": dispatch.timeout_s is not None,
             "last_progress": dispatch.progress,

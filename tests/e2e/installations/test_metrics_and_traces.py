@@ -91,7 +91,7 @@ async def test_up_exports_every_service_once_and_traces_a_rerun_after_a_restart(
 
     run_promtool("check", "metrics", stdin=found.text)
     documented = {item.name for title, group in list_metrics().items() for item in group if "autoscaler" not in title}
-    documented.remove("warrener_gossip_members")  # A local server has no gossip pool. The fleet's test checks this.
+    documented.remove("warrener_gossip_members")  # A local server has no Serf cluster. The fleet's test checks this.
     exported = {family.name + "_total" * (family.type == "counter") for family in found.families}
     assert {name for name in exported if name.startswith("warrener")} == documented
     workers = [f"worker of {name}" for name in ("env", "stage", "job", "load")]

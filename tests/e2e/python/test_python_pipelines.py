@@ -28,7 +28,7 @@ def write_sheet(directory: Path, *patients: str) -> None:
 
 def list_executed(terminal: Terminal) -> set[str]:
     tasks = json.loads(terminal.run("status", "last", "--json").stdout)["tasks"]
-    return {t["name"] for t in tasks if t["is_call"] and t["state"] == "succeeded" and not t["cache_hit"]}
+    return {t["name"] for t in tasks if t["is_dynamic"] and t["state"] == "succeeded" and not t["cache_hit"]}
 
 
 def list_jobs(patient: str) -> set[str]:

@@ -238,7 +238,7 @@ def test_environment_is_mentioned_only_if_it_is_built_or_fails() -> None:
 def test_queued_call_is_explained_only_if_no_call_of_its_function_is_running() -> None:
     harness = EventsHarness()
     run = harness.client.get_status(harness.start_run({"fit": call("absent.f"), "plot": call("absent.f")}))
-    calls = [task.model_copy(update={"is_call": True}) for task in (*run.tasks, make_task("fit-2", "running", 2))]
+    calls = [task.model_copy(update={"is_dynamic": True}) for task in (*run.tasks, make_task("fit-2", "running", 2))]
     explainer = _WaitExplainer(harness.client)
     for now_s in (0, 4):
         explainer.update(run.model_copy(update={"tasks": calls}), now_s)

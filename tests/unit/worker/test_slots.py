@@ -1,4 +1,4 @@
-"""Tests for `SlotPool`, which tracks a worker's slots and the dispatches that wait for them."""
+"""Tests for `SlotAllocator`, which tracks a worker's slots and the dispatches that wait for them."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Any, cast
 from tests.support.worker_harness import FakeScheduler
 from warrener.core.task_kinds import TaskKind
 from warrener.worker.models import DispatchDelivery
-from warrener.worker.slots import SlotPool
+from warrener.worker.slots import SlotAllocator
 
 
-def offer(pool: SlotPool, owner: FakeScheduler, numbers: range, **fields: Any) -> DispatchDelivery:
+def offer(pool: SlotAllocator, owner: FakeScheduler, numbers: range, **fields: Any) -> DispatchDelivery:
     delivery = DispatchDelivery(
         cast("Any", None), cast("Any", None), report_shard=0, direct=True, remaining=len(numbers)
     )
@@ -19,7 +19,7 @@ def offer(pool: SlotPool, owner: FakeScheduler, numbers: range, **fields: Any) -
 
 
 def test_pool_has_capacity_while_slots_exceed_waiting_dispatches() -> None:
-    slots, owner = SlotPool(4), FakeScheduler()
+    slots, owner = SlotAllocator(4), FakeScheduler()
     offer(slots, owner, range(3))
     # The waiting dispatches are about to start, and a slow one must not cause further dispatches to be turned away.
     assert slots.has_capacity.is_set()
@@ -34,7 +34,7 @@ def test_pool_has_capacity_while_slots_exceed_waiting_dispatches() -> None:
 
 
 def test_waiting_multi_slot_dispatch_uses_up_capacity() -> None:
-    slots, owner = SlotPool(4), FakeScheduler()
+    slots, owner = SlotAllocator(4), FakeScheduler()
     offer(slots, owner, range(2))
     offer(slots, owner, range(2, 3), slots=3)
     assert slots.take_next(lambda _: False) is not None
@@ -46,14 +46,14 @@ def test_waiting_multi_slot_dispatch_uses_up_capacity() -> None:
 
 
 def test_duplicate_dispatches_are_skipped_and_free_their_capacity() -> None:
-    slots, owner = SlotPool(2), FakeScheduler()
+    slots, owner = SlotAllocator(2), FakeScheduler()
     offer(slots, owner, range(2))
     assert slots.take_next(lambda _: True) is None
     assert (slots.free, slots.has_capacity.is_set()) == (2, True)
 
 
 def test_withheld_slots_are_not_filled_and_running_attempts_continue() -> None:
-    slots, owner = SlotPool(4), FakeScheduler()
+    slots, owner = SlotAllocator(4), FakeScheduler()
     offer(slots, owner, range(4))
     assert slots.take_next(lambda _: False) is not None
     slots.set_limits(by_load=3, limit=None)
@@ -66,7 +66,7 @@ def test_withheld_slots_are_not_filled_and_running_attempts_continue() -> None:
 
 
 def test_pool_has_no_capacity_if_all_slots_are_withheld() -> None:
-    slots = SlotPool(4)
+    slots = SlotAllocator(4)
     slots.set_limits(by_load=4, limit=None)
     assert not slots.has_capacity.is_set()
     slots.set_limits(by_load=3, limit=None)

@@ -112,7 +112,7 @@ _MESSAGE_END_CHARS = 600
 _IS_MAP = exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.n).correlate(tasks)
 _IS_RUNNING = VISIBLE_STATE == TaskState.RUNNING
 _HAS_FAILED_STATE = tasks.c.state.in_(sorted(COUNTS_AS_FAILED))
-_IS_HANDLED = and_(_HAS_FAILED_STATE, tasks.c.excused.is_(True), tasks.c.policy.contains('"is_call":true'))
+_IS_HANDLED = and_(_HAS_FAILED_STATE, tasks.c.excused.is_(True), tasks.c.policy.contains('"is_dynamic":true'))
 _REPEATED_RUN_FIELDS = ("workflow", "logical_time", "project", "params", "finished_at")
 _SELECT_LATER_SUCCESS = (
     select(runs.c.id)

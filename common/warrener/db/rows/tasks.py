@@ -132,7 +132,7 @@ class TaskRow:
     @property
     def history_name(self) -> str:
         """The name under which run times and resource use are recorded. All items of a map use the map's name."""
-        if self.policy.is_call:
+        if self.policy.is_dynamic:
             return get_function_name(self.name)
         return self.name if self.parent is None else self.name.partition("[")[0]
 
@@ -193,12 +193,12 @@ class TaskRow:
     @property
     def visible_attempt(self) -> int:
         """The attempt number that users see. All turns of a workflow function appear as one attempt."""
-        return min(self.attempt, 1) if self.policy.is_driver else self.attempt
+        return min(self.attempt, 1) if self.policy.is_workflow_function else self.attempt
 
     @property
     def is_worker_call(self) -> bool:
         """Whether it is a workflow function's call to a worker, whose large values are stored like those of a job."""
-        return self.kind == TaskKind.CALL and self.policy.is_call
+        return self.kind == TaskKind.CALL and self.policy.is_dynamic
 
     @property
     def visible_state(self) -> TaskState:

@@ -30,7 +30,7 @@ _MEMBER_EVENTS = ("member-join", "member-leave", "member-failed", "member-update
 
 
 class SerfMembership(AsyncCloseable):
-    """The gossip pool as seen by one Serf agent.
+    """The Serf cluster as seen by one Serf agent.
 
     The connection is opened on first use. If it is lost, the next call reopens it.
     """

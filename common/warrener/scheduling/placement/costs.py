@@ -86,7 +86,7 @@ class PlacementCandidate(NamedTuple):
         )
 
 
-class ReservedWorkerBackfillWindow(NamedTuple):
+class ReservationGap(NamedTuple):
     """The conditions under which other tasks may use a worker that is reserved for a large task.
 
     A task must either finish within `within_s` seconds or fit in the `spare` resources.
@@ -113,7 +113,7 @@ class PlacementNode:
     speed: float = 1.0
     drains_in_s: float = math.inf
     """The number of seconds until a planned drain starts."""
-    backfill: ReservedWorkerBackfillWindow | None = None
+    gap: ReservationGap | None = None
 
 
 def explain_mismatch(candidate: PlacementCandidate, node: PlacementNode) -> str | None:

@@ -5,9 +5,9 @@ by their index. Nodes that no candidate can distinguish form a *cohort*. Require
 cohort, so the work per task grows with the number of worker types, not the number of workers.
 
 A reservation keeps capacity on one worker for a large task, which smaller tasks could otherwise overtake forever. Other
-tasks may use that capacity if they will finish in time, and may always use what the large task will not need. This is
-EASY backfilling (Lifka, 1995). The large task starts no later than the end of the tasks that were running on its worker
-when the reservation was made.
+tasks may use the *gap* until then if they will finish in time, and may always use what the large task will not need.
+This is the EASY algorithm (Lifka, 1995), which Slurm calls backfill scheduling. The large task starts no later than the
+end of the tasks that were running on its worker when the reservation was made.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import NamedTuple
 from warrener.scheduling.placement.costs import (
     PlacementCandidate,
     PlacementNode,
-    ReservedWorkerBackfillWindow,
+    ReservationGap,
     WorkerPredicate,
     get_cache_miss_cost_ms,
     get_preference_cost_ms,
@@ -147,7 +147,7 @@ class PlacementCostTable:
                 node.drains_in_s,
                 *map(node.attributes.get, names),
             )
-            k = numbers.setdefault(key if node.backfill is None else n, len(numbers))
+            k = numbers.setdefault(key if node.gap is None else n, len(numbers))
             if k == len(self._cohorts):
                 self._cohorts.append(EquivalentNodeGroup([], 0))
             self._cohorts[k].members.append(n)
@@ -182,7 +182,7 @@ class FreeCapacity:
         self.cost_table = cost_table
         self._nodes = cost_table.nodes
         self.free = [node.free for node in self._nodes]
-        self._spare = {n: node.backfill.spare for n, node in enumerate(self._nodes) if node.backfill is not None}
+        self._spare = {n: node.gap.spare for n, node in enumerate(self._nodes) if node.gap is not None}
         # Both hold heaps of (cost, negated free slots, node). A stale entry can only look too good, so it is refreshed
         # when it reaches the top.
         self._members: dict[tuple[EquivalentNodeGroup, ResourceVector], list[tuple[int, int, int]]] = {}
@@ -191,14 +191,14 @@ class FreeCapacity:
     def count_fitting(self, candidate: PlacementCandidate, n: int) -> int:
         """Return how many tasks like this candidate fit on node `n`."""
         times = self.free[n].count_fitting(candidate.need)
-        if n in self._spare and self._exceeds_backfill_window(candidate, n):
+        if n in self._spare and self._exceeds_gap(candidate, n):
             return min(times, self._spare[n].count_fitting(candidate.need))
         return times
 
     def allocate(self, candidate: PlacementCandidate, n: int, times: int = 1) -> None:
         """Allocate capacity on node `n` for `times` tasks like this candidate."""
         self.free[n] = self.free[n].minus(candidate.need, times)
-        if n in self._spare and self._exceeds_backfill_window(candidate, n):
+        if n in self._spare and self._exceeds_gap(candidate, n):
             self._spare[n] = self._spare[n].minus(candidate.need, times)
 
     def find_cheapest(self, candidate: PlacementCandidate) -> tuple[int, int] | None:
@@ -245,9 +245,9 @@ class FreeCapacity:
                 heappop(heap)
         return heap[0] if heap else None
 
-    def _exceeds_backfill_window(self, candidate: PlacementCandidate, n: int) -> bool:
-        backfill = self._nodes[n].backfill
-        return backfill is not None and candidate.max_duration_s > backfill.within_s
+    def _exceeds_gap(self, candidate: PlacementCandidate, n: int) -> bool:
+        gap = self._nodes[n].gap
+        return gap is not None and candidate.max_duration_s > gap.within_s
 
 
 def get_locality_wait_s(extra_cost_ms: int, waited_s: float, max_wait_s: float) -> float:
@@ -282,12 +282,12 @@ class ExpectedWorkerVacancy(NamedTuple):
     spare: ResourceVector
 
     @property
-    def backfill(self) -> ReservedWorkerBackfillWindow:
+    def gap(self) -> ReservationGap:
         """The time and spare capacity that other tasks may use on the worker without delaying the waiting task.
 
         If the time is unknown, it is zero, because no task can be sure to finish before it.
         """
-        return ReservedWorkerBackfillWindow(self.in_s if self.in_s < math.inf else 0.0, self.spare)
+        return ReservationGap(self.in_s if self.in_s < math.inf else 0.0, self.spare)
 
 
 def compute_vacancy(

@@ -15,7 +15,7 @@ from warrener.core.clock import Clock
 from warrener.messages.dispatches import WorkerSlotLimit
 from warrener.worker.host.load_throttle import SAMPLE_INTERVAL_S, HostLoadSample, LoadThresholds, LoadThrottle
 from warrener.worker.persistence.spool import WorkerStorage
-from warrener.worker.slots import SlotPool
+from warrener.worker.slots import SlotAllocator
 
 _QUIET_SAMPLE_INTERVAL_S = 5.0
 _DISABLED_INTERVAL_S = 10.0
@@ -32,7 +32,7 @@ class SlotLimiter:
 
     def __init__(
         self,
-        slots: SlotPool,
+        slots: SlotAllocator,
         storage: WorkerStorage,
         clock: Clock,
         *,

@@ -34,7 +34,7 @@ from warrener.worker.models import MAX_INITIAL_SEQUENCE, to_held_attempt, to_pro
 from warrener.worker.persistence.restart_history import ENDED_INSTANCE_ANNOUNCEMENTS, WorkerRestartHistory
 from warrener.worker.protocol.leases import AttemptLeaseTracker
 from warrener.worker.protocol.reports import SpooledReportSender
-from warrener.worker.slots import SlotPool
+from warrener.worker.slots import SlotAllocator
 
 _LOST_QUEUE_REPORT_WINDOW_S = 40.0
 
@@ -63,7 +63,7 @@ class HeartbeatSender:
         *,
         leases: AttemptLeaseTracker,
         history: WorkerRestartHistory,
-        slots: SlotPool,
+        slots: SlotAllocator,
         slot_limiter: SlotLimiter,
         spooled_reports: SpooledReportSender,
         drivers: DriverKeepingExecutor | None,

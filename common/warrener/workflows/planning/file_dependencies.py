@@ -166,7 +166,7 @@ def infer_file_dependencies(
 
 def _find_unproduced_results(tasks: Sequence[TaskSpec], matcher: _FileMatcher) -> Iterator[ValidationProblem]:
     """Yield a problem for each entry of `publish` that no task writes in time. The publish task is the last one."""
-    is_open = any(task.policy.is_driver for task in tasks)
+    is_open = any(task.policy.is_workflow_function for task in tasks)
     if not tasks or tasks[-1].role is not TaskRole.PUBLISH or is_open:
         return
     uses = [*matcher.iter_inputs(len(tasks) - 1)]

@@ -120,7 +120,7 @@ class _RuleBuilder:
 
     def _add_outputs(self, n: int, task: TaskSpec) -> None:
         """Index the outputs with variables. For its job, a split is an optional output with `*`."""
-        can_split = task.kind is TaskKind.JOB and not task.policy.is_call
+        can_split = task.kind is TaskKind.JOB and not task.policy.is_dynamic
         for text, location in (path for path in list_declared_paths(task, "outputs") if "{" in path.text):
             wildcards = list_glob_variables(text) if can_split else ()
             if wildcards:

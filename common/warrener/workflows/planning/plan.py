@@ -211,7 +211,9 @@ def plan_tasks(
 
 def add_to_run_group(tasks: Sequence[TaskPlan]) -> tuple[TaskPlan, ...]:
     """Return the tasks as members of the group "", which the `max_parallel` of their run limits."""
-    distinct = {id(task.policy): task.policy for task in tasks if not task.policy.is_driver}  # Many share one policy.
+    distinct = {
+        id(task.policy): task.policy for task in tasks if not task.policy.is_workflow_function
+    }  # Many share one policy.
     policies = {key: policy.model_copy(update={"groups": ("", *policy.groups)}) for key, policy in distinct.items()}
     return tuple(replace(task, policy=policies.get(id(task.policy), task.policy)) for task in tasks)
 

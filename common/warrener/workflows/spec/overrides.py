@@ -27,17 +27,17 @@ class JobOverrideSpec(SpecModel):
     timeout: PositiveDuration | None = None
 
 
-def match_overrides(patterns: Iterable[str], name: str, *, is_call: bool = False) -> list[str]:
+def match_overrides(patterns: Iterable[str], name: str, *, is_dynamic: bool = False) -> list[str]:
     """Return the names and `*` patterns that select a task, with the most specific one last."""
-    names = {name, get_map_name(name), get_function_name(name)} if is_call else {name}
+    names = {name, get_map_name(name), get_function_name(name)} if is_dynamic else {name}
     found = (text for text in patterns if any(fnmatchcase(one, text.replace("[", "[[]")) for one in names))
     return sorted(found, key=lambda text: (len(text.replace("*", "")), "*" not in text, text))
 
 
-def apply_overrides(overrides: Mapping[str, Json], name: str, task: Json, *, is_call: bool = False) -> Json:
+def apply_overrides(overrides: Mapping[str, Json], name: str, task: Json, *, is_dynamic: bool = False) -> Json:
     """Return a task as it is written, with the overrides that select it if it is a job."""
-    if overrides and isinstance(task, dict) and is_job(task) and not task.get("is_driver"):
+    if overrides and isinstance(task, dict) and is_job(task) and not task.get("is_workflow_function"):
         check_cpu_limit()
-        for pattern in match_overrides(overrides, name, is_call=is_call):
+        for pattern in match_overrides(overrides, name, is_dynamic=is_dynamic):
             task = merge_defaults(task, overrides[pattern])
     return task

@@ -793,7 +793,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """The keyword arguments for `function`."""
     fingerprint: SkipJsonSchema[DigestText | None] = None
     """A digest of the code that `function` uses. It replaces the digest of the whole package in the cache key."""
-    is_driver: SkipJsonSchema[bool] = False
+    is_workflow_function: SkipJsonSchema[bool] = False
     """Whether `function` is a workflow. See `warrener.sdk.driver`."""
     gets_upstream: SkipJsonSchema[bool] = False
     """Whether all outputs of the upstream tasks are inputs, because a driver has selected these tasks."""

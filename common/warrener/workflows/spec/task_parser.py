@@ -368,10 +368,10 @@ class TaskParser:
             task.site,
         )
         is_finally = name in self.finally_tasks
-        is_driver = spec.get("is_driver") is True
-        if is_driver and len(self.raw_tasks) > 1:
+        is_workflow_function = spec.get("is_workflow_function") is True
+        if is_workflow_function and len(self.raw_tasks) > 1:
             self.problems.append(ValidationProblem(path, "a driver must be the only task of its workflow"))
-        groups: tuple[str, ...] = ("",) if self.has_max_parallel and not is_driver else ()
+        groups: tuple[str, ...] = ("",) if self.has_max_parallel and not is_workflow_function else ()
         if (for_each := task.for_each) is not None:
             self.problems.extend(validate_item_source(for_each, (*path, "for_each")))
             if for_each.max_parallel is not None:
@@ -380,7 +380,7 @@ class TaskParser:
         updates: dict[str, Any] = {
             "groups": groups,
             "uses_events": bool(data),
-            "is_driver": is_driver,
+            "is_workflow_function": is_workflow_function,
             "auto_memory": _get_memory_growth(task.retries.grow) if has_auto_memory else None,
         }
         policy = _build_policy(task, spec, is_finally=is_finally, **updates)

@@ -477,7 +477,7 @@ def _build_publish_task(
     policy = TaskPolicy(join=JoinMode.NONE_FAILED, task_class=header.task_class)
     key = SchedulingKey(TaskQueue(TaskKind.STAGE.value))
     # The tasks of a driver may produce results too. All other dependencies follow from the files.
-    drivers = (task.name for task in tasks if task.policy.is_driver)
+    drivers = (task.name for task in tasks if task.policy.is_workflow_function)
     needs = tuple(map(Dependency, drivers))
     return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, needs, policy=policy, role=TaskRole.PUBLISH),)
 

@@ -16,7 +16,7 @@ status_files.py         reads the files that jobs write on the compute nodes
 poller.py               derives the status of attempts from the job list and the status files
 canceller.py            stops attempts and cancels their jobs
 pilot_target.py         `PilotTarget`, which queues attempts for pilots: allocations that run many of them
-pilot_pool.py           submits and cancels the pilots of a project
+pilot_group.py           submits and cancels the pilots of a project
 pilot_script.py         the script that a pilot runs
 call_batcher.py         combines concurrent file operations or remote requests
 """

@@ -57,7 +57,7 @@ from warrener.targets.base import (
 from warrener.targets.host_checks import get_base_env
 from warrener.targets.runner import EXTERNAL_STOP_MESSAGE, PILOT_MEMORY_MESSAGE, read_text, remove_file
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
-from warrener_plugins.hpc.batch.pilot_pool import PilotPool, read_usage
+from warrener_plugins.hpc.batch.pilot_group import PilotGroup, read_usage
 from warrener_plugins.hpc.batch.pilot_script import PilotRequest, PilotSize
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_plugins.hpc.batch.status_files import (
@@ -90,7 +90,7 @@ class _PilotAttempt:
 
     ref: AttemptRef
     request: PilotRequest
-    pool: PilotPool
+    group: PilotGroup
     secrets: Mapping[str, str] | None = None
     state: JobActive | JobFinished | JobLost = _QUEUED
     pilot: str = ""
@@ -133,7 +133,7 @@ class PilotTarget(BatchTarget):
         self._size: PilotSize | None = None
         self._size_error = ""
         self._size_retry_s = 0.0
-        self._pools: dict[str, PilotPool] = {}
+        self._groups: dict[str, PilotGroup] = {}
         self._tracked: dict[str, _PilotAttempt] = {}
         self._misfits: dict[AttemptRef, str] = {}
         """Why attempts have become ordinary jobs."""
@@ -149,7 +149,7 @@ class PilotTarget(BatchTarget):
         self._changed_s = time.monotonic()
         self._is_in_use = False
         self._id = os.urandom(8).hex()
-        self._needed_s: dict[PilotPool, float] = {}
+        self._needed_s: dict[PilotGroup, float] = {}
         self._manager: asyncio.Task[None] | None = None
 
     # ── Attempts ──
@@ -165,17 +165,17 @@ class PilotTarget(BatchTarget):
                 self._misfits[ref] = misfit
                 return await super()._submit(ref, job, metadata)
             name = f"{9 - job.priority}-{job.received_ns or time.time_ns():020}.{ref.file_name}"
-            pool = self._get_pool(f"{job.project}.{self._digest}")
-            request = PilotRequest(str(pool.queue / name), compute_need(job, size), bool(job.secrets))
+            group = self._get_group(f"{job.project}.{self._digest}")
+            request = PilotRequest(str(group.queue / name), compute_need(job, size), bool(job.secrets))
             await asyncio.to_thread(self._create_attempt, ref, job, metadata, request)
-            self._tracked[ref.file_name] = _PilotAttempt(ref, request, pool)
+            self._tracked[ref.file_name] = _PilotAttempt(ref, request, group)
         attempt = self._tracked[ref.file_name]
         until_s = time.monotonic() + self._timeouts.pilot_delay_s
         attempt.secrets = job.secrets
         self._changed_s = time.monotonic()
         self._keep_managing()
         # A started job should run even if this process exits now.
-        while attempt.state is _QUEUED and not attempt.pool.has_answer and time.monotonic() < until_s:
+        while attempt.state is _QUEUED and not attempt.group.has_answer and time.monotonic() < until_s:
             await asyncio.sleep(self._timeouts.batch_window_s)
             self._keep_managing()
         return JobHandle(ref, metadata)
@@ -234,7 +234,7 @@ class PilotTarget(BatchTarget):
                     continue
                 queue = Path(request.entry).parent
                 if queue.parent == self._directory / "queues":
-                    self._tracked[ref.file_name] = _PilotAttempt(ref, request, self._get_pool(queue.name))
+                    self._tracked[ref.file_name] = _PilotAttempt(ref, request, self._get_group(queue.name))
             self._is_recovered = True
 
     async def poll(self, jobs: Collection[JobHandle], timeout_s: float) -> Mapping[AttemptRef, JobStatus]:
@@ -258,15 +258,15 @@ class PilotTarget(BatchTarget):
     async def _get_states(self, jobs: Collection[JobHandle]) -> Mapping[AttemptRef, JobStatus]:
         states = dict[AttemptRef, JobStatus]()
         ordinary = []
-        waits = {pool: JobActive("queued", pool.describe_wait()) for pool in self._pools.values()}
+        waits = {group: JobActive("queued", group.describe_wait()) for group in self._groups.values()}
         for job in jobs:
             if (attempt := self._tracked.get(job.ref.file_name)) is None:
                 ordinary.append(job)
                 continue
             own = attempt.state
-            pilot = attempt.pool.pilots.get(attempt.pilot)
+            pilot = attempt.group.pilots.get(attempt.pilot)
             is_suspended = isinstance(own, JobActive) and pilot is not None and pilot.state.phase == "suspended"
-            states[job.ref] = pilot.state if pilot and is_suspended else waits[attempt.pool] if own is _QUEUED else own
+            states[job.ref] = pilot.state if pilot and is_suspended else waits[attempt.group] if own is _QUEUED else own
         for ref, state in (await super().poll(ordinary, 0)).items() if ordinary else ():
             states[ref] = state
             if isinstance(state, JobActive) and state.phase == "queued" and ref in self._misfits:
@@ -312,7 +312,7 @@ class PilotTarget(BatchTarget):
                 remove_file(attempt.request.entry)
         else:
             attempt.state = self._evaluate_claimed(attempt, files, pilot_end)
-            if pilot := attempt.pool.pilots.get(attempt.pilot):
+            if pilot := attempt.group.pilots.get(attempt.pilot):
                 tasks = pilot.unfinished_tasks
                 (tasks.discard if isinstance(attempt.state, JobFinished) else tasks.add)(attempt.ref.task)
         if files.needs_secrets:
@@ -328,10 +328,10 @@ class PilotTarget(BatchTarget):
         directory = self.get_attempt_dir(attempt.ref)
         if files.verdict is not None:
             return files.verdict
-        is_running = attempt.pilot in attempt.pool.pilots and not self._events.has_seen(directory.name, "ended")
+        is_running = attempt.pilot in attempt.group.pilots and not self._events.has_seen(directory.name, "ended")
         if not (directory.exists() or is_running):
             return JobLost("the job's files were deleted on the cluster")
-        if (error := attempt.pool.get_error()) and try_block_start(directory):
+        if (error := attempt.group.get_error()) and try_block_start(directory):
             return save_verdict(directory, JobFinished(0, 0.0, "rejected", error))
         if (files.stop_requested or os.path.lexists(directory / "owner")) and try_block_start(directory):
             return NEVER_STARTED
@@ -351,7 +351,9 @@ class PilotTarget(BatchTarget):
         pilot_dir = self._directory / "attempts" / attempt.pilot
         usage = read_usage(pilot_dir) or attempt.state.pilot
         is_released = os.path.lexists(directory / "released")
-        has_pilot = attempt.pilot in attempt.pool.pilots or pilot_dir.exists() if attempt.pilot else attempt.pool.pilots
+        has_pilot = (
+            attempt.pilot in attempt.group.pilots or pilot_dir.exists() if attempt.pilot else attempt.group.pilots
+        )
         # Unless its end was just seen, a pilot's directory may have been purged while its runners go on.
         if not is_released and files.end is None and (has_pilot or (not pilot_end and disk.is_running(directory))):
             return JobActive("running", "", job_id, node, usage)
@@ -393,14 +395,14 @@ class PilotTarget(BatchTarget):
 
     # ── Pilots ──
 
-    def _get_pool(self, name: str) -> PilotPool:
-        if name not in self._pools:
+    def _get_group(self, name: str) -> PilotGroup:
+        if name not in self._groups:
             queue = self._directory / "queues" / name
-            self._pools[name] = PilotPool(queue, self._attempts, self._pilot_jobs, self._config, self._timeouts)
-        return self._pools[name]
+            self._groups[name] = PilotGroup(queue, self._attempts, self._pilot_jobs, self._config, self._timeouts)
+        return self._groups[name]
 
-    def _is_outdated(self, pool: PilotPool) -> bool:
-        return pool.queue.suffix != f".{self._digest}"
+    def _is_outdated(self, group: PilotGroup) -> bool:
+        return group.queue.suffix != f".{self._digest}"
 
     def _keep_managing(self) -> None:
         self._is_in_use = True
@@ -409,12 +411,12 @@ class PilotTarget(BatchTarget):
 
     async def _manage(self) -> None:
         """Look after the pilots until none is left or needed, or another process has taken over."""
-        while self._is_in_use or any(pool.pilots for pool in self._pools.values()):
+        while self._is_in_use or any(group.pilots for group in self._groups.values()):
             await asyncio.sleep(self._timeouts.batch_window_s)
             try:
                 if await self._starter.is_fenced() or not await asyncio.to_thread(self._claim_management):
                     return
-                await self._update_pools()
+                await self._update_groups()
             except OSError as error:
                 log.warning("cannot manage the pilots", error=str(error))
             await asyncio.sleep(self._timeouts.file_poll_s)
@@ -428,52 +430,52 @@ class PilotTarget(BatchTarget):
                 write_atomically(dir_fd, "manager", self._id.encode())
         return is_in_use or is_manager
 
-    async def _update_pools(self, *, is_closing: bool = False) -> None:
+    async def _update_groups(self, *, is_closing: bool = False) -> None:
         for handle in await self._pilot_jobs.list_jobs():
             with suppress(ValueError, TypeError):  # The pilot has just been removed.
                 name, size = json.loads(handle.metadata)
-                pool = self._get_pool(name)
-                if handle.ref.file_name not in pool.pilots:
-                    if not self._is_outdated(pool):
-                        pool.submit(handle.ref, PilotSize(*size))
+                group = self._get_group(name)
+                if handle.ref.file_name not in group.pilots:
+                    if not self._is_outdated(group):
+                        group.submit(handle.ref, PilotSize(*size))
                     else:
-                        await pool.adopt(handle)
-        for pool in list(self._pools.values()):
-            attempts = [it for it in self._tracked.values() if it.pool is pool]
-            await self._poll_pilots(pool, attempts)
+                        await group.adopt(handle)
+        for group in list(self._groups.values()):
+            attempts = [it for it in self._tracked.values() if it.group is group]
+            await self._poll_pilots(group, attempts)
             active = [it for it in attempts if isinstance(it.state, JobActive)]
             now_s = time.monotonic()
             waiting = [it for it in active if it.state is _QUEUED]
-            self._needed_s[pool] = now_s if active else self._needed_s.get(pool, now_s)
-            if self._is_outdated(pool):
-                await self._retire(pool, [it for it in waiting if it.ref in self._reported])
+            self._needed_s[group] = now_s if active else self._needed_s.get(group, now_s)
+            if self._is_outdated(group):
+                await self._retire(group, [it for it in waiting if it.ref in self._reported])
             elif waiting and not is_closing and (size := await self._get_size()):
-                count = sum(len(it.pilots) for it in self._pools.values() if it.queue.stem == pool.queue.stem)
+                count = sum(len(it.pilots) for it in self._groups.values() if it.queue.stem == group.queue.stem)
                 since_s = min(it.arrived_s for it in waiting)
-                pool.scale_up([it.request.need for it in active], since_s, size, self._config.max_count - count)
-            elif is_closing or now_s - self._needed_s[pool] > self._timeouts.pilot_delay_s:
-                await pool.scale_down(drain=is_closing)
+                group.scale_up([it.request.need for it in active], since_s, size, self._config.max_count - count)
+            elif is_closing or now_s - self._needed_s[group] > self._timeouts.pilot_delay_s:
+                await group.scale_down(drain=is_closing)
 
-    async def _retire(self, pool: PilotPool, waiting: Sequence[_PilotAttempt]) -> None:
-        await pool.scale_down(drain=True)
+    async def _retire(self, group: PilotGroup, waiting: Sequence[_PilotAttempt]) -> None:
+        await group.scale_down(drain=True)
         async with self._read_lock:
-            for attempt in () if pool.pilots else waiting:
+            for attempt in () if group.pilots else waiting:
                 directory = self.get_attempt_dir(attempt.ref)
                 if await asyncio.to_thread(try_block_start, directory):
                     lost = JobLost("it was waiting for a pilot with the variables or settings of an earlier worker")
                     attempt.state = await asyncio.to_thread(save_verdict, directory, lost)
 
-    async def _poll_pilots(self, pool: PilotPool, attempts: Sequence[_PilotAttempt]) -> None:
-        pilots = pool.list_submitted()
+    async def _poll_pilots(self, group: PilotGroup, attempts: Sequence[_PilotAttempt]) -> None:
+        pilots = group.list_submitted()
         states = await self._pilot_jobs.poll([pilot.handle for pilot in pilots], 0) if pilots else {}
         for pilot in pilots:
             state = states[pilot.handle.ref]
             if isinstance(state, JobFinished) and state.out_of_memory:
                 self._excluded_tasks += pilot.unfinished_tasks
-            if end := await pool.update(pilot, state):
+            if end := await group.update(pilot, state):
                 async with self._read_lock:
                     await self._read([it for it in attempts if it.pilot in ("", pilot.handle.ref.file_name)], end)
-        if pool.get_error():
+        if group.get_error():
             async with self._read_lock:
                 await self._read(attempts)
 
@@ -486,8 +488,8 @@ class PilotTarget(BatchTarget):
         with suppress(OSError):
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                 while not await self._starter.is_fenced():
-                    await self._update_pools(is_closing=True)
-                    pilots = [pilot for pool in self._pools.values() for pilot in pool.pilots.values()]
+                    await self._update_groups(is_closing=True)
+                    pilots = [pilot for group in self._groups.values() for pilot in group.pilots.values()]
                     if not any(pilot.is_cancelled or pilot.submission for pilot in pilots):
                         break
                     await asyncio.sleep(self._timeouts.batch_window_s)

@@ -106,7 +106,7 @@ def _add_results(client: Client, content: RunReport) -> RunReport:
     output = None
     with suppress(NotFoundError):
         function = client.get_task(run, DRIVER_TASK)
-        output = function.output if function.is_driver else None
+        output = function.output if function.is_workflow_function else None
     with tempfile.TemporaryDirectory(prefix="warrener-report-") as scratch:
 
         def download(path: str) -> bytes:

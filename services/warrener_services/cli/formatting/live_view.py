@@ -222,7 +222,7 @@ def render_tasks(progress: RunProgress, max_rows: int) -> RenderableType:
     tasks = list_top_level_tasks(progress.run)
     rank = {state: n for n, state in enumerate(_ROW_PRIORITY)}
     # Handled failures must not push a workflow function's current calls off the screen.
-    current = (task for task in tasks if len(tasks) <= max_rows or not (task.is_call and task.excused))
+    current = (task for task in tasks if len(tasks) <= max_rows or not (task.is_dynamic and task.excused))
     chosen = sorted(current, key=lambda task: rank.get(get_display_state(task), len(rank)))[:max_rows]
     unfinished = {task.name for task in tasks if task.state not in FINAL_TASK_STATES}
     rows = [
@@ -298,7 +298,7 @@ def print_summary(
     _print_failed_tasks(summary)
     if summary.pilots:
         print_line(f"Pilots: {format_pilot_totals(summary.pilots)}")
-    format_values = _format_result if any(task.is_driver for task in run.tasks) else _format_outputs
+    format_values = _format_result if any(task.is_workflow_function for task in run.tasks) else _format_outputs
     for label, value in format_values(client, run).items():
         print_line(f"{label}:\n{value}" if "\n" in value else f"{label}: {value}")
     for warning in summary.warnings[:_MAX_LISTED]:

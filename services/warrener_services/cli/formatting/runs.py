@@ -263,7 +263,7 @@ def format_task_note(task: TaskView) -> str:
 
 def suggest_next_commands(run: RunDetailView) -> list[str]:
     """Return lines that suggest which commands to run next, if a task has failed or the run has made no progress."""
-    if asking := [task for task in run.tasks if task.is_call and task.wait_type == DeferredWaitType.APPROVAL]:
+    if asking := [task for task in run.tasks if task.is_dynamic and task.wait_type == DeferredWaitType.APPROVAL]:
         return ["", f"To answer: warrener tasks approve {quote(f'{run.id}/{asking[0].name}')} (for no, add --reject)"]
     failed = [task for task in run.tasks if task.state == TaskState.FAILED and not _is_handled(task)]
     if failed:
@@ -272,7 +272,7 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
             format_one_line(f"Files that {name} wrote: {directory}", 1_000) for name, directory in partial_outputs[:3]
         ]
         return ["", *files, _suggest_log_command(run, failed), *_suggest_retry(run)]
-    states = {task.state for task in run.tasks if not (task.is_call and task.finished_at)}
+    states = {task.state for task in run.tasks if not (task.is_dynamic and task.finished_at)}
     if run.state in FINAL_RUN_STATES or states & {TaskState.RUNNING, TaskState.SUCCEEDED}:
         return []
     return ["", f"To see what it is waiting for: warrener why {run.id}"]
@@ -280,7 +280,7 @@ def suggest_next_commands(run: RunDetailView) -> list[str]:
 
 def _is_handled(task: TaskView) -> bool:
     """Return whether a Python workflow's failed task is not the cause of a failure of its run."""
-    return bool(task.excused) and (task.is_call or task.is_driver)
+    return bool(task.excused) and (task.is_dynamic or task.is_workflow_function)
 
 
 def _suggest_retry(run: RunDetailView) -> list[str]:

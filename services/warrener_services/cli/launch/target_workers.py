@@ -304,7 +304,7 @@ class TargetWorkers:
             if kind in (TaskKind.JOB, TaskKind.ENV) and name not in ("", LOCAL_TARGET, *self._running):
                 rows = {row.run: row for row in tx.tasks.list_ready(shards, key, _MAX_EXAMINED_TASKS)}
                 for first in tx.tasks.load([TaskRef(run, 0) for run in rows]).values():
-                    if first.policy.is_driver:
+                    if first.policy.is_workflow_function:
                         found[name].append(rows[first.run])
         return found
 

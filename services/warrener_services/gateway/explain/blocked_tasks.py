@@ -138,7 +138,7 @@ def explain_function_wait(task: TaskRow, now: datetime) -> Explanation | None:
         count = state.calls - state.ends if state else 0
         calls = "1 call" if count == 1 else f"{count:,} calls"
         return Explanation("Waiting for its calls", f"The workflow function is waiting for {calls} to end.")
-    if not (task.policy.is_call and task.kind == TaskKind.WAIT):
+    if not (task.policy.is_dynamic and task.kind == TaskKind.WAIT):
         return None
     due = format_time(task.due_at, now) if task.due_at else ""
     if task.wait_type is DeferredWaitType.APPROVAL:

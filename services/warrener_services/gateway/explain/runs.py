@@ -74,7 +74,7 @@ def _count_unfinished(tx: Transaction, run: RunRow) -> int:
     if run.is_finished:
         return 0
     sample = tx.tasks.list_active_sample(run, _SAMPLE_SIZE)
-    hidden = sum(task.role in HIDDEN_ROLES or task.policy.is_driver for task in sample)
+    hidden = sum(task.role in HIDDEN_ROLES or task.policy.is_workflow_function for task in sample)
     open_maps = [row for row in tx.maps.list_with_items(run.id) if row.is_open]
     uncreated = sum(row.size - row.created for row in open_maps)
     return max(1, run.unfinished - hidden - len(open_maps) + uncreated)

@@ -1,4 +1,4 @@
-"""Workers, their queues and scaling groups, and the members of the gossip pool. `suspensions.py` pauses workers."""
+"""Workers, their queues and scaling groups, and the members of the Serf cluster. `suspensions.py` pauses workers."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def _read_workers(gateway: GatewayContext, name: str | None = None, *, wit
 
 @handles("list", "member")
 async def list_members(request: KindRequest) -> Sequence[GossipMemberView]:
-    """List the hosts in the gossip pool. Failed hosts remain listed for a day, and hosts that left for an hour.
+    """List the hosts in the Serf cluster. Failed hosts remain listed for a day, and hosts that left for an hour.
 
     A caller who is not an administrator gets only the hosts of the workers that serve their projects.
     """

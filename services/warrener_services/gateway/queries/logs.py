@@ -31,7 +31,7 @@ def build_log_page(
         starts: The offset at which to start, for each stream.
         limit: The maximum number of chunks.
     """
-    attempt = None if source.is_driver else source.ref.attempt
+    attempt = None if source.is_workflow_function else source.ref.attempt
     rows = [tx.diagnostics.list_log_chunks(source.ref.task, attempt, name, starts[name], limit) for name in STREAMS]
     offsets = dict(starts)
     chunks = []
@@ -51,7 +51,7 @@ def build_log_page(
         next_stderr=offsets["stderr"],
         has_more=has_more,
         open=has_more or is_open,
-        live_limit_reached=is_open and not source.is_driver and sum(offsets.values()) >= MAX_LOG_HEAD_CHARS,
+        live_limit_reached=is_open and not source.is_workflow_function and sum(offsets.values()) >= MAX_LOG_HEAD_CHARS,
         cached_from=source.ref.run if source.is_cached else None,
     )
 
@@ -70,6 +70,6 @@ def build_log_tail(tx: Transaction, task: TaskRow, source: LogSource, max_chars:
 
 def get_log_sizes(tx: Transaction, source: LogSource) -> dict[str, int]:
     """Return the offset at which each stream of a log currently ends."""
-    if source.is_driver:
+    if source.is_workflow_function:
         return tx.diagnostics.get_total_log_sizes(source.ref.task)
     return tx.diagnostics.get_log_sizes(TaskRef(source.ref.run, source.ref.n), source.ref.attempt)

@@ -427,15 +427,15 @@ def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: Atte
     """Build the summary view of a task. `items` is given for a map."""
     is_checking = row.visible_state is not row.state
     hidden: dict[str, object] = {"due_at": None} if is_checking else {}
-    if row.policy.is_driver and row.finished_at is None:  # These times are those of its latest turn.
+    if row.policy.is_workflow_function and row.finished_at is None:  # These times are those of its latest turn.
         hidden |= dict.fromkeys(("ready_at", "dispatched_at", "started_at"))
     return TaskView.from_row(
         row,
         **hidden,
         state=row.visible_state,
         attempt=row.visible_attempt,
-        is_driver=row.policy.is_driver,
-        is_call=row.policy.is_call,
+        is_workflow_function=row.policy.is_workflow_function,
+        is_dynamic=row.policy.is_dynamic,
         is_counted=TaskFlag.UNCOUNTED not in row.flags,
         cache_hit=TaskFlag.CACHE_HIT in row.flags,
         has_note=TaskFlag.HAS_NOTE in row.flags,
@@ -459,7 +459,7 @@ def build_task_detail(tx: Transaction, row: TaskRow, *, with_item_outputs: bool 
     """
     attempts = tx.tasks.list_attempts(row.ref)
     stale_reports = tx.diagnostics.list_stale_reports(row.ref)
-    if row.policy.is_driver:
+    if row.policy.is_workflow_function:
         attempts = ()
         stale_reports = ()
     items = build_map_views(tx, row.run, [row.n]).get(row.n)
@@ -535,7 +535,7 @@ class LogSource(NamedTuple):
     ref: AttemptRef
     number: int
     is_cached: bool = False
-    is_driver: bool = False
+    is_workflow_function: bool = False
     """Whether the log is that of a workflow function, which spans all of its turns."""
 
 
@@ -556,7 +556,9 @@ def find_log_source(task: TaskRow, attempt: int | None) -> LogSource:
         raise NotFoundError(f"{task.name} of run {task.run} has no attempt {attempt}: {tried}")
     if hit is not None and number == latest:
         return LogSource(AttemptRef(**hit.producer), number, is_cached=True)
-    return LogSource(AttemptRef(task.run, task.n, number), number, is_driver=task.policy.is_driver)
+    return LogSource(
+        AttemptRef(task.run, task.n, number), number, is_workflow_function=task.policy.is_workflow_function
+    )
 
 
 def get_task_output(row: TaskRow) -> object:

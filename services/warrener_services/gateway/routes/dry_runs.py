@@ -59,7 +59,7 @@ async def _plan_submission(
         with defer_if_slow(gateway.cpu_clock, MAX_LONG_STEP_S):
             definition = WorkflowDefinition.load_stored(text)
             planned = definition.plan(json.loads(run.params), run=get_run_context(run))
-            if any(task.policy.is_driver for task in planned.tasks):
+            if any(task.policy.is_workflow_function for task in planned.tasks):
                 planned = _plan_calls(definition, planned, request.calls)
             planned = apply_task_classes(planned, files.scheduling)
             return definition, targets_config.apply_targets(planned, files.targets)
@@ -76,7 +76,7 @@ def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[D
     for call in calls:
         if call.name in tasks or "needs" in call.task or "for_each" in call.task:
             raise InvalidRequestError(f"calls: {call.name} is not a valid call")
-        fields = apply_overrides(definition.definition.get(OVERRIDES_FIELD, {}), call.name, call.task, is_call=True)
+        fields = apply_overrides(definition.definition.get(OVERRIDES_FIELD, {}), call.name, call.task, is_dynamic=True)
         one = WorkflowDefinition.parse(
             {**header, "tasks": {"call": fields}},
             locate=lambda path, name=call.name: format_path((name, *path[2:])),  # type: ignore[misc]
@@ -91,6 +91,6 @@ def _plan_calls(definition: WorkflowDefinition, plan: RunPlan, calls: Sequence[D
         needs = {tasks[name].n for name in (*call.needs, *after, *(one.name for one in builders)) if name in tasks}
         tasks[call.name] = replace(
             task, n=len(tasks), name=call.name, needs=tuple(sorted(needs)), conditions={}, spec=spec,
-            spec_json=dump_json(spec), policy=task.policy.model_copy(update={"is_call": True}),
+            spec_json=dump_json(spec), policy=task.policy.model_copy(update={"is_dynamic": True}),
         )  # fmt: skip
     return replace(plan, tasks=tuple(tasks.values()))

@@ -146,7 +146,7 @@ async def download_log(
 
     run_id, source, size = await gateway.read(locate)
     full_page = None
-    if size >= MAX_LOG_HEAD_CHARS and not source.is_driver:
+    if size >= MAX_LOG_HEAD_CHARS and not source.is_workflow_function:
         with suppress(NotFoundError, ConflictError):
             full_page = await fetch_full_log_page(gateway, run_id, name, source.number, 0)
     if full_page is None:

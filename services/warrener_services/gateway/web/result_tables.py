@@ -109,7 +109,7 @@ def _read_outputs(tx: Transaction, run: RunId) -> dict[str, Json]:
     """Return the output of a workflow's function under an empty name, or else those of its last tasks by name."""
     numbers = tx.graphs.list_result_numbers(run, ())
     first = tx.tasks.load([TaskRef(run, 0)]).values()
-    has_function = any(task.policy.is_driver for task in first)
+    has_function = any(task.policy.is_workflow_function for task in first)
     wanted = [0] if has_function else numbers[-_MAX_RUN_TASKS:]
     outputs = {}
     for task in sorted(tx.graphs.list_values(run, wanted, with_spec=False)):
@@ -127,9 +127,9 @@ def _shorten_cell(name: str, value: Json) -> Json:
 async def load_result_table(gateway: GatewayContext, run: RunId, name: str, sort: str, offset: int) -> ResultTable:
     """Return a page for the map with this name, or else the first one. `sort` is a column, after `-` for descending."""
     maps: dict[str, list[str]] = {}
-    for step, is_call in await gateway.read(lambda tx: tx.graphs.list_steps(run, _MAX_STEPS)):
+    for step, is_dynamic in await gateway.read(lambda tx: tx.graphs.list_steps(run, _MAX_STEPS)):
         # The rounds `score`, `score-2` and so on of a Python workflow share a table.
-        maps.setdefault(re.sub(r"-\d+$", "", step) if is_call else step, []).append(step)
+        maps.setdefault(re.sub(r"-\d+$", "", step) if is_dynamic else step, []).append(step)
     selected = next((key for key, steps in maps.items() if name in ("", key, *steps)), OTHER_TASKS)
     numbers = await gateway.read(lambda tx: tx.graphs.list_result_numbers(run, maps.get(selected, ())))
 

@@ -81,7 +81,7 @@ def send_dispatches(
             and not row.templated
             and (seconds is None or seconds < long_s)
         ):
-            is_plain = not (row.limits or row.policy.is_call) and row.policy.start_timeout_s is None
+            is_plain = not (row.limits or row.policy.is_dynamic) and row.policy.start_timeout_s is None
             batchable[is_plain or is_direct(tick, row)].append(row)
             has_history = has_history and seconds is not None
             continue
@@ -106,7 +106,7 @@ def is_direct(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task is a *direct* function call, which workers start without asking the scheduler first."""
     if not _is_batchable_call(row) or (row.limits and tick.state.limits.are_strict(row.limits)):
         return False
-    if row.policy.is_call:  # It needs the key for its pickles, which comes with the grant.
+    if row.policy.is_dynamic:  # It needs the key for its pickles, which comes with the grant.
         return False
     if row.wait_state.miss is not None:  # Its claim confirms that no other task computes the same result.
         return False
@@ -243,7 +243,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
     if row.kind in (TaskKind.JOB, TaskKind.STAGE) and row.tries < policy.retries.count:
         causes = [cause for cause in (FailureCause.STAGE, FailureCause.TIMEOUT) if policy.retries.should_retry(cause)]
         own_fields += f',"retried_causes":{dump_json(causes)}'
-    if policy.is_driver:
+    if policy.is_workflow_function:
         own_fields += f',"history":{serialize_page(tick, row)}'
     if claim and row.kind == TaskKind.JOB:
         own_fields += _serialize_secrets(tick, row, body)
@@ -283,7 +283,7 @@ def _serialize_cache_fields(tick: Tick, row: TaskRow) -> str:
 
 
 def _serialize_call_signature(row: TaskRow) -> str:
-    call = row.wait_state.call if row.policy.is_call else None
+    call = row.wait_state.call if row.policy.is_dynamic else None
     return "" if call is None else f',"call_signature":{dump_json(call.signature)}'
 
 
@@ -348,7 +348,7 @@ def _serialize_shared_fields(  # noqa: PLR0917 - the arguments form the cache ke
 
 def get_previous_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
     """Return the last progress line of each task's previous attempts."""
-    retried = {row.ref for row in rows if row.attempt > 1 and not row.policy.is_driver}
+    retried = {row.ref for row in rows if row.attempt > 1 and not row.policy.is_workflow_function}
     if not retried:
         return {}
     found = [*tick.tx.tasks.list_usage(retried), *tick.attempts.usage.values()]

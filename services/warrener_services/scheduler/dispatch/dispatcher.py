@@ -28,7 +28,7 @@ from warrener.core.task_states import TaskRole, TaskTransition, WaitReason
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION
 from warrener.scheduling.ordering import FAIR_SHARE_QUANTUM_S
-from warrener.scheduling.placement.costs import ReservedWorkerBackfillWindow
+from warrener.scheduling.placement.costs import ReservationGap
 from warrener.scheduling.placement.resources import ResourceVector
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.workflows.worker_matching import list_pause_selectors
@@ -37,7 +37,7 @@ from warrener_services.scheduler.dispatch.circuits import get_circuit_allowance
 from warrener_services.scheduler.dispatch.drivers import drop_lost_process
 from warrener_services.scheduler.dispatch.placement_inputs import has_matching_worker
 from warrener_services.scheduler.dispatch.placer import PlacementFailure, TaskPlacer
-from warrener_services.scheduler.dispatch.reservations import cancel_reservations, get_unreserved_backfill_window
+from warrener_services.scheduler.dispatch.reservations import cancel_reservations, get_unreserved_gap
 from warrener_services.scheduler.dispatch.slot_budget import DispatchBudget
 from warrener_services.scheduler.lifecycle.attempts import (
     apply_templated_timeout,
@@ -61,7 +61,7 @@ from warrener_services.scheduler.state.run_times import (
     DEFAULT_DURATION_S,
     MIN_RUN_TIME_S,
     compute_expected_end,
-    get_backfill_duration_s,
+    get_duration_in_gap_s,
     get_expected_s,
 )
 from warrener_services.scheduler.state.scheduler_state import SchedulerState
@@ -75,7 +75,7 @@ _COST_PER_STEP = 5_000
 MAX_SKIPPED_PER_QUEUE = 200
 """How many tasks of a ready queue may be skipped in search of one that can start.
 
-A later task may be short enough for backfilling, or may have waited long enough for data locality.
+A later task may be short enough for the gap before a reservation, or may have waited long enough for data locality.
 """
 _LONG_S = LONG_TASK_DURATION.total_seconds()
 
@@ -177,7 +177,7 @@ class _QueueDispatcher:
         self._steps = 0
         self._blocked_priority = -1
         """The highest priority of a task for which no worker had capacity in this pass."""
-        self._backfill: ReservedWorkerBackfillWindow | None = None
+        self._gap: ReservationGap | None = None
         """The conditions under which a task may overtake a large task that is waiting for enough unreserved slots."""
 
     def run(self) -> None:
@@ -191,7 +191,7 @@ class _QueueDispatcher:
         for ready_queue in self._queues_with_skips:
             if ready_queue.skipped:
                 self._state.ready_queues.block(ready_queue, (BLOCKED_BY_CAPACITY, self._task_queue), ready_queue.key)
-        if self._backfill is not None:
+        if self._gap is not None:
             # Unblock the waiting task, so that it counts in the demand that the other schedulers see.
             self._state.ready_queues.wake((BLOCKED_BY_RESERVE, self._task_queue))
         self._load.wait_reason = self._budget.wait_reason
@@ -229,7 +229,7 @@ class _QueueDispatcher:
                 low, low.window.oldest, boosted_priority=max(entry.key.priority for _, entry in heads)
             )
         # While a large task is waiting for slots, its turn has not ended, so the guard does not advance.
-        if len(self._dispatched) > before and self._backfill is None:
+        if len(self._dispatched) > before and self._gap is None:
             guards[self._pool] = guards[self._pool].record_start(owed_tier, period)
         return should_continue
 
@@ -287,7 +287,7 @@ class _QueueDispatcher:
             row, scheduling_key, reserved_worker, is_boosted=boosted_priority is not None
         ):
             return self._wait_for_unreserved_slots(ready_queue, row)
-        if self._backfill is not None and not self._try_backfill(self._backfill, row, scheduling_key):
+        if self._gap is not None and not self._try_to_fill_gap(self._gap, row, scheduling_key):
             self._wait_behind_large_task(ready_queue, row)
             return True
         if not is_still_miss(tick, row):
@@ -338,7 +338,7 @@ class _QueueDispatcher:
             return None
         if row.policy.has_templated_timeout:
             apply_templated_timeout(tick, row)
-        if row.policy.is_driver:
+        if row.policy.is_workflow_function:
             drop_lost_process(tick, row)
         differs = row.kind == TaskKind.JOB and has_attempt_spec(tick, row)
         return compute_scheduling_key(
@@ -437,9 +437,9 @@ class _QueueDispatcher:
             budget.dispatched = max(budget.dispatched, budget.credit.total)
             return False
         self._steps += 1
-        if self._backfill is None:
+        if self._gap is None:
             free = budget.credit.free - budget.dispatched
-            self._backfill = get_unreserved_backfill_window(self._tick, self._queue, row, free)
+            self._gap = get_unreserved_gap(self._tick, self._queue, row, free)
         self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.key)
         return True
 
@@ -451,16 +451,16 @@ class _QueueDispatcher:
         else:
             self._state.ready_queues.block(ready_queue, (BLOCKED_BY_RESERVE, self._task_queue), ready_queue.key)
 
-    def _try_backfill(self, window: ReservedWorkerBackfillWindow, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
+    def _try_to_fill_gap(self, window: ReservationGap, row: TaskRow, scheduling_key: SchedulingKey) -> bool:
         """Return whether a task can start without delaying a waiting large task, and deduct spare slots it uses."""
         if (
             self._budget.get_reserved_free(scheduling_key.task_class)
-            or get_backfill_duration_s(self._state.history, row) <= window.within_s
+            or get_duration_in_gap_s(self._state.history, row) <= window.within_s
         ):
             return True
         if row.slots > window.spare.slots:
             return False
-        self._backfill = ReservedWorkerBackfillWindow(window.within_s, ResourceVector(window.spare.slots - row.slots))
+        self._gap = ReservationGap(window.within_s, ResourceVector(window.spare.slots - row.slots))
         return True
 
     def _handle_unplaced(

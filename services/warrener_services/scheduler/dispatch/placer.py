@@ -45,7 +45,7 @@ from warrener_services.scheduler.lifecycle.attempts import cap_to_start_deadline
 from warrener_services.scheduler.lifecycle.sites import get_required_location
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import BLOCKED_BY_CAPACITY, BLOCKED_BY_MATCH
-from warrener_services.scheduler.state.run_times import get_backfill_duration_s
+from warrener_services.scheduler.state.run_times import get_duration_in_gap_s
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -126,9 +126,7 @@ class TaskPlacer:
         self._is_call_queue = get_queue_app(queue.task_queue) is not None
         self._by_site = bool(budget.reserves) and (len(budget.locations) > 1 or bool(self._dedicated))
         self._places_all = (
-            self._by_site
-            or (is_contended and not self._is_call_queue)
-            or bool(reservations.get_backfill_windows(tick, queue))
+            self._by_site or (is_contended and not self._is_call_queue) or bool(reservations.get_gaps(tick, queue))
         )
         self._capacity: FreeCapacity | None = None
         self._shared: list[TaskRow] = []
@@ -222,9 +220,9 @@ class TaskPlacer:
         return WorkerName(capacity.cost_table.nodes[found[0]].worker)
 
     def has_capacity(self, row: TaskRow, scheduling_key: SchedulingKey, reserved_worker: str | None) -> bool:
-        """Return whether an eligible worker has capacity for a task, including by reservation or backfilling."""
+        """Return whether an eligible worker has capacity for a task, also by a reservation or in its gap."""
         base = self._build_base_candidate(row, scheduling_key)
-        candidate = base._replace(max_duration_s=get_backfill_duration_s(self._state.history, row))
+        candidate = base._replace(max_duration_s=get_duration_in_gap_s(self._state.history, row))
         return (
             not self._exceeds_open_slots(scheduling_key)
             and self._get_capacity(reserved_worker).find_cheapest(candidate) is not None
@@ -257,8 +255,8 @@ class TaskPlacer:
         for row, candidate, n, cost in self._chosen:
             node = cost_table.nodes[n]
             # Other placements depended on this one, so it must not move.
-            if candidate.affinity_costs or node.backfill is not None:
-                node.free = node.free.minus(candidate.need) if node.backfill is None else NO_RESOURCES
+            if candidate.affinity_costs or node.gap is not None:
+                node.free = node.free.minus(candidate.need) if node.gap is None else NO_RESOURCES
             else:
                 rows[candidate].append(row)
                 greedy.append((candidate, n, cost))
@@ -291,12 +289,12 @@ class TaskPlacer:
             self._state.schedule_poll(self._tick.now if self._blocked else None)
 
     def _get_capacity(self, reserved_worker: str | None) -> FreeCapacity:
-        """Return the workers' free capacity. Reserved workers take only backfill tasks, except `reserved_worker`."""
+        """Return the workers' free capacity. Reserved workers offer only their gap, except `reserved_worker`."""
         if self._capacity is None or reserved_worker is not None:
             found = build_placement_nodes(self._tick, self._workers)
-            windows = reservations.get_backfill_windows(self._tick, self._queue)
+            windows = reservations.get_gaps(self._tick, self._queue)
             for node in found:
-                node.backfill = None if node.worker == reserved_worker else windows.get(node.worker)
+                node.gap = None if node.worker == reserved_worker else windows.get(node.worker)
             capacity = self._capacity = FreeCapacity(PlacementCostTable(found))
             self._chosen = []
             self._blocked = []
@@ -339,7 +337,7 @@ class TaskPlacer:
             else 0.0
         )
         is_reserved = state.peers.others or state.attempts.queue_loads[self._queue].reservations
-        max_duration_s = 0.0 if is_owed else get_backfill_duration_s(state.history, row) if is_reserved else math.inf
+        max_duration_s = 0.0 if is_owed else get_duration_in_gap_s(state.history, row) if is_reserved else math.inf
         return PlacementCandidate(*base[:5], self._get_cached_inputs(row), duration_s, max_duration_s, found)
 
     def _get_cached_inputs(self, row: TaskRow) -> tuple[tuple[str, int], ...]:

@@ -31,7 +31,7 @@ from warrener_services.scheduler.dispatch.placement_inputs import (
     build_empty_node,
     build_placement_nodes,
 )
-from warrener_services.scheduler.dispatch.reservations import get_backfill_windows
+from warrener_services.scheduler.dispatch.reservations import get_gaps
 from warrener_services.scheduler.state.peer_demand import MIN_PUBLISH_INTERVAL
 from warrener_services.scheduler.state.priority_bands import ReadyQueue
 from warrener_services.scheduler.state.ready_queues import (
@@ -275,7 +275,7 @@ def _find_capacity_wait(
         lacking = (text for node in nodes if node.free.slots > 0 for text in key.need.describe_excess(node.free))
         wait = QueueWait(reason=reason, mismatches=", ".join(mismatches), resource=next(lacking, ""))
     elif reason is WaitReason.WORKER_RESERVED:
-        names &= {name for pool in pools for name in get_backfill_windows(tick, pool.queue)}
+        names &= {name for pool in pools for name in get_gaps(tick, pool.queue)}
     elif reason is WaitReason.DRIVER_MEMORY:
         workers = (worker for pool in pools for worker in pool.available if worker.name in names)
         wait = QueueWait(reason=reason, memory_mib=sum(count_driver_memory_mib(tick, worker) for worker in workers))

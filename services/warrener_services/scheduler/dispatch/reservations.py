@@ -15,7 +15,7 @@ from warrener.core.pools import PoolQueue, get_pool_queue, get_worker_pool
 from warrener.core.task_states import TaskState
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.control import PeerWorkerReservationNotice
-from warrener.scheduling.placement.costs import PlacementCandidate, ReservedWorkerBackfillWindow
+from warrener.scheduling.placement.costs import PlacementCandidate, ReservationGap
 from warrener.scheduling.placement.greedy_placement import (
     ExpectedRelease,
     FreeCapacity,
@@ -54,10 +54,10 @@ def can_reserve(tick: Tick, queue: PoolQueue, row: TaskRow, candidate: Placement
     return _build_reservation_key(row, candidate)[1] not in ahead and 2 * len(ahead) < workers
 
 
-def get_backfill_windows(tick: Tick, queue: PoolQueue) -> dict[str, ReservedWorkerBackfillWindow]:
+def get_gaps(tick: Tick, queue: PoolQueue) -> dict[str, ReservationGap]:
     """Return, for each worker that any scheduler has reserved, the time and resources other tasks may still use."""
     found = {
-        worker: ReservedWorkerBackfillWindow(
+        worker: ReservationGap(
             max(0.0, (reservation.within_s or 0.0) - DEMAND_TTL.total_seconds()), ResourceVector(*reservation.spare)
         )
         for demand in tick.state.peers.list_demands(tick.now)
@@ -65,7 +65,7 @@ def get_backfill_windows(tick: Tick, queue: PoolQueue) -> dict[str, ReservedWork
         if get_worker_pool(worker) == queue.pool and tick.state.fleet.serves(worker, queue.task_queue)
     }
     return found | {
-        reservation.worker: reservation.vacancy.backfill
+        reservation.worker: reservation.vacancy.gap
         for reservation in tick.state.attempts.queue_loads[queue].reservations.values()
     }
 
@@ -86,7 +86,7 @@ def reserve_worker(
     nodes = capacity.cost_table.nodes
     reservations = tick.state.attempts.queue_loads[queue].reservations
     members = [n for _, cohort in capacity.cost_table.get_costs(candidate) for n in cohort.members]
-    eligible = {nodes[n].worker: n for n in members if nodes[n].backfill is None or nodes[n].worker == reserved_worker}
+    eligible = {nodes[n].worker: n for n in members if nodes[n].gap is None or nodes[n].worker == reserved_worker}
     eligible = {
         name: n for name, n in eligible.items() if not tick.state.fleet.is_unresponsive(name, tick.now)
     } or eligible
@@ -127,9 +127,7 @@ def _get_remaining_s(tick: Tick, row: TaskRow) -> float:
     )
 
 
-def get_unreserved_backfill_window(
-    tick: Tick, queue: PoolQueue, large_task: TaskRow, free: int
-) -> ReservedWorkerBackfillWindow:
+def get_unreserved_gap(tick: Tick, queue: PoolQueue, large_task: TaskRow, free: int) -> ReservationGap:
     """Return the conditions under which other tasks may overtake a task that is waiting for unreserved slots.
 
     Args:
@@ -150,7 +148,7 @@ def get_unreserved_backfill_window(
     ]
     free = max(0, free)
     need = min(large_task.slots, free + sum(taken.slots for _, taken in releases))
-    return compute_vacancy(ResourceVector(need), ResourceVector(free), releases).backfill
+    return compute_vacancy(ResourceVector(need), ResourceVector(free), releases).gap
 
 
 def iter_published_reservations(tick: Tick) -> Iterator[tuple[str, PeerWorkerReservationNotice]]:

@@ -99,7 +99,9 @@ def _answer_claims(tick: Tick, worker: WorkerRecord, message: ClaimBatch) -> Non
         token = tick.config.keys.claims.token(claim.ref, message.worker, message.instance_id)
         run_site = get_cross_site_origin(tick, row, location)
         # A pickle would let a confined job run code in a long-running worker, outside its container.
-        has_key = row.kind == TaskKind.JOB or (row.policy.is_call and row.pool not in tick.state.fleet.pools.confined)
+        has_key = row.kind == TaskKind.JOB or (
+            row.policy.is_dynamic and row.pool not in tick.state.fleet.pools.confined
+        )
         key = tick.config.keys.claims.pickle_key(row.project, row.owner or "", worker.pool) if has_key else ""
         replies.grants.append(
             ClaimGrant(

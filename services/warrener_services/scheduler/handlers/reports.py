@@ -79,7 +79,7 @@ def handle_reports(tick: Tick, message: ReportBatch) -> None:
         row = tick.state.attempts.get(report.task, report.attempt)
         if row is None or not verify_attempt_token(tick, row, message.worker, report):
             unmatched.append(report)
-        elif not (row.templated or row.policy.is_driver):
+        elif not (row.templated or row.policy.is_workflow_function):
             _accept(tick, message, row, report)
         elif tick.cpu.allows(row):
             with tick.cpu.step(row):
@@ -116,7 +116,7 @@ def apply_postponed_reports(tick: Tick) -> None:
 
 
 def _keep_exception(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
-    if (row.policy.is_call or row.policy.is_driver) and report.outcome is AttemptOutcome.FAILED:
+    if (row.policy.is_dynamic or row.policy.is_workflow_function) and report.outcome is AttemptOutcome.FAILED:
         tick.attempts.keep_exception(row.ref, report.output, report.files)
 
 
@@ -140,7 +140,7 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
         started_at = max(started_at, row.dispatched_at)
     # Short function calls run without a lease, so the row has no worker.
     worker = row.worker if row.instance_id else WorkerName(reporter)
-    if row.policy.is_driver and report.outcome is AttemptOutcome.SUCCEEDED:
+    if row.policy.is_workflow_function and report.outcome is AttemptOutcome.SUCCEEDED:
         apply_turn(tick, row, report)
         return
     _keep_exception(tick, row, report)
@@ -438,7 +438,9 @@ def handle_logs(tick: Tick, message: LogBatch) -> None:
                 continue
             start = chunk.offset
             at = chunk.at
-            if row.policy.is_driver:  # The log of a turn continues those of the earlier turns, which are complete.
+            if (
+                row.policy.is_workflow_function
+            ):  # The log of a turn continues those of the earlier turns, which are complete.
                 sizes = tick.tx.diagnostics.get_total_log_sizes(chunk.task, chunk.attempt - 1)
                 start = start + sizes[chunk.stream]
                 at = (at or 0) + sum(sizes.values())

@@ -119,7 +119,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str
     for row in rows:
         # Even a second cancellation spares `finally` tasks that are still waiting for the other tasks.
         waits = run.final_task_count is not None and row.policy.is_finally
-        is_cleaning_up = row.policy.is_driver and not cancel_all and interrupt_driver(tick, row, reason)
+        is_cleaning_up = row.policy.is_workflow_function and not cancel_all and interrupt_driver(tick, row, reason)
         if waits or is_cleaning_up or (row.policy.is_teardown and not cancel_all):
             release_task(tick, row)  # The pause may have held this task.
         else:
@@ -290,7 +290,7 @@ def _handle_skip(tick: Tick, run: RunRow, command: RunCommand) -> bool:
     """Mark an unstarted task as skipped, or as succeeded with a given output, and continue the run from there."""
     detail = json.loads(command.detail or "{}")
     _reject_outside_driver(tick, run)
-    if (first := tick.tasks.find(run.id, 0)) is not None and first.policy.is_driver:
+    if (first := tick.tasks.find(run.id, 0)) is not None and first.policy.is_workflow_function:
         raise InvalidStateError("its workflow function decides which tasks run")
     if run.state != RunState.RUNNING:
         raise InvalidStateError(f"the run is {run.state}")

@@ -65,7 +65,7 @@ def apply_turn(tick: Tick, driver: TaskRow, report: AttemptReport) -> None:
         return
     _add_calls(tick, run, driver, turn.calls)
     for row in tick.tasks.find_all(run.id, turn.cancels):
-        if row.policy.is_call and row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):
+        if row.policy.is_dynamic and row.state not in (*FINAL_TASK_STATES, TaskState.CANCELLING):
             cancel_task(tick, row, "the workflow function has cancelled it")
     update_driver(tick, driver, delivered=turn.position, wake_at=turn.wake_at)
     if turn.has_run:

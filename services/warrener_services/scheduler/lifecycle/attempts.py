@@ -415,7 +415,7 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
         row, TaskTransition.REQUEUE, FailureCause.LOST, reason or "no worker started it in time, or its worker was lost"
     )
     row.requeues = count
-    if row.policy.is_driver and row.started_at is not None:
+    if row.policy.is_workflow_function and row.started_at is not None:
         tick.update_wait_state(row, driver=replace(row.wait_state.driver or DriverState(), replay_reason="lost"))
     # The time since the dispatch counts towards the delay.
     due_at = min(row.dispatched_at or tick.now, tick.now) + get_requeue_delay(count)

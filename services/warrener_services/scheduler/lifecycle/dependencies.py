@@ -222,7 +222,7 @@ def _record_task_end(tick: Tick, row: TaskRow) -> None:
         start_task(tick, driver)
     if row.wait_state.call is None and exception:
         tick.update_wait_state(row, exception=dump_json(exception))
-    if row.policy.is_driver:
+    if row.policy.is_workflow_function:
         end_history(tick, row)
     commit_state(tick, row)
     if row.role in HELPER_ROLES and row.state in FINAL_TASK_STATES:

@@ -200,7 +200,7 @@ def build_task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now:
     if task.policy.queue_order != "path":
         path_s = DEFAULT_DURATION_S + (task.policy.queue_order == "lifo") * run.accepted_at.timestamp() * 1e-11
     flags = TaskFlag.MAP if task.is_map else TaskFlag.NONE
-    if task.policy.is_driver:
+    if task.policy.is_workflow_function:
         flags |= TaskFlag.UNCOUNTED
     return TaskRow(
         run=run.id,

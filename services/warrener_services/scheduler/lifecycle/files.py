@@ -105,7 +105,7 @@ def list_layers(
     if not reads_upstream_files(row):
         return [], []
     task = (tick.tasks.find(row.run, row.parent) if row.role in HELPER_ROLES else None) or row
-    if task.policy.is_call or task.policy.is_driver:  # A driver selects the files of its calls itself.
+    if task.policy.is_dynamic or task.policy.is_workflow_function:  # A driver selects the files of its calls itself.
         call = task.wait_state.call
         return [Layer(NO_TASK, call.manifest, is_direct=True)] if call and call.manifest else [], []
     if not tick.runs.read(row.run).has_files and not assumed:
@@ -335,7 +335,7 @@ ENDED_REQUEST = StoredSpec.from_fields({FILES_FIELD: {}})
 _RECHECK_DELAY = timedelta(seconds=1)
 _RECREATE_POLICY = {
     "allow_failure": True, "has_temporary_outputs": False, "uses_events": False, "handles_failure": False,
-    "is_call": False, "is_finally": False, "approve": None, "delay_s": None, "start_timeout_s": None,
+    "is_dynamic": False, "is_finally": False, "approve": None, "delay_s": None, "start_timeout_s": None,
 }  # fmt: skip
 """What distinguishes the policy of a recreating helper from that of its producer."""
 

@@ -85,7 +85,7 @@ def apply_selection(tick: Tick, row: TaskRow) -> bool:
     run = tick.runs.read(row.run)
     selected_by = history.selected_by
     earlier = history.predecessor
-    follows_selection = run.rerun_mode in (RerunMode.FROM, RerunMode.SKIP) and not row.policy.is_call
+    follows_selection = run.rerun_mode in (RerunMode.FROM, RerunMode.SKIP) and not row.policy.is_dynamic
     if selected_by is not None or (follows_selection and _has_forced_dependency(tick, row)):
         tick.tasks.set_flag(row, TaskFlag.FORCED)
         _resolve_failure_alert(tick, history)
@@ -112,7 +112,7 @@ def override_result(tick: Tick, row: TaskRow, output: str | None) -> None:
 def check_selected(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task may go on. It fails instead if it has no result, and a user has selected other tasks."""
     run = tick.runs.read(row.run)
-    if run.rerun_mode is None or TaskFlag.FORCED in row.flags or row.policy.is_call or not _is_reusable(row):
+    if run.rerun_mode is None or TaskFlag.FORCED in row.flags or row.policy.is_dynamic or not _is_reusable(row):
         return True
     if (history := _find_history(tick, row)) is None:
         return True
@@ -317,7 +317,7 @@ def _check_success(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     """Give a task the result of its predecessor if that still holds, and return whether the task must go on."""
     body = _render(tick, row)
     reads_live_state = row.kind == TaskKind.WAIT and (body.get("state") or row.wait_state.last_await)
-    if row.wait_state.is_uncacheable or (row.policy.is_call and reads_live_state):
+    if row.wait_state.is_uncacheable or (row.policy.is_dynamic and reads_live_state):
         return True
     is_checked = tick.runs.read(row.run).rerun_mode != RerunMode.ONLY
     resolution = _resolve_against(tick, row, earlier) if is_checked else None
@@ -378,7 +378,7 @@ def _resolve_failure_alert(tick: Tick, history: _History) -> None:
 
 def _is_reusable(row: TaskRow) -> bool:
     """Return whether an earlier result can stand for a task. The others are cheap, or belong to each run."""
-    is_per_run = row.policy.is_finally or row.policy.is_driver or row.role is TaskRole.PUBLISH
+    is_per_run = row.policy.is_finally or row.policy.is_workflow_function or row.role is TaskRole.PUBLISH
     return row.kind not in (TaskKind.ENV, TaskKind.SWITCH) and not is_per_run
 
 
@@ -404,7 +404,7 @@ def _has_run_regular_task(tick: Tick, run: RunId) -> bool:
 
 def _is_final_failure(tick: Tick, row: TaskRow) -> bool:
     """Return whether a task's failure is a result that its run has accepted: allowed, handled or tolerated."""
-    if not row.has_failed or not row.excused or row.policy.is_call:
+    if not row.has_failed or not row.excused or row.policy.is_dynamic:
         return False
     map_task = tick.tasks.find(row.run, row.parent)
     return map_task is None or map_task.state is TaskState.SUCCEEDED or bool(map_task.excused)
@@ -438,7 +438,7 @@ def _is_selected(run: RunRow, row: TaskRow) -> bool:
     """Return whether a user has named a task, or the map to which it belongs, when they started a run."""
     if row.name in run.selected_names:
         return True
-    map_name = row.policy.group if row.policy.is_call else row.history_name
+    map_name = row.policy.group if row.policy.is_dynamic else row.history_name
     return run.rerun_mode != RerunMode.SKIP and map_name in run.selected_names
 
 
@@ -463,7 +463,7 @@ def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
     later = run
     while later.continues is not None and (earlier := tick.tx.runs.load([later.continues]).get(later.continues)):
         driver = tick.tasks.find(earlier.id, 0)
-        if driver is None or not driver.policy.is_driver:
+        if driver is None or not driver.policy.is_workflow_function:
             yield EarlierRun(earlier, tick.tx.tasks.get_all_numbers(earlier.id))
         else:
             # The calls of a `finally` or `except` block may have undone the earlier ones, such as the start of a
@@ -474,7 +474,7 @@ def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
             rows = tick.tx.tasks.list_top_level(earlier.id)
             keys = {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in rows}
             yield EarlierRun(earlier, keys)
-            if any(row.attempt for row in rows if row.policy.is_call):
+            if any(row.attempt for row in rows if row.policy.is_dynamic):
                 return  # The calls of older runs may depend on side effects that these have replaced.
         later = earlier
 
@@ -547,7 +547,7 @@ def _compute_key(tick: Tick, row: TaskRow, until: datetime | None = None) -> Wor
         _render(tick, row),
         tick.get_upstream_results(row.run, spec) if row.templated else {},
         tick.runs.read(row.run),
-        upstream={} if row.policy.is_call else _list_upstream(tick, row, until),
+        upstream={} if row.policy.is_dynamic else _list_upstream(tick, row, until),
     )
 
 

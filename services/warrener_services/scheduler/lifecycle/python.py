@@ -96,7 +96,7 @@ def serialize_page(tick: Tick, driver: TaskRow) -> str:
 def record_call_end(tick: Tick, row: TaskRow, exception: Json) -> TaskRow | None:
     """Add the end of a call to its run's history. Return the driver if that must now be started."""
     driver = tick.tasks.find(row.run, 0)
-    if driver is None or not driver.policy.is_driver or driver.state in FINAL_TASK_STATES:
+    if driver is None or not driver.policy.is_workflow_function or driver.state in FINAL_TASK_STATES:
         return None
     end: dict[str, Json] = {"name": row.name, "state": row.state.value}
     if row.state is TaskState.SUCCEEDED:
@@ -139,7 +139,7 @@ def end_history(tick: Tick, driver: TaskRow) -> None:
 def finish_wait(tick: Tick, row: TaskRow) -> None:
     """Let a `wait` task succeed. One that reads its workflow's state first waits until no other run is using that."""
     output = {"time": tick.now.timestamp(), **row.wait_state.template_values}
-    if row.policy.is_call and row.spec.body.get("state"):
+    if row.policy.is_dynamic and row.spec.body.get("state"):
         if (state := _acquire_state(tick, row)) is None:
             return
         output = {"state": json.loads(state)}
@@ -172,7 +172,7 @@ def _acquire_state(tick: Tick, row: TaskRow) -> str | None:
 
 def _mark_state_holder(tick: Tick, row: TaskRow) -> None:
     driver = tick.tasks.find(row.run, 0)
-    if driver is None or not driver.policy.is_driver:
+    if driver is None or not driver.policy.is_workflow_function:
         return
     update_driver(tick, driver, holds_state=True)
     if driver.state is TaskState.READY:  # It no longer waits for memory.
@@ -181,7 +181,7 @@ def _mark_state_holder(tick: Tick, row: TaskRow) -> None:
 
 def commit_state(tick: Tick, row: TaskRow) -> None:
     """Save the state that a workflow function has left, if this task is the last that its run needs to succeed."""
-    is_last = row.role is TaskRole.PUBLISH or (row.policy.is_driver and not row.fanout)
+    is_last = row.role is TaskRole.PUBLISH or (row.policy.is_workflow_function and not row.fanout)
     driver = tick.tasks.find(row.run, 0) if is_last and row.state is TaskState.SUCCEEDED else None
     if driver is not None and (value := get_driver_state(driver).state) is not None:
         tick.changes.drivers.saved_states.append(WorkflowStateRow(row.project, row.workflow, row.run, value))
@@ -253,7 +253,7 @@ def reconcile_processes(tick: Tick, heartbeat: Heartbeat) -> None:
 # This is the only way in which the tasks of a started run change. Nothing is removed, and no task is redefined.
 
 
-_CONTROL_FIELDS = frozenset({"needs", "for_each", "switch", "driver", "is_driver"})
+_CONTROL_FIELDS = frozenset({"needs", "for_each", "switch", "driver", "is_workflow_function"})
 _CALL_NAME = "call"
 _CALL_PREFIX = re.compile(rf"^tasks\.{_CALL_NAME}(?:\.|: )")
 
@@ -334,7 +334,7 @@ class CallAppender:
         if unsupported := sorted(fields.keys() & _CONTROL_FIELDS):
             raise InvalidWorkflowError([f"a driver's task cannot have {unsupported[0]}; the driver decides what runs"])
         try:
-            fields = apply_overrides(self._overrides, name, fields, is_call=True)
+            fields = apply_overrides(self._overrides, name, fields, is_dynamic=True)
             fields, arguments = _split_arguments(fields)
             document = {**self._header, "tasks": {_CALL_NAME: fields}}
             definition = _parse_call(json.dumps(document))
@@ -366,9 +366,9 @@ class CallAppender:
         return self._builders[task.name]
 
     def _insert(self, task: TaskPlan, changes: Mapping[str, Json]) -> TaskRow:
-        is_call = task.kind is not TaskKind.ENV
+        is_dynamic = task.kind is not TaskKind.ENV
         task = replace(
-            task, n=self._next, needs=(), policy=task.policy.model_copy(update={**changes, "is_call": is_call})
+            task, n=self._next, needs=(), policy=task.policy.model_copy(update={**changes, "is_dynamic": is_dynamic})
         )
         row = build_task_row(self._run, task, 0, get_planned_duration_s(task, None), self._tick.now)
         if task.name.endswith("]"):  # A driver marks the calls of a map by their names, as in `fit[7]`.

@@ -184,7 +184,7 @@ def get_result_ticket(row: TaskRow) -> str:
 def get_pickle_scope(tick: Tick, run: RunId) -> PickleScope:
     """Return which pickles a run may load."""
     first = tick.tasks.find(run, 0)
-    pool = first.pool if first is not None and first.policy.is_driver else ""
+    pool = first.pool if first is not None and first.policy.is_workflow_function else ""
     return PickleScope(tick.runs.read(run).owner or "", pool)
 
 

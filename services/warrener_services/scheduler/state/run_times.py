@@ -111,7 +111,9 @@ class RunTimeHistory:
         if cached is not None and cached.version in (None, self.get_version(workflow)):
             return cached.seconds
         # The calls of a workflow function are not in its plan.
-        uses_history = any(task.policy.expected_duration_s is None or task.policy.is_driver for task in plan.tasks)
+        uses_history = any(
+            task.policy.expected_duration_s is None or task.policy.is_workflow_function for task in plan.tasks
+        )
         if uses_history and not self.is_loaded(workflow):
             self.load(workflow, tx.run_times.get_means(workflow, MAX_TASKS_PER_WORKFLOW))
         expected_s = [get_planned_duration_s(task, self.get_expected_s(workflow, task.name)) for task in plan.tasks]
@@ -256,8 +258,8 @@ def get_max_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
     )
 
 
-def get_backfill_duration_s(history: RunTimeHistory, row: TaskRow) -> float:
-    """Return the run time that decides whether a task may backfill reserved capacity.
+def get_duration_in_gap_s(history: RunTimeHistory, row: TaskRow) -> float:
+    """Return the run time that decides whether a task fits into the gap before a reservation.
 
     A declared `expected_duration` without a timeout counts as infinite, because nothing enforces it.
     """

@@ -66,7 +66,7 @@ class TickActivity:
 
         Work on files is left out, and so are the turns of a workflow function other than its last.
         """
-        if row.role in FILE_REQUEST_ROLES or (row.policy.is_driver and transition is TaskTransition.DEFER):
+        if row.role in FILE_REQUEST_ROLES or (row.policy.is_workflow_function and transition is TaskTransition.DEFER):
             return
         ending = _SUCCEEDED
         if transition != "succeed":

@@ -90,7 +90,7 @@ def _build_failure_alert(kind: AlertKind, row: TaskRow, run: RunRow) -> Alert:
 
 
 def _build_poison_alert(row: TaskRow, run: RunRow) -> Alert:
-    text = f"task {row.name} of {row.workflow} is quarantined: {row.message}"
+    text = f"task {row.name} of {row.workflow} is not tried again: {row.message}"
     return _build_task_alert(AlertKind.TASK_POISON, row, text, run, suggested_command=_format_status_command(row))
 
 

@@ -216,7 +216,7 @@ class TickOutbox:
             f"{self._extra_fields.pop(row.ref, '') if self._extra_fields else ''}}}"
         )
         self._task_events.append((row.run, rest))
-        if self.subscription_events is not None and (row.finished_at or not row.policy.is_driver):
+        if self.subscription_events is not None and (row.finished_at or not row.policy.is_workflow_function):
             self.subscription_events.append(("tasks", row.run, row.state, rest))
 
     @property

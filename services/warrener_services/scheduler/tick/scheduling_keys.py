@@ -39,7 +39,7 @@ def compute_scheduling_key(state: SchedulerState, row: TaskRow, spec: str | None
         crashes=min(len(state.crashes.by_task.get(row.ref, ())), SUSPECT_CRASH_COUNT),
         retained_limits=len(state.limits.retained.get(row.ref, ())) if key.limits else 0,
     )
-    return _add_driver_fields(state, row, key) if row.policy.is_driver else key
+    return _add_driver_fields(state, row, key) if row.policy.is_workflow_function else key
 
 
 def _get_job_need(row: TaskRow, spec: str | None) -> ResourceVector:

@@ -220,7 +220,9 @@ class Tick:
             self.state.schedule_poll(row.due_at)
 
     def _assign_queue_time(self, row: TaskRow) -> datetime:
-        if row.policy.is_driver and row.queued_at is not None:  # A turn must not wait behind the driver's own calls.
+        if (
+            row.policy.is_workflow_function and row.queued_at is not None
+        ):  # A turn must not wait behind the driver's own calls.
             return row.queued_at
         if row.policy.reads_temporary_files and row.queued_at is not None:  # It has the place of their producer.
             return row.queued_at

@@ -23,7 +23,7 @@ def make_task(name, kind, state):
         cause=None,
         message=None,
         partial_output_dir=None,
-        is_call=False,
+        is_dynamic=False,
         excused=False,
     )
 

@@ -135,7 +135,7 @@ def test_new_scheduler_knows_the_run_times_of_a_workflow_functions_calls(harness
     harness.engine.state.history.record(qualify_workflow("default", "w"), "fit", 40)
     harness.transact(lambda tx: harness.engine.save_run_times(tx, harness.now))
     harness.crash()
-    harness.submit({"workflow": {"function": "flows:main", "is_driver": True, "expected_duration": 0.1}})
+    harness.submit({"workflow": {"function": "flows:main", "is_workflow_function": True, "expected_duration": 0.1}})
     assert harness.engine.state.history.get_expected_s(qualify_workflow("default", "w"), "fit") == 40
 
 

@@ -164,7 +164,7 @@ def test_other_classes_cannot_use_strictly_reserved_slots(taker: str) -> None:
     assert len(cluster.list_starts(urgent)) == 3
 
 
-def test_backfill_leaves_strict_reserve_free() -> None:
+def test_task_in_a_gap_leaves_strict_reserve_free() -> None:
     cluster = ClusterHarness(classes={"urgent": {"reserve": {"job": 3, "strict": True}}})
     cluster.add_worker("a", 8)
     # The first task runs, the second gets a reservation, and the third would fit into the remaining slots.

@@ -74,7 +74,7 @@ def names(cluster: ClusterHarness) -> list[str]:
     return [start.dispatch.task_name for start in cluster.starts[1:]]
 
 
-def test_only_tasks_that_finish_in_time_backfill_reserved_slots(cluster: ClusterHarness) -> None:
+def test_only_tasks_that_finish_in_time_use_reserved_slots(cluster: ClusterHarness) -> None:
     cluster.submit({"heavy": sleep_job(1, slots=4)})
     cluster.submit(
         {"long": sleep_job(1, timeout=60), "unknown": sleep_job(1), "short": sleep_job(1, timeout=10)}, priority=9
@@ -120,7 +120,7 @@ def test_schedulers_share_workers_that_tasks_of_both_require() -> None:
     assert min(starts[0], starts[1]) >= 25
 
 
-def test_expected_duration_alone_does_not_allow_backfill(cluster: ClusterHarness) -> None:
+def test_expected_duration_alone_does_not_open_reserved_slots(cluster: ClusterHarness) -> None:
     cluster.submit({"heavy": sleep_job(1, slots=4)})
     cluster.submit({"liar": sleep_job(999, expected_duration=1)})
     cluster.run_for(32)

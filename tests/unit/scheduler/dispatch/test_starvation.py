@@ -65,7 +65,7 @@ def test_lifo_class_overtakes_task_only_until_starvation_timeout() -> None:
 
 @pytest.mark.parametrize("seed", sample(range(100), case_count(6)))
 def test_no_task_is_overtaken_by_newer_task_of_another_run(seed: int) -> None:
-    """The tasks have no timeouts, so none of them may backfill the slots reserved for a large task."""
+    """The tasks have no timeouts, so none of them may use the slots reserved for a large task."""
     cluster = ClusterHarness(seed=seed)
     pick = cluster.rng.choice
     cluster.add_worker("a", 4)
@@ -114,7 +114,7 @@ def test_older_run_is_dispatched_first_after_restart(harness: SchedulerHarness) 
 
 
 @pytest.mark.parametrize("slots", [6, 7])
-def test_short_tasks_backfill_next_to_reserve_without_delaying_large_task(slots: int) -> None:
+def test_short_tasks_run_next_to_reserve_without_delaying_large_task(slots: int) -> None:
     cluster = ClusterHarness(classes={"urgent": {"reserve": {"job": 2}}})
     cluster.add_worker("a", 8)
     cluster.submit({"first": sleep_job(19, timeout=20)})

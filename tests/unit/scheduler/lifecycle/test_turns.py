@@ -17,7 +17,7 @@ from warrener.messages.turns import HistoryPage
 from warrener_services.scheduler.handlers import turns
 from warrener_services.scheduler.lifecycle import python
 
-DRIVER = {"workflow": {"function": "flows:main", "is_driver": True, "cache": False}}
+DRIVER = {"workflow": {"function": "flows:main", "is_workflow_function": True, "cache": False}}
 READ_STATE = {"wait": {"state": True}}
 
 
@@ -169,7 +169,7 @@ def test_invalid_turn_fails_only_its_run(harness: EventsHarness, output: Any) ->
     [
         ("a", call(retries=-1), "retries.count: must be at least 0"),
         ("a", call(for_each=[1]), "cannot have for_each"),
-        ("a", DRIVER["workflow"], "cannot have is_driver"),
+        ("a", DRIVER["workflow"], "cannot have is_workflow_function"),
         ("a", call(args={"x": "{{ tasks.other.output }}"}), "other"),
         ("a[]", call(), "reserved"),
     ],

@@ -185,6 +185,14 @@ DELETE FROM retained_limits WHERE run IN (SELECT run FROM unsupported_runs);
 DELETE FROM run_commands WHERE run IN (SELECT run FROM unsupported_runs);
 DROP TABLE unsupported_runs;
 DROP TABLE reopened_runs;
+-- Two flags were named like the task kinds `driver` and `call`.
+UPDATE workflows SET definition = replace(definition, '"is_driver":true', '"is_workflow_function":true')
+WHERE definition LIKE '%"is_driver":true%';
+UPDATE tasks SET
+    spec = replace(spec, '"is_driver":true', '"is_workflow_function":true'),
+    policy = replace(policy, '"is_driver":true', '"is_workflow_function":true')
+WHERE policy LIKE '%"is_driver":true%';
+UPDATE tasks SET policy = replace(policy, '"is_call":true', '"is_dynamic":true') WHERE policy LIKE '%"is_call":true%';
 UPDATE tasks SET policy = json_remove(policy, '$.retries.change', '$.retries.child')
 WHERE policy LIKE '%"change":%' OR policy LIKE '%"child":%';
 UPDATE tasks SET templated = FALSE WHERE kind = 'workflow';

@@ -109,7 +109,7 @@ async def show_run(
     first, pilots = await gateway.read(
         lambda tx: (tx.tasks.load([TaskRef(RunId(run), 0)]), list_pilots(tx, RunId(run)))
     )
-    driver = next((row for row in first.values() if row.policy.is_driver), None)
+    driver = next((row for row in first.values() if row.policy.is_workflow_function), None)
     function_task = driver.name if driver else None
     view = selection.view
     if is_live_render(request) and view in ("files", "source", "details"):

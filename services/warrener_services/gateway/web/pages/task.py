@@ -37,7 +37,8 @@ router = APIRouter()
 _MAX_NEIGHBOURS = 12
 _MAX_ITEMS = 20
 _HIDDEN_FIELDS = frozenset({
-    "resources", "code", "fingerprint", "directory_inode", "needs_directory", "gets_upstream", "is_driver", "produced",
+    "resources", "code", "fingerprint", "directory_inode", "needs_directory", "gets_upstream", "produced",
+    "is_workflow_function",
     "file_layout", "results_dir", "published", "upstream_outputs", "companion_outputs", "reference", "is_async",
     "index_hint",
     "awaited_files",

@@ -85,7 +85,7 @@ def count_needed_pilots(needs: Sequence[PilotSize], size: PilotSize) -> int:
     return max(math.ceil(sum(need[index] for need in needs) / size[index]) for index in range(3) if size[index])
 
 
-class PilotPool:
+class PilotGroup:
     """The pilots of one project.
 
     Args:
