@@ -27,6 +27,7 @@ from tests.support.web_ui import UiServer, start_ui_server
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.users import USER_HEADER
 from warrener.db.store import open_store
+from warrener.files.manifest import LAUNCH_FILES_DIR
 from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes
 from warrener_services.gossip.__main__ import run as run_gossip
@@ -355,27 +356,43 @@ async def test_portal_chooses_the_address_and_the_link(gateway: Gateway) -> None
         {"shell": "true", "awaits": {"file": "{{ params.text }}"}},
         {"shell": "true", "for_each": {"table": "{{ params.text }}"}},
         {"shell": "true", "for_each": "{{ params.text }}/*"},
+        {"argv": ["sh", "-c", "date > {{ outputs[0] }}"], "outputs": "out/{{ params.text }}"},
+        {"argv": ["python3", "-c", "open('{{ inputs[0] }}')"], "inputs": "{{ params.file }}"},
+        {"argv": ["sh", "-c", "curl {{ params.url }}"]},
+        {"argv": ["sh", "-c", "wc {{ item }}"], "for_each": "parts/*.txt"},
+        {"argv": ["{{ params.file }}"]},
+        {"shell": "true", "pip": ["{{ params.url }}"]},
+        {"shell": "true", "for_each": {"table": "{{ params.file | basename }}"}},
     ],
     ids=str,
 )
 async def test_text_cannot_choose_what_runs(task: dict[str, Any]) -> None:
-    workflow = {"workflow": "w", "params": {"text": "a"}, "publish": "a", "directory": "/w"}
+    params = {"text": "a", "file": {"type": "file"}, "url": {"type": "url"}}
+    workflow = {"workflow": "w", "params": params, "publish": "a", "directory": "/w"}
     workflow |= {"tasks": {"task": task, "a": {"shell": "true", "outputs": "a"}}}
     load_workflow(str(workflow))
     with pytest.raises(InvalidWorkflowError, match=r"in (an|this) application"):
-        load_workflow(str(workflow | {"application": {"title": "W", "params": ["text"]}}))
+        load_workflow(str(workflow | {"application": {"title": "W", "params": [*params]}}))
 
 
 def plan_launched_run(task: dict[str, Any], text: str) -> None:
     workflow = {
         "workflow": "w",
-        "application": {"title": "W", "params": ["text"]},
+        "application": {"title": "W", "params": ["text", "file", "url"]},
         "launch": {"text_params": ["text"], "deployed_names": ["plot.py"]},
-        "params": {"text": "a", "genomes": {"default": {"human": "/refs/human.fa"}}},
+        "directory": "/w",
+        "params": {
+            "text": "a",
+            "file": {"type": "file", "default": "/w/a"},
+            "url": {"type": "url", "default": "https://example.org"},
+            "genomes": {"default": {"human": "/refs/human.fa"}},
+        },
         "publish": "a",
         "tasks": {"task": task, "a": {"shell": "true", "outputs": "a"}},
     }
-    load_workflow(str(workflow)).plan({"text": text}, run=RunAttributes("0" * 16, "eve"))
+    values = {"text": text, "file": f"{LAUNCH_FILES_DIR}/{text}", "url": f"https://example.org/{text}"}
+    params = {name: value for name, value in values.items() if f"params.{name}" in str(task)}
+    load_workflow(str(workflow)).plan(params, run=RunAttributes("0" * 16, "eve"))
 
 
 @pytest.mark.parametrize(
@@ -392,12 +409,21 @@ def plan_launched_run(task: dict[str, Any], text: str) -> None:
         ({"argv": ["true"], "outputs": "{{ params.text }}.py"}, "b", "plot"),
         ({"stage": [{"from": "https://example.org/a/{{ params.text }}", "to": "b"}]}, "c", "%2e%2e/c"),
         ({"call": {"function": "app.read", "args": {"path": "{{ params.text }}"}}}, "b", "/etc/passwd"),
+        ({"shell": "gunzip < {{ params.file }} > {{ params.file | stem }}"}, "b.gz", "plot.py.gz"),
+        ({"shell": "cat {{ params.url | basename }}"}, "b", "plot.py"),
+        ({"shell": "cp {{ inputs }} {{ inputs[0] | basename }}", "inputs": "{{ params.file }}"}, "b", "plot.py"),
+        ({"shell": "sort {{ outputs[0] | stem }}", "outputs": "out/{{ params.text }}.txt"}, "b", "-rf"),
+        (
+            {"shell": "cat {{ inputs[0] | replace('.fa', '.dict') | split }}", "inputs": "/refs/{{ params.text }}.fa"},
+            "b",
+            "b /etc/c",
+        ),
     ],
     ids=str,
 )
 async def test_word_stays_where_its_author_has_put_it(task: dict[str, Any], allowed: str, hostile: str) -> None:
     plan_launched_run(task, allowed)
-    with pytest.raises(InvalidWorkflowError, match=r"absolute path|parent directory|uses itself"):
+    with pytest.raises(InvalidWorkflowError, match=r"absolute path|parent directory|uses itself|for an option"):
         plan_launched_run(task, hostile)
 
 

@@ -10,11 +10,16 @@ twice. But a command would still open `/etc/passwd`, or take `-rf` for an option
    output with a fixed name. That leaves the user's own uploads, and the outputs that are named after user data. This is
    checked whenever a task of a launched run is rendered.
 
+A *user's path* is a text whose name a user has chosen, but whose place is known to be harmless: an upload, a URL, a match
+of a glob in the author's directory, and `inputs` or `outputs` if they contain user data. It is user data for the first
+rule. The second one applies only to what a filter such as `basename` makes of it outside its directory.
+
 What a program does with a variable, or with the content of a file, is up to the application's own code.
 """
 
 from __future__ import annotations
 
+import posixpath
 import re
 import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -30,10 +35,11 @@ from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value, has_scheme
 from warrener.files.manifest import iter_parents, matches_glob
-from warrener.workflows.spec.application import is_free_text
-from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LAUNCH_FIELD, LITERAL_FIELDS
+from warrener.workflows.spec.application import is_free_path, is_free_text
+from warrener.workflows.spec.job_files import FILE_FIELDS
+from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LAUNCH_FIELD, LITERAL_FIELDS, SIZED_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.templates.compiler import Template, compile_template, iter_strings
+from warrener.workflows.templates.compiler import NO_REFERENCES, Template, compile_template, iter_strings
 from warrener.workflows.templates.evaluator import evaluate
 from warrener.workflows.templates.filters import TemplateError, TemplateOutputBudget, to_text
 from warrener.workflows.templates.shell_scanner import PLACEHOLDER, UnsafeTemplateError, scan_script
@@ -57,6 +63,8 @@ _DATA_FIELDS: Final = {
     TaskKind.WAIT: frozenset({"question"}),
 }
 """The fields whose values only the application's own code interprets, or that repeat a checked field."""
+_NAME_FILTERS: Final = frozenset({"basename", "stem", "suffix", "replace", "split"})
+"""The filters that can take the directory off a path."""
 _WORD_SEPARATOR_PATTERN = re.compile(r"[\s=<>|;&()]")
 _QUOTES_PATTERN = re.compile("['\"]")
 _URL_PATTERN = re.compile(r"\A(?:[A-Za-z][\w+.-]*://|file:)", re.IGNORECASE)
@@ -70,47 +78,73 @@ class _UserData:
     Attributes:
         text_params: The parameters that have a text of the user's.
         own_variables: The item variables whose values the author has chosen.
+        path_params: The parameters that have a user's path.
+        path_variables: The item variables and job variables that have a user's paths.
     """
 
     text_params: Collection[str]
     own_variables: Collection[str]
+    path_params: Collection[str]
+    path_variables: Collection[str]
 
     def is_in(self, template: Template) -> bool:
+        """Return whether a template uses user data of any kind."""
         used = template.references
-        has_param = any(name in used.params or "*" in used.params for name in self.text_params)
-        variables = used.names.difference(JOB_VARIABLES, self.own_variables, ["defer_token"])
-        return bool(has_param or variables or used.tasks)
+        has_path = _uses_param(template, self.path_params) or not used.names.isdisjoint(self.path_variables)
+        return has_path or self.has_free_text(template)
 
-    def is_in_text(self, text: str) -> bool:
-        with suppress(TemplateError):  # It is reported when the graph is built.
-            return TEMPLATE_OPEN in text and self.is_in(compile_template(text))
-        return False
+    def has_free_text(self, template: Template) -> bool:
+        """Return whether a template uses other user data than a user's path."""
+        used = template.references
+        variables = used.names.difference(JOB_VARIABLES, self.own_variables, self.path_variables, ["defer_token"])
+        return bool(_uses_param(template, self.text_params) or variables or used.tasks)
+
+    def can_leave_run(self, template: Template) -> bool:
+        """Return whether a template may give a text of the user's that nothing has confined to a directory."""
+        expressions = nodes.Output([piece for piece in template.pieces if not isinstance(piece, str)])
+        takes_name = any(node.name in _NAME_FILTERS for node in expressions.find_all(nodes.Filter))
+        return self.is_in(template) if takes_name else self.has_free_text(template)
+
+
+def _uses_param(template: Template, names: Collection[str]) -> bool:
+    used = template.references.params
+    return any(name in used or "*" in used for name in names)
+
+
+def _compile(text: str) -> Template:
+    """Return the template of a text. An invalid one counts as plain text, and is reported when the graph is built."""
+    with suppress(TemplateError):
+        if TEMPLATE_OPEN in text:
+            return compile_template(text)
+    return Template((text,), NO_REFERENCES)
 
 
 def restrict_user_data(workflow: WorkflowSpec, problems: list[ValidationProblem]) -> tuple[TaskSpec, ...]:
     """Check where an application uses user data. Return its tasks, with what `find_escapes` needs in a launched run."""
     assert workflow.application is not None
-    exposed = (name for name in workflow.application.params if name in workflow.params)
+    exposed = [name for name in workflow.application.params if name in workflow.params]
     text_params = [name for name in exposed if is_free_text(workflow.params[name])]
+    path_params = [name for name in exposed if is_free_path(workflow.params[name])]
     outputs = {normalize_path(text) for task in workflow.tasks for text in task.spec.get("outputs", ())}
     fixed_outputs = {path for text in outputs for path in (text, *iter_parents(text)) if TEMPLATE_OPEN not in path}
     tasks = []
     for task in workflow.tasks:
-        own_variables = _list_own_variables(task)
-        user_data = _UserData(text_params, own_variables)
+        user_data = _describe_user_data(task, text_params, path_params)
         message = (
-            "in an application, a user's text, an item or a task's output cannot choose this; "
+            "in an application, a user's text or file, an item or a task's output cannot choose this; "
             "write it literally, or use a parameter with choices"
         )
-        problems += (ValidationProblem(path, message) for path, text in _iter_fixed(task) if user_data.is_in_text(text))
+        problems += (ValidationProblem(path, message) for path in _find_chosen_fields(task, user_data))
         problems += _find_evaluated_arguments(task, user_data)
         checked = _iter_checked(task.kind, task.spec)
-        if workflow.launch is None or not any(user_data.is_in_text(text) for _, text in checked):
+        if workflow.launch is None or not any(user_data.can_leave_run(_compile(text)) for _, text in checked):
             tasks.append(task)
             continue
         launch = {
             "text_params": [*workflow.launch.text_params],
-            "own_variables": own_variables,
+            "own_variables": [*user_data.own_variables],
+            "path_params": path_params,
+            "path_variables": [*user_data.path_variables],
             "deployed_names": [*workflow.launch.deployed_names],
             "fixed_outputs": sorted(fixed_outputs),
         }
@@ -118,30 +152,44 @@ def restrict_user_data(workflow: WorkflowSpec, problems: list[ValidationProblem]
     return tuple(tasks)
 
 
-def _list_own_variables(task: TaskSpec) -> list[str]:
-    """Return the variables whose values are written in the task's `for_each`, or are paths in a directory it names."""
+def _describe_user_data(task: TaskSpec, text_params: Sequence[str], path_params: Sequence[str]) -> _UserData:
     globs = {variable.name: variable.glob for variable in task.item_rule.variables if variable.glob}
-    names = [name for name, glob in globs.items() if "/" in glob.partition("*")[0] and "{" not in glob]
+    matches = [name for name, glob in globs.items() if _has_directory(glob.partition("*")[0]) and "{" not in glob]
+    user_data = _UserData(text_params, _list_own_variables(task), path_params, matches)
+    file_fields = [
+        field
+        for field in FILE_FIELDS
+        if any(user_data.is_in(_compile(text)) for _, text in iter_strings(task.spec.get(field), ()))
+    ]
+    return replace(user_data, path_variables=[*matches, *file_fields])
+
+
+def _list_own_variables(task: TaskSpec) -> list[str]:
+    """Return the variables whose values are written in the task's `for_each`."""
     for_each = task.for_each
     if for_each is None or task.inherits_items or for_each.files or for_each.templated_lists:
-        return names
+        return []
     is_written_out = not any(isinstance(source, str) for source in (for_each.over, *for_each.matrix.values()))
-    return [*names, for_each.name] if is_written_out else names
+    return [for_each.name] if is_written_out else []
 
 
-def _iter_fixed(task: TaskSpec) -> Iterator[tuple[JsonPath, str]]:
-    """Yield the texts of a task that user data must not appear in."""
+def _find_chosen_fields(task: TaskSpec, user_data: _UserData) -> Iterator[JsonPath]:
+    """Yield the fields of a task that have user data, but must not."""
+    # In the fields of a request, `inputs` has only a size.
+    in_request = replace(user_data, path_variables={*user_data.path_variables}.difference(FILE_FIELDS))
     open_fields = {*_CHECKED_FIELDS.get(task.kind, ()), *_DATA_FIELDS.get(task.kind, ()), *LITERAL_FIELDS[task.kind]}
     for name, value in task.spec.items():
         for location, text in iter_strings(value, (name,)):
             is_program = location[-2:] == ("argv", 0) or location in (("before",), ("after",))
             is_command = name in _COMMAND_FIELDS and (is_program or location[-1] == "argv")
-            if name not in open_fields or is_command:
-                yield (*task.spec_path, *location), text
-    yield from iter_strings(task.data.get("awaits"), (*task.task_path, "awaits"))
+            in_field = in_request if name in SIZED_FIELDS else user_data
+            if (name not in open_fields or is_command) and in_field.is_in(_compile(text)):
+                yield (*task.spec_path, *location)
+    awaited = iter_strings(task.data.get("awaits"), (*task.task_path, "awaits"))
+    yield from (location for location, text in awaited if user_data.is_in(_compile(text)))
     if task.for_each is not None:
         sources = [task.for_each.glob or "", *(file for _, file in task.for_each.files)]
-        yield from (((*task.task_path, "for_each"), text) for text in sources)
+        yield from ((*task.task_path, "for_each") for text in sources if user_data.can_leave_run(_compile(text)))
 
 
 def _find_evaluated_arguments(task: TaskSpec, user_data: _UserData) -> Iterator[ValidationProblem]:
@@ -157,10 +205,10 @@ def _find_evaluated_arguments(task: TaskSpec, user_data: _UserData) -> Iterator[
 
 def _quote_argument(text: str, user_data: _UserData) -> str:
     """Return an argument as a word of a script, with a placeholder for each of its templates if it has user data."""
-    if not user_data.is_in_text(text):
+    template = _compile(text)
+    if not user_data.is_in(template):
         return shlex.quote(text)
-    pieces = compile_template(text).pieces
-    return "".join(shlex.quote(piece) if isinstance(piece, str) else PLACEHOLDER for piece in pieces)
+    return "".join(shlex.quote(piece) if isinstance(piece, str) else PLACEHOLDER for piece in template.pieces)
 
 
 def _iter_checked(kind: TaskKind, spec: Mapping[str, Json]) -> Iterator[tuple[JsonPath, str]]:
@@ -185,7 +233,9 @@ def find_escapes(
         path: The location of the spec in the definition.
     """
     launch = spec[LAUNCH_FIELD]
-    user_data = _UserData(launch["text_params"], launch["own_variables"])
+    user_data = _UserData(
+        launch["text_params"], launch["own_variables"], launch["path_params"], launch["path_variables"]
+    )
     for location, text in _iter_checked(kind, spec):
         field = str(location[0])
         variants = gathered.get(text, [{}]) if field == "inputs" else [{}]
@@ -225,10 +275,8 @@ def _iter_words(text: str, field: str, context: Mapping[str, Json], user_data: _
             continue
         value = evaluate(piece, context, budget)
         items = value if isinstance(value, (list, tuple)) else [value]
-        is_data = user_data.is_in(Template.from_expression(piece))
-        own_texts = _list_own_texts(piece, context, user_data) if is_data else set()
         texts = [item if isinstance(item, str) else _describe(item) for item in items]
-        words[-1].append(texts if is_data and not own_texts.issuperset(texts) else "".join(texts[-1:]))
+        words[-1].append("".join(texts[-1:]) if _are_harmless(texts, piece, context, user_data) else texts)
     for parts in words:
         positions = [n for n, part in enumerate(parts) if isinstance(part, list)]
         for index in range(max((len(parts[n]) for n in positions), default=0)):
@@ -245,10 +293,26 @@ def _describe(value: Json) -> str:
     return ""
 
 
+def _are_harmless(
+    texts: Sequence[str], expression: nodes.Expr, context: Mapping[str, Json], user_data: _UserData
+) -> bool:
+    """Return whether the results of an expression are the author's texts, or lie beside a user's path that it uses."""
+    template = Template.from_expression(expression)
+    if not user_data.can_leave_run(template):
+        return True
+    if user_data.has_free_text(template):
+        return _list_own_texts(expression, context, user_data).issuperset(texts)
+    paths = [context.get(name) for name in template.references.names.intersection(user_data.path_variables)]
+    paths += (context["params"].get(name) for name in template.references.params.intersection(user_data.path_params))
+    directories = tuple(f"{posixpath.dirname(path)}/" for _, path in iter_strings(paths, ()) if "/" in path[1:])
+    return all(text.startswith(directories) and ".." not in text.split("/") for text in texts)
+
+
 def _list_own_texts(expression: nodes.Expr, context: Mapping[str, Json], user_data: _UserData) -> set[str]:
     """Return the author's texts among which an expression such as `params.genomes[item.species]` can choose."""
     constants = [node.value for node in nodes.Output([expression]).find_all(nodes.Const)]
-    names = Template.from_expression(expression).references.params.difference(user_data.text_params)
+    names = Template.from_expression(expression).references.params
+    names = names.difference(user_data.text_params, user_data.path_params)
     values = [*constants, *(context["params"].get(name) for name in names)]
     return {text for _, text in iter_strings(values, ()) if text.strip("./")}
 
@@ -258,12 +322,17 @@ def _explain_escape(word: _Word, field: str, launch: Mapping[str, Json]) -> str 
     directory = word.prefix.rpartition("/")[0]
     if any(".." in unquote(text).split("/") for text in (word.text.removeprefix(directory), word.middle + word.suffix)):
         return "leads to a parent directory; remove the '..'"
-    has_directory = bool(_URL_PATTERN.sub("", f"{directory}/", count=1).strip("./"))
-    if has_directory:
+    if _has_directory(word.prefix):
         return None
     # A program may also strip the prefix, as in `-o/etc` or `@/etc`.
     stripped = replace(word, prefix="")
     return _explain_bare_name(word, field, launch) or _explain_bare_name(stripped, field, launch)
+
+
+def _has_directory(prefix: str) -> bool:
+    """Return whether the start of a path or a URL names a directory other than the root and the current one."""
+    directory = prefix.rpartition("/")[0]
+    return bool(_URL_PATTERN.sub("", f"{directory}/", count=1).strip("./"))
 
 
 def _explain_bare_name(word: _Word, field: str, launch: Mapping[str, Json]) -> str | None:

@@ -47,6 +47,11 @@ def is_free_text(param: ParamSpec) -> bool:
     return param.choices is None and param.type in ("string", "list")
 
 
+def is_free_path(param: ParamSpec) -> bool:
+    """Return whether an exposed parameter is an upload or a URL, whose name its user chooses."""
+    return param.choices is None and param.type in ("file", "url")
+
+
 def list_example_params(params: Mapping[str, ParamSpec], exposed: Sequence[str]) -> list[dict[str, Json]]:
     """Return parameters for runs that together make each choice of an application, and so name all of its files."""
     required = {name: _get_example_value(param) for name, param in params.items() if param.required}
