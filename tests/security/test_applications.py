@@ -388,7 +388,11 @@ def plan_launched_run(task: dict[str, Any], text: str) -> None:
             "genomes": {"default": {"human": "/refs/human.fa"}},
         },
         "publish": "a",
-        "tasks": {"task": task, "a": {"shell": "true", "outputs": "a"}},
+        "tasks": {
+            "task": task,
+            "a": {"shell": "true", "outputs": ["a", "database", "keys/*.pem", "{{ run.id }}.index", "*.part"]},
+            "download": {"stage": [{"from": "https://example.org/licence", "to": "licence"}]},
+        },
     }
     values = {"text": text, "file": f"{LAUNCH_FILES_DIR}/{text}", "url": f"https://example.org/{text}"}
     params = {name: value for name, value in values.items() if f"params.{name}" in str(task)}
@@ -410,6 +414,14 @@ def plan_launched_run(task: dict[str, Any], text: str) -> None:
         ({"stage": [{"from": "https://example.org/a/{{ params.text }}", "to": "b"}]}, "c", "%2e%2e/c"),
         ({"call": {"function": "app.read", "args": {"path": "{{ params.text }}"}}}, "b", "/etc/passwd"),
         ({"shell": "gunzip < {{ params.file }} > {{ params.file | stem }}"}, "b.gz", "plot.py.gz"),
+        ({"shell": "cp a {{ params.text }}"}, ".5", "json.py"),
+        ({"shell": "cp a {{ params.text }}"}, f"{LAUNCH_FILES_DIR}/json.py", ".Rprofile"),
+        ({"shell": "cat {{ params.text }}"}, "b.part", "database/password"),
+        ({"shell": "cat {{ params.text }}"}, "keys/b.txt", "keys/b.pem"),
+        ({"shell": "cat {{ params.text }}"}, "index", f"{'0' * 16}.index"),
+        ({"shell": "cat {{ params.text }}"}, "b", "licence"),
+        ({"shell": "cat {{ params.text }}", "files": {"settings.ini": "private"}}, "b", "settings.ini"),
+        ({"shell": 'cat "$PWD"/{{ params.text }}'}, "b", "plot.py"),
         ({"shell": "cat {{ params.url | basename }}"}, "b", "plot.py"),
         ({"shell": "cp {{ inputs }} {{ inputs[0] | basename }}", "inputs": "{{ params.file }}"}, "b", "plot.py"),
         ({"shell": "sort {{ outputs[0] | stem }}", "outputs": "out/{{ params.text }}.txt"}, "b", "-rf"),
@@ -423,7 +435,9 @@ def plan_launched_run(task: dict[str, Any], text: str) -> None:
 )
 async def test_word_stays_where_its_author_has_put_it(task: dict[str, Any], allowed: str, hostile: str) -> None:
     plan_launched_run(task, allowed)
-    with pytest.raises(InvalidWorkflowError, match=r"absolute path|parent directory|uses itself|for an option"):
+    with pytest.raises(
+        InvalidWorkflowError, match=r"absolute path|parent directory|uses itself|for an option|load as code"
+    ):
         plan_launched_run(task, hostile)
 
 

@@ -7,12 +7,12 @@ twice. But a command would still open `/etc/passwd`, or take `-rf` for an option
 1. User data may appear only in the fields of `_CHECKED_FIELDS` and `_DATA_FIELDS`. This is checked with the definition.
 2. In `_CHECKED_FIELDS`, each word that contains user data must stay in the directory that the author has written before
    it. Without such a directory, it must be a plain relative name that is neither a file of the deployment nor an
-   output with a fixed name. That leaves the user's own uploads, and the outputs that are named after user data. This is
-   checked whenever a task of a launched run is rendered.
+   output that the author has named, and that no interpreter loads by itself. That leaves the user's own uploads, and
+   the outputs that are named after user data. This is checked whenever a task of a launched run is rendered.
 
-A *user's path* is a text whose name a user has chosen, but whose place is known to be harmless: an upload, a URL, a match
-of a glob in the author's directory, and `inputs` or `outputs` if they contain user data. It is user data for the first
-rule. The second one applies only to what a filter such as `basename` makes of it outside its directory.
+A *user's path* is a text whose name a user has chosen, but whose place is known to be harmless: an upload, a URL, a
+match of a glob in the author's directory, and `inputs` or `outputs` if they contain user data. It is user data for the
+first rule. The second one applies only to what a filter such as `basename` makes of it outside its directory.
 
 What a program does with a variable, or with the content of a file, is up to the application's own code.
 """
@@ -34,8 +34,9 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import normalize_path
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import JsonPath, ValidationProblem, describe_value, has_scheme
-from warrener.files.manifest import iter_parents, matches_glob
+from warrener.files.manifest import LAUNCH_FILES_DIR, is_selected, iter_parents, matches_glob
 from warrener.workflows.spec.application import is_free_path, is_free_text
+from warrener.workflows.spec.declared_paths import list_declared_paths
 from warrener.workflows.spec.job_files import FILE_FIELDS
 from warrener.workflows.spec.task_kinds import JOB_VARIABLES, LAUNCH_FIELD, LITERAL_FIELDS, SIZED_FIELDS
 from warrener.workflows.templates import TEMPLATE_OPEN
@@ -67,8 +68,12 @@ _NAME_FILTERS: Final = frozenset({"basename", "stem", "suffix", "replace", "spli
 """The filters that can take the directory off a path."""
 _WORD_SEPARATOR_PATTERN = re.compile(r"[\s=<>|;&()]")
 _QUOTES_PATTERN = re.compile("['\"]")
+_CURRENT_DIRECTORY_PATTERN = re.compile(r"\$PWD\b|\$\{PWD\}")
+_LOADED_FILE_PATTERN = re.compile(r"\A\.[A-Za-z]|\.(?:py|pyc|so)(?:\.\w+)?\Z")
+"""Matches what an interpreter may load from a job's directory unasked, such as `.Rprofile` or `json.py(.gz)`."""
 _URL_PATTERN = re.compile(r"\A(?:[A-Za-z][\w+.-]*://|file:)", re.IGNORECASE)
 _OPTION_PATTERN = re.compile(r"\A-(?![0-9.]+(?:[eE][-+]?[0-9]+)?\Z)")
+_RESERVED_NAME = "is a name that the application uses itself; choose another"
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,11 +130,12 @@ def restrict_user_data(workflow: WorkflowSpec, problems: list[ValidationProblem]
     exposed = [name for name in workflow.application.params if name in workflow.params]
     text_params = [name for name in exposed if is_free_text(workflow.params[name])]
     path_params = [name for name in exposed if is_free_path(workflow.params[name])]
-    outputs = {normalize_path(text) for task in workflow.tasks for text in task.spec.get("outputs", ())}
+    described = [(task, _describe_user_data(task, text_params, path_params)) for task in workflow.tasks]
+    outputs = {normalize_path(path.text) for task in workflow.tasks for path in list_declared_paths(task, "outputs")}
     fixed_outputs = {path for text in outputs for path in (text, *iter_parents(text)) if TEMPLATE_OPEN not in path}
+    own_outputs = {pattern for task, user_data in described for pattern in _iter_own_outputs(task, user_data)}
     tasks = []
-    for task in workflow.tasks:
-        user_data = _describe_user_data(task, text_params, path_params)
+    for task, user_data in described:
         message = (
             "in an application, a user's text or file, an item or a task's output cannot choose this; "
             "write it literally, or use a parameter with choices"
@@ -145,8 +151,9 @@ def restrict_user_data(workflow: WorkflowSpec, problems: list[ValidationProblem]
             "own_variables": [*user_data.own_variables],
             "path_params": path_params,
             "path_variables": [*user_data.path_variables],
-            "deployed_names": [*workflow.launch.deployed_names],
+            "deployed_names": [*workflow.launch.deployed_names, *task.spec.get("files", ())],
             "fixed_outputs": sorted(fixed_outputs),
+            "own_outputs": sorted(own_outputs),
         }
         tasks.append(replace(task, spec={**task.spec, LAUNCH_FIELD: launch}))
     return tuple(tasks)
@@ -171,6 +178,17 @@ def _list_own_variables(task: TaskSpec) -> list[str]:
         return []
     is_written_out = not any(isinstance(source, str) for source in (for_each.over, *for_each.matrix.values()))
     return [for_each.name] if is_written_out else []
+
+
+def _iter_own_outputs(task: TaskSpec, user_data: _UserData) -> Iterator[str]:
+    """Yield a pattern for each output whose name is the author's, unless it would match just any name."""
+    for path in list_declared_paths(task, "outputs"):
+        template = _compile(normalize_path(path.text))
+        pattern = "".join(piece if isinstance(piece, str) else "*" for piece in template.pieces)
+        # The names that an author's own `*` stands for may be the user's, as in a split.
+        is_open = "*" in path.text.partition("/")[0] or not any(map(str.isalnum, pattern))
+        if not is_open and not user_data.is_in(template):
+            yield pattern
 
 
 def _find_chosen_fields(task: TaskSpec, user_data: _UserData) -> Iterator[JsonPath]:
@@ -268,8 +286,7 @@ def _iter_words(text: str, field: str, context: Mapping[str, Json], user_data: _
     words: list[list[str | list[str]]] = [[]]
     for piece in compile_template(text).pieces:
         if isinstance(piece, str):
-            is_command = field in _COMMAND_FIELDS
-            first, *others = _WORD_SEPARATOR_PATTERN.split(_QUOTES_PATTERN.sub("", piece)) if is_command else [piece]
+            first, *others = _split_command(piece) if field in _COMMAND_FIELDS else [piece]
             words[-1].append(first)
             words += ([other] for other in others)
             continue
@@ -284,6 +301,12 @@ def _iter_words(text: str, field: str, context: Mapping[str, Json], user_data: _
             start = positions[0]
             end = positions[-1] + 1
             yield _Word("".join(texts[:start]), "".join(texts[start:end]), "".join(texts[end:]))
+
+
+def _split_command(text: str) -> list[str]:
+    """Return the words of an author's part of a command."""
+    unquoted = _QUOTES_PATTERN.sub("", text)
+    return _WORD_SEPARATOR_PATTERN.split(_CURRENT_DIRECTORY_PATTERN.sub(".", unquoted))
 
 
 def _describe(value: Json) -> str:
@@ -342,10 +365,22 @@ def _explain_bare_name(word: _Word, field: str, launch: Mapping[str, Json]) -> s
     if _OPTION_PATTERN.match(word.text) and not word.prefix:
         return "starts with '-', so a program would take it for an option; choose another value"
     path = normalize_path(word.text)
-    is_deployed = any(matches_glob(path.partition("/")[0], name) for name in launch["deployed_names"])
+    top = path.partition("/")[0]
+    is_deployed = any(matches_glob(top, name.partition("/")[0]) for name in launch["deployed_names"])
     is_whole_directory = bool(word.text) and not path
     if is_deployed or is_whole_directory or any(matches_glob(path, name) for name in launch["fixed_outputs"]):
-        return "is a name that the application uses itself; choose another"
-    if field in ("outputs", "log") and not word.suffix:
+        return _RESERVED_NAME
+    return None if word.suffix else _explain_whole_name(path, field, launch)
+
+
+def _explain_whole_name(path: str, field: str, launch: Mapping[str, Json]) -> str | None:
+    """Do what `_explain_escape` does, for a relative path of which a user has also chosen the end."""
+    if field in ("outputs", "log"):
         return "would let a user choose the whole name of a file; the application must add a directory or an extension"
+    if is_selected(path, LAUNCH_FILES_DIR):
+        return None
+    if any(is_selected(path, pattern) for pattern in launch["own_outputs"]):
+        return _RESERVED_NAME
+    if _LOADED_FILE_PATTERN.search(path):
+        return "is the name of a file that a program could load as code; choose another"
     return None
