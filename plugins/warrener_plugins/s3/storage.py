@@ -163,7 +163,8 @@ class BucketStore:
 
     async def put(self, files: Mapping[str, Path], on_progress: ProgressReporter) -> None:
         async def put(key: str) -> None:
-            lock = self._storage.locks.setdefault(self.get_url(key), asyncio.Lock())
+            # Another file may not have the content that its key claims, so it cannot share this upload.
+            lock = self._storage.locks.setdefault((self.get_url(key), files[key]), asyncio.Lock())
             is_shared = lock.locked()
             async with lock:
                 if not is_shared or await self.find_missing([key]):

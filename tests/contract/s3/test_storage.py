@@ -15,6 +15,7 @@ from tests.support.servers.s3 import Bucket
 from tests.support.waiting import wait_until
 from warrener.config.settings import Settings
 from warrener.files.base import ContentStore, MissingContentError, wait_reporter
+from warrener.files.directory_store import DigestMismatchError
 from warrener.files.manifest import Entry
 from warrener.fs.site_layout import SiteLayout
 from warrener.targets.site_files import open_site_files
@@ -63,6 +64,17 @@ async def test_concurrent_attempts_share_one_upload(storage: S3Storage, tmp_path
     files, sent = write_contents(tmp_path, os.urandom(2_000_000)), list[int]()
     await asyncio.gather(*(storage.get_store("first").put(files, sent.append) for _ in range(3)))
     assert sum(sent) == 2_000_000
+
+
+async def test_wrong_file_cannot_share_the_upload_of_the_right_one(storage: S3Storage, tmp_path: Path) -> None:
+    store = storage.get_store("first")
+    files = write_contents(tmp_path, b"right")
+    forged = tmp_path / "forged"
+    forged.write_bytes(b"wrong")
+    puts = (store.put(one, lambda _: None) for one in (files, dict.fromkeys(files, forged)))
+    right, wrong = await asyncio.gather(*puts, return_exceptions=True)
+    assert right is None
+    assert isinstance(wrong, DigestMismatchError)
 
 
 async def test_only_a_request_that_can_report_it_waits_for_the_server(
