@@ -122,7 +122,8 @@ class Receiver:
         self, digest: str, start: int | None, size_bytes: int, parts: AsyncIterator[Sequence[bytes]]
     ) -> MissingContentsResponse:
         with explain_store_errors(), self._store.open_incomplete(self._project, self._sender, digest) as file:
-            if file.tell() > size_bytes:  # An earlier request has claimed another size.
+            # The sender starts again, or an earlier request has claimed another size.
+            if start == 0 or file.tell() > size_bytes:
                 await self._charge(-file.tell())
                 file.truncate(0)
                 file.seek(0)

@@ -167,6 +167,12 @@ async def test_upload_that_was_cut_short_continues(
     assert (await client.find_missing_uploads([DIGEST]), messages[0]) == ({}, "Uploading 1 file: 300.0 kB of 525.3 kB")
 
 
+async def test_whole_file_replaces_an_upload_that_was_cut_short(raw: httpx.AsyncClient) -> None:
+    await send_chunk(raw, DATA, 0, 300_000)
+    response = await raw.put(f"/api/v1/uploads/contents/{DIGEST}", content=DATA)
+    assert response.json() == {"missing": {}, "rejected": {}}
+
+
 @pytest.mark.slow
 async def test_wrong_upload_does_not_block_the_right_one(
     client: AsyncClient, raw: httpx.AsyncClient, directory: Path
