@@ -38,7 +38,9 @@ tasks:
 
 async def log_in_as_launcher(page: Page, ui_server: UiServer, directory: Path, *, has_choice: bool = False) -> str:
     """Deploy the application, open its form, choose its files, and return the launcher's token."""
-    files = {"count.yaml": WORKFLOW, "sheet.csv": "sample,file\na,a.txt\nb,b.txt\n", "a.txt": "1\n", "b.txt": "1\n2\n"}
+    attachments = {"Plate 1 (copy).txt": "1\n", "Mu\N{COMBINING DIAERESIS}ller.txt": "1\n2\n"}
+    sheet = "sample,file\na,C:\\data\\Plate 1 (copy).txt\nb,Müller.txt\n"
+    files = {"count.yaml": WORKFLOW, "sheet.csv": sheet, **attachments}
     for name, text in files.items():
         (directory / name).write_text(text)
     async with open_store(ui_server.settings.store_url) as store:
@@ -56,7 +58,7 @@ async def log_in_as_launcher(page: Page, ui_server: UiServer, directory: Path, *
     if has_choice:
         await page.get_by_role("link", name="Count lines").click()
     await page.get_by_label("Sample sheet").set_input_files(directory / "sheet.csv")
-    await page.get_by_label("Files that the sheet names").set_input_files([directory / "a.txt", directory / "b.txt"])
+    await page.get_by_label("Files that the sheet names").set_input_files([directory / name for name in attachments])
     return token
 
 

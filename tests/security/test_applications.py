@@ -242,6 +242,7 @@ async def test_no_value_runs_a_command_or_reveals_private_data(gateway: Gateway,
         {"params": {"sheet": "private.txt"}, "param_files": {}},
         {"attachments": [{"name": "-rf", "digest": "0" * 64, "size_bytes": 1}]},
         {"attachments": [{"name": "../a", "digest": "0" * 64, "size_bytes": 1}]},
+        {"attachments": [{"name": "$(id)", "digest": "0" * 64, "size_bytes": 1}]},
         *({field: "x"} for field in ("workflow", "owner", "priority", "target", "tags", "source_run", "project")),
     ],
     ids=str,
@@ -251,6 +252,15 @@ async def test_request_can_set_only_what_is_exposed(gateway: Gateway, body: dict
     response = await gateway.send("eve", "POST /applications/sheet/runs", {"param_files": files, **body})
     assert response.status_code == 422
     assert PRIVATE not in response.text
+
+
+@pytest.mark.parametrize(("name", "state"), [("試" * 85, "succeeded"), ("試" * 86, "rejected")], ids=["255", "258"])
+async def test_name_of_an_upload_must_fit_the_file_system(gateway: Gateway, name: str, state: str) -> None:
+    files = {
+        "param_files": {"sheet": await gateway.upload("eve", "list.txt", name)},
+        "attachments": [await gateway.upload("eve", name, "data")],
+    }
+    assert (await gateway.run("eve", "python", files))["state"] == state
 
 
 async def test_user_is_told_which_file_is_missing(gateway: Gateway) -> None:

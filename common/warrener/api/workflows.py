@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import unicodedata
 from typing import Annotated
 
-from pydantic import Field
+from pydantic import AfterValidator, Field
 
 from warrener.api.base import AttributedRequest, RequestModel, ResponseList, ResponseModel
 from warrener.api.runs import RunView
@@ -12,6 +13,8 @@ from warrener.api.schedules import ScheduleDetailView, ScheduleView
 from warrener.core.field_types import Int64, LongString, UtcDatetime
 from warrener.core.json_utils import Json
 from warrener.messages.base import DigestText, KeyText
+
+_MAX_FILE_NAME_BYTES = 255
 
 
 class RecentRunView(ResponseModel):
@@ -99,10 +102,21 @@ class WorkflowDetailView(ResponseModel):
     )
 
 
-class ParamFile(RequestModel):
-    """A file that has been sent to `POST /uploads/chunks`."""
+def _validate_file_name(name: str) -> str:
+    """Return a name in the composed form that people type, which macOS does not use for files."""
+    composed = unicodedata.normalize("NFC", name)
+    if len(composed.encode()) > _MAX_FILE_NAME_BYTES:
+        raise ValueError(f"the name takes more than {_MAX_FILE_NAME_BYTES} bytes in UTF-8; shorten it")
+    return composed
 
-    name: str = Field(max_length=200, pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.-]*$", description="Its name in the run.")
+
+_FileName = Annotated[str, Field(max_length=200, pattern=r"^\w[\w .+()-]*$"), AfterValidator(_validate_file_name)]
+
+
+class ParamFile(RequestModel):
+    """A file that has been uploaded to the project."""
+
+    name: _FileName = Field(description="Its name in the run, with letters, digits, spaces and `_.+()-`.")
     digest: DigestText
     size_bytes: int = Field(ge=0, le=2**50)
 

@@ -19,6 +19,7 @@ A large list takes seconds to build, so the work is a generator that a scheduler
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections import defaultdict
 from collections.abc import Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -351,7 +352,7 @@ class _ItemBuilder:
         attachments = {file: f"{LAUNCH_FILES_DIR}/{file}" for file in self._fields.get("attachments", ())}
         for count, (written, origin) in enumerate(table.rows, 1):
             # In an application, a cell that ends with the name of an uploaded file stands for that file.
-            cells = {column: attachments.get(cell.rpartition("/")[2], cell) for column, cell in written.items()}
+            cells = {column: attachments.get(_get_file_name(cell), cell) for column, cell in written.items()}
             if count > limit:
                 raise TemplateError(
                     f"{origin}: there are more than {limit:,} rows; raise max_items if this is intended"
@@ -756,6 +757,12 @@ def _align_files(files: list[InputFile], earlier: Iterable[Sequence[InputFile]])
 
 def _suggest_files(pattern: str) -> str:
     return ", ".join(dump_json(pattern[:200].replace("*", number)) for number in "12")
+
+
+def _get_file_name(cell: str) -> str:
+    """Return the name that an upload would have if a cell were its path on a user's machine, which may run Windows."""
+    name = cell.replace("\\", "/").rpartition("/")[2]
+    return unicodedata.normalize("NFC", name)
 
 
 def _check_cell(cell: str, *, is_input: bool) -> str:

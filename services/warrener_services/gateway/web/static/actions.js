@@ -268,7 +268,7 @@ async function upload(field, file, onProgress) {
     const url = new URL(field.dataset.uploadUrl, location.href);
     url.pathname += `/${digest}`;
     await uploadFile(file, digest, url, report("Uploading"));
-    const name = file.name.slice(-200).replace(/^\W|[^\w.-]/g, "_");
+    const name = file.name.slice(-200).replace(/^[^\p{L}\p{Nd}]|[^\p{L}\p{M}\p{Nd} .+()-]/gu, "_");
     return { name, digest, size_bytes: file.size };
   } catch (error) {
     throw new FieldError(field, error.message);
