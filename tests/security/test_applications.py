@@ -263,6 +263,18 @@ async def test_name_of_an_upload_must_fit_the_file_system(gateway: Gateway, name
     assert (await gateway.run("eve", "python", files))["state"] == state
 
 
+async def test_page_says_that_a_successful_run_has_no_results(gateway: Gateway) -> None:
+    sheet = await gateway.upload("eve", "sheet.csv", "name\n")
+    task = {"for_each": {"table": "{{ params.sheet }}"}, "outputs": "out/{{ name }}", "shell": "true"}
+    workflow = {"workflow": "empty", "application": {"title": "Empty", "params": ["sheet"]}, "publish": "out/"}
+    file = gateway.directory / "app" / "empty.json"
+    file.write_text(json.dumps(workflow | {"params": {"sheet": {"type": "file"}}, "tasks": {"write": task}}))
+    await gateway.server.client.deploy(file, project="lab")
+    run = await gateway.run("eve", "empty", {"param_files": {"sheet": sheet}})
+    page = await gateway.http.get(f"/application-runs/{run['id']}", headers=gateway.callers["eve"])
+    assert "This run has no results" in page.text
+
+
 async def test_user_is_told_which_file_is_missing(gateway: Gateway) -> None:
     sheet = await gateway.upload("eve", "sheet.csv", "sample,file\na,forgotten.txt\n")
     run = await gateway.run("eve", "sheet", {"param_files": {"sheet": sheet}})

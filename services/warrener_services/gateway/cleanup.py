@@ -55,7 +55,8 @@ _RESTS_PER_MEASUREMENT = 20
 _PROJECTS_PER_DISK = 4
 """The default quota is this fraction of the largest disk on which a project's jobs run."""
 _CLOCK_MARGIN = timedelta(seconds=10)
-_AUTOMATIC_MARGIN = timedelta(days=1)
+MAX_MARGIN = timedelta(days=1)
+"""How long a cleanup that keeps recent runs also spares what no run uses yet, such as a user's first uploads."""
 _MIN_INTERVAL_S = 60.0
 _MAX_INTERVAL_S = 6 * 3600.0
 _FREED_WARNING = "without its stored copy, a published result that you edit or delete has to be computed again"
@@ -505,7 +506,7 @@ async def clean_periodically(gateway: GatewayContext, settings: Settings) -> Non
         if (retention := current.run_dir_retention) is None and current.run_retention is None and gateway.local_server:
             continue  # It would log in to every target that its user has ever used.
         keep_since = MIN_DATETIME if retention is None else gateway.clock.now() - retention
-        margin = min(_AUTOMATIC_MARGIN, retention or _AUTOMATIC_MARGIN)
+        margin = min(MAX_MARGIN, retention or MAX_MARGIN)
         with suppress(WarrenerError):
             # A gateway with an empty database deletes nothing, because that may be the wrong one.
             projects = {*await gateway.read(lambda tx: tx.file_references.list_projects())}

@@ -129,6 +129,7 @@ async def test_cleanup_keeps_only_referenced_files_and_any_gateway_serves_them(
         await send_chunk(raw, b"abandoned", 0, 5)
         digest = workflow["code"]["digest"]
         link = await sign(store, digest)
+        assert (await client.clean(older_than_s=3600)).items == []
         freed = {item.kind: item.count for item in (await client.clean()).items}
         assert freed == {"abandoned uploads": 1, "uploads and published results": 2}
         assert {*await client.find_missing_uploads([digest, unused.digest, *unused.contents])} == {
@@ -197,7 +198,7 @@ async def test_wrong_upload_does_not_block_the_right_one(
         (["x", "link", 0, 0, 0, "", "../etc"], "the link 'x' leads outside"),
         (["x", "file", 0o4755, 0, 0, DIGEST], "invalid entry for 'x'"),
         (["x", "file", 0o644, 0, 0, DIGEST, "", "", "site:other"], "'x', which is not a plain file"),
-        (["x", "file", 0o644, 0, len(DATA), DIGEST], "'x', but the project default has no content"),
+        (["x", "file", 0o644, 0, len(DATA), DIGEST], "no content with the digest and the size of 'x'"),
     ],
 )
 async def test_unsafe_or_incomplete_manifest_is_rejected_by_name(

@@ -32,9 +32,9 @@ _EPILOG = """
   warrener clean --older-than 30d --yes
 
 It keeps what unfinished runs, deployments, and each workflow's latest and latest successful runs use. It never \
-touches published results or your own files. On your own server, it also keeps the runs whose results are still \
-published. It frees the stored copies of those results, which then have to be computed again if you edit or \
-delete them.
+touches your own files, or results in a directory or a bucket. It does delete the results that only the gateway has, \
+such as those of applications. On your own server, it also keeps the runs whose results are still published. It frees \
+the stored copies of those results, which then have to be computed again if you edit or delete them.
 """
 
 

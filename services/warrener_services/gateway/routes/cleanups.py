@@ -23,7 +23,8 @@ async def clean(request: CleanupRequest, project: ProjectDep, gateway: GatewayDe
     What unfinished runs, deployments, and each workflow's latest and latest successful runs use is kept. If the
     project is over its quota, those runs lose their failed jobs' files, their checkpoints and their full logs.
     """
-    keep_since = gateway.clock.now() - timedelta(seconds=request.older_than_s)
+    min_age = timedelta(seconds=request.older_than_s)
+    keep_since = gateway.clock.now() - min_age
     is_personal = gateway.local_server is not None
     row = await gateway.read(lambda tx: tx.projects.get(project))
     return await cleanup.clean_project(
@@ -32,6 +33,7 @@ async def clean(request: CleanupRequest, project: ProjectDep, gateway: GatewayDe
         keep_since,
         is_dry_run=request.dry_run,
         force=request.force,
+        margin=min(min_age, cleanup.MAX_MARGIN),
         checks_published=is_personal,
         trims=bool(describe_full_storage(row)),
     )

@@ -37,7 +37,7 @@ from warrener.core.pools import DEFAULT_POOL
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import UploadRow
-from warrener.files.manifest import PARAM_FILES_DIR, VARIABLES_DIR, Entry, Manifest, is_selected
+from warrener.files.manifest import LAUNCH_FILES_DIR, PARAM_FILES_DIR, VARIABLES_DIR, Entry, Manifest, is_selected
 from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token
 from warrener.messages.run_files import MAX_PIECE_BYTES
@@ -125,9 +125,10 @@ async def register_manifest(digest: ManifestParam, project: ProjectDep, gateway:
 def _check_uploaded(files: Iterable[Entry], sizes: Mapping[str, int], project: str) -> None:
     for file in files:
         if sizes.get(file.digest) != file.size_bytes:
+            path = file.path.removeprefix(f"{LAUNCH_FILES_DIR}/")
             raise InvalidRequestError(
-                f"the manifest lists {file.path[:200]!r}, but the project {project} has no content with its digest "
-                "and size; upload that first"
+                f"the project {project} has no content with the digest and the size of "
+                f"{path[:200]!r}; upload that, also if a cleanup has deleted it meanwhile"
             )
 
 
