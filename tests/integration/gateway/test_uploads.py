@@ -129,6 +129,7 @@ async def test_cleanup_keeps_only_referenced_files_and_any_gateway_serves_them(
         await send_chunk(raw, b"abandoned", 0, 5)
         digest = workflow["code"]["digest"]
         link = await sign(store, digest)
+        assert (await client.clean(older_than_s=3600)).items == []
         freed = {item.kind: item.count for item in (await client.clean()).items}
         assert freed == {"abandoned uploads": 1, "uploads and published results": 2}
         assert {*await client.find_missing_uploads([digest, unused.digest, *unused.contents])} == {
@@ -167,6 +168,12 @@ async def test_upload_that_was_cut_short_continues(
     assert (await client.find_missing_uploads([DIGEST]), messages[0]) == ({}, "Uploading 1 file: 300.0 kB of 525.3 kB")
 
 
+async def test_whole_file_replaces_an_upload_that_was_cut_short(raw: httpx.AsyncClient) -> None:
+    await send_chunk(raw, DATA, 0, 300_000)
+    response = await raw.put(f"/api/v1/uploads/contents/{DIGEST}", content=DATA)
+    assert response.json() == {"missing": {}, "rejected": {}}
+
+
 @pytest.mark.slow
 async def test_wrong_upload_does_not_block_the_right_one(
     client: AsyncClient, raw: httpx.AsyncClient, directory: Path
@@ -191,7 +198,7 @@ async def test_wrong_upload_does_not_block_the_right_one(
         (["x", "link", 0, 0, 0, "", "../etc"], "the link 'x' leads outside"),
         (["x", "file", 0o4755, 0, 0, DIGEST], "invalid entry for 'x'"),
         (["x", "file", 0o644, 0, 0, DIGEST, "", "", "site:other"], "'x', which is not a plain file"),
-        (["x", "file", 0o644, 0, len(DATA), DIGEST], "'x', but the project default has no content"),
+        (["x", "file", 0o644, 0, len(DATA), DIGEST], "no content with the digest and the size of 'x'"),
     ],
 )
 async def test_unsafe_or_incomplete_manifest_is_rejected_by_name(
