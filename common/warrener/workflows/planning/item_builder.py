@@ -18,6 +18,7 @@ A large list takes seconds to build, so the work is a generator that a scheduler
 
 from __future__ import annotations
 
+import posixpath
 import re
 import unicodedata
 from collections import defaultdict
@@ -349,10 +350,15 @@ class _ItemBuilder:
         headers = ", ".join(f"{file}:1" for file, _ in files)
         self._check_columns(MapItem("", dict.fromkeys((name, *names)), origin=headers))
         limit = MAX_ITEM_EDGES if "group_by" in self._fields else self._fields.get("max_items", DEFAULT_MAX_ITEMS)
-        attachments = {file: f"{LAUNCH_FILES_DIR}/{file}" for file in self._fields.get("attachments", ())}
+        # A column that names only the outputs is a label, even if an upload has the same name.
+        labels = {name for path in self._outputs for name in path.names}
+        labels.difference_update(name for path in self._inputs for name in path.names)
+        attachments = _Attachments(self._fields.get("attachments", ()))
         for count, (written, origin) in enumerate(table.rows, 1):
-            # In an application, a cell that ends with the name of an uploaded file stands for that file.
-            cells = {column: attachments.get(_get_file_name(cell), cell) for column, cell in written.items()}
+            cells = {
+                column: cell if column in labels else attachments.resolve(cell, origin)
+                for column, cell in written.items()
+            }
             if count > limit:
                 raise TemplateError(
                     f"{origin}: there are more than {limit:,} rows; raise max_items if this is intended"
@@ -759,10 +765,33 @@ def _suggest_files(pattern: str) -> str:
     return ", ".join(dump_json(pattern[:200].replace("*", number)) for number in "12")
 
 
-def _get_file_name(cell: str) -> str:
-    """Return the name that an upload would have if a cell were its path on a user's machine, which may run Windows."""
-    name = cell.replace("\\", "/").rpartition("/")[2]
-    return unicodedata.normalize("NFC", name)
+class _Attachments:
+    """The files that an application's user has uploaded beside a table, by their names."""
+
+    def __init__(self, names: Iterable[str]) -> None:
+        self._names = frozenset(names)
+        self._paths: dict[str, str] = {}
+        """For each name, the path on the user's machine by which the table has first referred to it."""
+
+    def resolve(self, cell: str, origin: str) -> str:
+        """Return the path of the upload with whose name a cell ends, or else the cell. The user may run Windows.
+
+        Raises:
+            TemplateError: If another path has already stood for that upload.
+        """
+        if not self._names:
+            return cell
+        path = posixpath.normpath(unicodedata.normalize("NFC", cell.replace("\\", "/")))
+        name = posixpath.basename(path)
+        if name not in self._names:
+            return cell
+        first = self._paths.setdefault(name, path)
+        if first != path:
+            raise TemplateError(
+                f"{origin}: {path} and {first} have the same name, and only one file can be uploaded under it; "
+                "give each file its own name"
+            )
+        return f"{LAUNCH_FILES_DIR}/{name}"
 
 
 def _check_cell(cell: str, *, is_input: bool) -> str:
