@@ -282,6 +282,24 @@ async def test_user_is_told_which_file_is_missing(gateway: Gateway) -> None:
     assert run["error"] == f"copy: {problem}"
 
 
+async def test_two_paths_cannot_stand_for_one_upload(gateway: Gateway) -> None:
+    sheet = await gateway.upload("eve", "sheet.csv", "sample,file,folder,note\na,1/r.txt,x,y\nb,2/r.txt,x,y\n")
+    body = {"param_files": {"sheet": sheet}, "attachments": [await gateway.upload("eve", "r.txt", "reads")]}
+    assert "2/r.txt and 1/r.txt have the same name" in (await gateway.run("eve", "sheet", body))["error"]
+
+
+async def test_sample_may_be_named_like_its_file(gateway: Gateway) -> None:
+    sheet = await gateway.upload("eve", "sheet.csv", "sample,file,folder,note\nA1,A1,x,y\n")
+    body = {"param_files": {"sheet": sheet}, "attachments": [await gateway.upload("eve", "A1", "reads")]}
+    assert "out/A1.txt" in str((await gateway.run("eve", "sheet", body))["results"])
+
+
+async def test_results_of_applications_are_cleaned_only_by_age(gateway: Gateway) -> None:
+    await gateway.run_sheet({})
+    response = await gateway.send("admin", "POST /cleanups?project=lab", {})
+    assert (response.status_code, "--older-than 30d" in response.text) == (422, True)
+
+
 async def test_python_application_takes_a_path_only_as_an_upload(gateway: Gateway) -> None:
     files = {
         "param_files": {"sheet": await gateway.upload("eve", "list.txt", "data.txt")},

@@ -95,7 +95,10 @@ class JsonTextPage(ResponseModel):
 class CleanupRequest(RequestModel):
     """A request to delete the files of a project's old runs."""
 
-    older_than_s: Seconds = Field(default=0, description="Runs that finished within this time keep their files too.")
+    older_than_s: Seconds | None = Field(
+        default=None,
+        description="Runs that finished within this time keep their files too. A project with applications needs it.",
+    )
     dry_run: bool = Field(default=False, description="Whether to measure only.")
     force: bool = Field(default=False, description="Whether to go on although a kept run has lost a manifest.")
 

@@ -440,7 +440,12 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         return await self._send_command("throttle", run, reason, max_parallel=max_parallel)
 
     async def clean(
-        self, *, older_than_s: float = 0, dry_run: bool = False, force: bool = False, project: str | None = None
+        self,
+        *,
+        older_than_s: float | None = None,
+        dry_run: bool = False,
+        force: bool = False,
+        project: str | None = None,
     ) -> CleanupView:
         """Delete the files of a project's old runs, as `warrener clean` does with the same options."""
         from warrener.api.run_files import CleanupView

@@ -52,6 +52,10 @@ class FileReferenceQueries(BaseQueries):
         is_recent = runs.c.shard.in_(select(shards.c.shard)) & (runs.c.finished_at >= since)
         return [*self._connection.scalars(select(runs.c.project).where(is_recent).distinct())]
 
+    def has_application_runs(self, project: str) -> bool:
+        query = select(runs.c.id).where(runs.c.project == project, runs.c.is_application)
+        return self._connection.scalar(query.limit(1)) is not None
+
     def list_runs(self, project: str) -> list[RunSummary]:
         query = select(
             *runs.c[RunSummary._fields[:-3]], workflows.c.package, has_pending_command(), workflows.c.is_selection

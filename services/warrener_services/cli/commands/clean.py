@@ -33,8 +33,8 @@ _EPILOG = """
 
 It keeps what unfinished runs, deployments, and each workflow's latest and latest successful runs use. It never \
 touches your own files, or results in a directory or a bucket. It does delete the results that only the gateway has, \
-such as those of applications. On your own server, it also keeps the runs whose results are still published. It frees \
-the stored copies of those results, which then have to be computed again if you edit or delete them.
+so a project with applications needs --older-than. On your own server, it also keeps the runs whose results are still \
+published. It frees the stored copies of those results, which then have to be computed again if you edit or delete them.
 """
 
 
@@ -42,8 +42,8 @@ the stored copies of those results, which then have to be computed again if you 
 def clean(
     *,
     older_than: Annotated[
-        str, typer.Option(metavar="DURATION", help="Also keep the runs that finished within this time.")
-    ] = "0s",
+        str | None, typer.Option(metavar="DURATION", help="Also keep the runs that finished within this time.")
+    ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would be deleted.")] = False,
     force: Annotated[bool, typer.Option("--force", help="Go on although a kept run has lost its files.")] = False,
     project: ProjectOption = None,
@@ -51,7 +51,7 @@ def clean(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> None:
     """Delete the files of old runs, here and on targets."""
-    older_than_s = parse_duration_option("--older-than", older_than).total_seconds()
+    older_than_s = None if older_than is None else parse_duration_option("--older-than", older_than).total_seconds()
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise InvalidRequestError("cannot ask for confirmation here: use --yes to delete, or --dry-run to preview")
     with open_client() as client:

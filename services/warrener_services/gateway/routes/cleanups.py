@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from warrener.api.run_files import CleanupRequest, CleanupView, OwnerUsageView, UsageReportView
+from warrener.core.errors import InvalidRequestError
 from warrener.core.field_types import UtcDatetime
 from warrener.core.users import Role
 from warrener.workflows.quotas import describe_full_storage
@@ -23,7 +24,12 @@ async def clean(request: CleanupRequest, project: ProjectDep, gateway: GatewayDe
     What unfinished runs, deployments, and each workflow's latest and latest successful runs use is kept. If the
     project is over its quota, those runs lose their failed jobs' files, their checkpoints and their full logs.
     """
-    min_age = timedelta(seconds=request.older_than_s)
+    if request.older_than_s is None and await gateway.read(lambda tx: tx.file_references.has_application_runs(project)):
+        raise InvalidRequestError(
+            f"the project {project} has the only copy of its applications' results; say how long their users keep "
+            "them, as in --older-than 30d"
+        )
+    min_age = timedelta(seconds=request.older_than_s or 0)
     keep_since = gateway.clock.now() - min_age
     is_personal = gateway.local_server is not None
     row = await gateway.read(lambda tx: tx.projects.get(project))
