@@ -1,7 +1,7 @@
 """A Sphinx extension that makes a site from pages that are written for GitHub.
 
-It derives the navigation from the links and headings in each README.md, fills in the generated references, renders
-Mermaid diagrams, and adds a page for each file outside docs/ that a page links to.
+It derives the navigation from the links and headings in each README.md, renders Mermaid diagrams, and adds a page for
+each file outside docs/ that a page links to.
 """
 
 from __future__ import annotations
@@ -20,17 +20,9 @@ from docutils import nodes
 from sphinx.application import Sphinx
 from sphinx.util import logging
 
-from docs_site import cli, python_api, rest_api, yaml_fields
 from generators.base import DOCS
 
 _ROOT = DOCS.parent
-_REFERENCES = {
-    "reference/cli": cli.render,
-    "reference/python-api": python_api.render,
-    "reference/rest-api": rest_api.render,
-    "reference/yaml": yaml_fields.render,
-}
-_GENERATED_MARKER = "<!-- generated at build time -->"
 _LINK = re.compile(r"(?<=\]\()(?!\w+:|#)([^)#\s]+)(#[^)\s]*)?(?=\))")
 _CHILD_LINK = re.compile(r"\[([^]\n]+)\]\(([\w-]+(?:/README)?\.md)\)")
 _MERMAID = re.compile(r"^```mermaid\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -47,14 +39,11 @@ def setup(app: Sphinx) -> None:
     app.connect("doctree-resolved", lambda app, tree, name: linked_files.update(_resolve_file_links(app, tree, name)))
     app.connect("html-collect-pages", lambda app: _iter_file_pages(app, linked_files))
     app.connect("html-page-context", _add_sidebar_groups, priority=900)  # The theme builds the sidebar before this.
-    app.connect("autodoc-process-docstring", _protect_colons, priority=0)
     app.connect("build-finished", _write_index)
 
 
 def _prepare_page(app: Sphinx, name: str, source: list[str]) -> None:
     page, text = DOCS / f"{name}.md", source[0]
-    if name in _REFERENCES:
-        text = text[: text.index(_GENERATED_MARKER)] + _REFERENCES[name]()
     if page.name == "README.md":
         text = _add_navigation(page, text)
     text = _MERMAID.sub(lambda block: _render_diagram(app, name, block[1]), text)
@@ -142,13 +131,6 @@ def _render_file(app: Sphinx, file: Path) -> str:
     )
     code = app.builder.highlighter.highlight_block(file.read_text(errors="replace"), language, force=True)
     return f'<div class="highlight-{language}">{code}</div>'
-
-
-def _protect_colons(*event: Any) -> None:
-    """Keep Napoleon from reading the text before a colon in an attribute's docstring as the attribute's type."""
-    _app, kind, _name, _object, _options, lines = event
-    if kind in ("attribute", "property") and lines and ":" in lines[0]:
-        lines[0] = f": {lines[0]}"
 
 
 def _write_index(app: Sphinx, error: Exception | None) -> None:

@@ -11,15 +11,19 @@ from generators.base import DOCS
 GENERATORS = {
     "architecture": "the layer diagram and the package table, from the import contracts",
     "asyncapi": "the AMQP contract, from the message types and the topology",
+    "cli": "the reference of the commands, from their help texts",
     "everyday_chart": "the chart of the everyday commands, from benchmarks/results",
     "man_page": "the manual page, from the help texts of the CLI",
     "metrics": "the Prometheus metrics and alert rules, from their definitions",
     "performance": "the comparisons with other systems, from benchmarks/results",
     "performance_chart": "the chart of the comparison with other orchestrators, from benchmarks/results",
     "permissions": "the role of each route and page, from the gateway's table",
+    "python_api": "the reference of the Python API, from its docstrings",
+    "rest_api": "the reference of the REST API, from the OpenAPI document",
     "settings": "the settings reference, from the settings classes",
     "sqlite_schema": "the schema of a new SQLite database, from the migrations",
     "states": "the changes of task and run states, from the transition tables",
+    "yaml_fields": "the reference of the workflow fields, from their JSON Schema",
 }
 """The modules of this package. Each has `FILE`, a path from docs/, and `render_page`, which returns its new text."""
 

@@ -13,7 +13,9 @@ from pydantic import BaseModel, ConfigDict
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-CURRENT_PAGES = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
+GENERATED_PAGES = [DOCS / f"reference/{name}.md" for name in ("cli", "python-api", "rest-api", "yaml")]
+"""The references that repeat help texts and docstrings, whose examples have tests of their own."""
+CURRENT_PAGES = [ROOT / "README.md", *(page for page in sorted(DOCS.rglob("*.md")) if page not in GENERATED_PAGES)]
 
 _BLOCK = re.compile(r"^(?:<!-- test:((?:(?!-->).)*)-->\n+)?```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 

@@ -48,7 +48,7 @@ def list_undocumented(site: Path) -> list[str]:
     expected = {
         "cli": [*commands, *(option for option in options if option.startswith("-"))],
         "yaml": [name for form in forms for name in form.get("properties", ())],
-        "python-api": [f"warrener.{name}" for name in warrener.__all__],
+        "python-api": warrener.__all__,
         "rest-api": [f"{method.upper()} {path}" for path, methods in paths.items() for method in methods],
     }
     pages = {name: html.unescape((site / f"reference/{name}.html").read_text()) for name in expected}

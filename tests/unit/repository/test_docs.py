@@ -13,7 +13,7 @@ from _pytest.mark import ParameterSet
 from generators import asyncapi
 from generators.__main__ import GENERATORS
 from generators.message_types import MESSAGE_TYPES
-from tests.support.doc_examples import CURRENT_PAGES, list_examples
+from tests.support.doc_examples import CURRENT_PAGES, GENERATED_PAGES, list_examples
 from tests.support.examples import list_example_files
 from warrener.core.task_states import TaskState
 from warrener.scheduling.alerts import ALERT_KIND_INFO
@@ -174,7 +174,7 @@ def test_every_glossary_term_is_used() -> None:
 
 
 def test_every_workflow_field_and_filter_is_documented() -> None:
-    page = "".join(path.read_text() for path in DOCS.glob("reference/*.md"))
+    page = "".join(path.read_text() for path in DOCS.glob("reference/*.md") if path not in GENERATED_PAGES)
     schema = build_json_schema()
     named = set(schema["properties"]) | set(filters.FILTERS)
     for definition in schema["$defs"].values():

@@ -275,7 +275,7 @@ class ResultCacheSpec(SpecModel):
     version: int = Field(default=1, ge=0, le=2**31, strict=True)
     """A number to increase in order to ignore earlier results."""
     inputs: Literal["digest", "fast"] = "digest"
-    """Whether source files are compared by content (`digest`), or by size and modification time (`fast`)."""
+    """With `fast`, a source of 16 MiB or more that is read in place counts by its size and time, not its content."""
 
     @model_validator(mode="before")
     @classmethod

@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from docs_site.markdown import Schema, describe_type, escape, join_blocks, render_fields
+from generators.base import replace_section
+from generators.markdown import Schema, describe_type, escape, join_blocks, render_fields
 from warrener.workflows.spec.json_schema import build_json_schema
 
+FILE = "reference/yaml.md"
 _TITLES = {
     "TaskFieldsSpec": "Task",
     "WorkflowDefaultsSpec": "Defaults",
@@ -18,9 +20,9 @@ _TITLES = {
 """The titles that do not follow from the name of the model."""
 
 
-def render() -> str:
-    """Return a section for the top level, and one for each kind of nested mapping."""
-    return join_blocks(_iter_blocks(build_json_schema()))
+def render_page(current: str) -> str:
+    """Return the page with a section for the top level, and one for each kind of nested mapping."""
+    return replace_section(current, "yaml", join_blocks(_iter_blocks(build_json_schema())))
 
 
 def _iter_blocks(schema: Schema) -> Iterator[str]:

@@ -5,13 +5,24 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from docs_site.markdown import Schema, describe_default, describe_type, escape, join_blocks, render_fields, render_table
+from generators.base import replace_section
+from generators.markdown import (
+    Schema,
+    describe_default,
+    describe_type,
+    escape,
+    join_blocks,
+    render_fields,
+    render_table,
+)
 from warrener_services.gateway.app import build_openapi_document
 
+FILE = "reference/rest-api.md"
 
-def render() -> str:
-    """Return a section for each group of endpoints, followed by the schemas of their bodies."""
-    return join_blocks(_iter_blocks(build_openapi_document()))
+
+def render_page(current: str) -> str:
+    """Return the page with a section for each group of endpoints, followed by the schemas of their bodies."""
+    return replace_section(current, "rest-api", join_blocks(_iter_blocks(build_openapi_document())))
 
 
 def _iter_blocks(document: Schema) -> Iterator[str]:
@@ -23,15 +34,19 @@ def _iter_blocks(document: Schema) -> Iterator[str]:
     errors = {status: response for status, response in responses.items() if not status.startswith("2")}
     yield escape(document["info"]["description"].partition("\n\n")[2])  # The page has its own first paragraph.
     yield from ("## Errors", "Any endpoint can respond with one of these errors.", _render_responses(errors))
+    titles = {tag: f"{tag[0].upper()}{tag[1:]}" for tag in groups}
+    yield from (
+        "## Contents",
+        " · ".join(f"[{title}](#{title.lower().replace(' ', '-')})" for title in titles.values()),
+    )
     for tag, operations in groups.items():
-        yield f"## {tag[0].upper()}{tag[1:]}"
+        yield f"## {titles[tag]}"
         for request, operation in operations:
             yield from _iter_operation(request, operation, errors)
     yield "## Schemas"
     for name, schema in document["components"]["schemas"].items():
         summary = escape(schema.get("description", "").partition("\n\n")[0])
-        # A rubric is not a section, which keeps the hundreds of schemas out of the page's table of contents.
-        yield from (f"(schema-{name.lower()})=\n```{{rubric}} {name}\n:heading-level: 3\n```", summary)
+        yield from (f"### {name}", summary)
         yield render_fields(schema, _link) or f"Type: {describe_type(schema, _link)}"
 
 
@@ -70,4 +85,4 @@ def _describe_body(body: Schema) -> str:
 
 
 def _link(name: str) -> str:
-    return f"[{name}](#schema-{name.lower()})"
+    return f"[{name}](#{name.lower()})"

@@ -10,13 +10,16 @@ from typing import Any
 import typer
 from rich import markup
 
-from docs_site.markdown import escape, join_blocks, render_table
+from generators.base import replace_section
 from generators.man_page import format_parameter, is_argument, iter_commands
+from generators.markdown import escape, join_blocks, render_table
 from warrener_services.cli.__main__ import app
 
+FILE = "reference/cli.md"
 
-def render() -> str:
-    """Return a section for each command, with subsections for the commands of a group."""
+
+def render_page(current: str) -> str:
+    """Return the page with a section for each command, with subsections for the commands of a group."""
     top = typer.main.get_command(app)
     blocks = ["## Global options", "These options go before the name of the command.", _render_parameters(top)]
     for called, command in iter_commands("warrener", top):
@@ -26,7 +29,7 @@ def render() -> str:
         usage = [called, *arguments, *["[OPTIONS]"] * has_options, *["COMMAND"] * hasattr(command, "commands")]
         blocks += [f"{'###' if ' ' in name else '##'} {name}", f"```\n{' '.join(usage)}\n```"]
         blocks += [*_iter_text(command.help), _render_parameters(command), *_iter_text(command.epilog)]
-    return join_blocks(blocks)
+    return replace_section(current, "cli", join_blocks(blocks))
 
 
 def _render_parameters(command: Any) -> str:
