@@ -12,7 +12,15 @@ from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
 from warrener.files.delivery_record import Publication
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import Entry, FileView, InvalidManifestError, Manifest, PathPatterns, parse_entry
+from warrener.files.manifest import (
+    Entry,
+    FileView,
+    InvalidManifestError,
+    Manifest,
+    PathPatterns,
+    is_selected,
+    parse_entry,
+)
 from warrener.files.workspace import format_names
 from warrener.sdk.file_access import list_file_versions
 from warrener.workflows.job_inputs import match_source_paths
@@ -109,6 +117,19 @@ def list_requested(spec: StageTaskSpec, outputs: FileView) -> StageTaskSpec:
             raise TaskFailedError(FailureCause.REJECTED, message)
         paths.update("/".join(entry.path.split("/")[: pattern.count("/") + 1]) for entry in entries)
     return spec.model_copy(update={"publish": spec.publish.model_copy(update={"files": tuple(sorted(paths))})})
+
+
+def check_named_results(spec: StageTaskSpec, outputs: FileView) -> None:
+    """Raise `TaskFailedError` if one of the `named_results` is neither an output nor optional."""
+    assert spec.publish is not None
+    for path in map(normalize_path, spec.named_results):
+        is_optional = any(is_selected(path, pattern) for pattern in spec.publish.optional)
+        if not (is_optional or outputs.select(path)):
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"cannot publish {path}, because no task has it as an output; declare it in the outputs of the task "
+                "that writes it, or list it under `optional` in `publish`",
+            )
 
 
 def describe_publication(spec: StageTaskSpec, workflow: str, run: str) -> Publication:

@@ -65,7 +65,13 @@ from warrener.worker.transfers import TransferSuspension, keep_partial_files_for
 from warrener.workflows.item_sources import list_remote_glob_items, read_page
 from warrener.workflows.job_inputs import SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
-from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, describe_publication, list_requested
+from warrener.workflows.published_outputs import (
+    RESULT_LIST,
+    PublishResult,
+    check_named_results,
+    describe_publication,
+    list_requested,
+)
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.spec.directory import get_relative_file_path
 from warrener.workflows.spec.task_kinds import StageItemSpec, StageTaskSpec
@@ -255,7 +261,10 @@ class StageExecutor:
         spec = assignment.parse_spec(StageTaskSpec)
         if spec.publish is not None:
             upstream = await load_upstream()
-            spec = list_requested(spec, upstream) if spec.is_requested else spec
+            if spec.is_requested:
+                spec = list_requested(spec, upstream)
+            else:
+                check_named_results(spec, upstream)
             return await self._publish(spec, upstream, run, assignment)
         items = spec.items
         upstream = FileView() if all(has_scheme(item.source) for item in items) else await load_upstream()

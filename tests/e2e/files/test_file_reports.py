@@ -33,6 +33,10 @@ def good():
     write.map(["A"])
     return products(), constant()
 
+@workflow(publish={"files": ["out/A.txt", "empty/", "extra.txt", "scratch.txt"], "optional": "extra.txt"})
+def undeclared():
+    write("A")
+
 @workflow
 def bad():
     shell("(echo different names >&2; exit 1) 2> {outputs}", outputs="a.log")
@@ -69,6 +73,9 @@ def test_summary_and_status_account_for_every_file(tmp_path: Path) -> None:
     assert "the logical time changed (to ignore it, give `cache` a `key`)" in run(tmp_path, "status", "last")
     (tmp_path / "products.csv").write_text("FRUIT")
     assert "FRUIT" in run(tmp_path, "run", "etl.py:good")
+
+    screen = run(tmp_path, "run", "etl.py:undeclared", "--quiet")
+    assert "cannot publish scratch.txt, because no task has it as an output" in screen
 
     screen = run(tmp_path, "run", "etl.py:bad", "--quiet")
     assert "  | different names\n" in screen

@@ -613,6 +613,8 @@ class StageTaskSpec(WorkflowDirectorySpec):
     """The paths and patterns that skips must not leave out, each with the numbers of the tasks that write it."""
     is_requested: SkipJsonSchema[bool] = False
     """Whether a user has asked for the files of `publish`, so that each of them must exist."""
+    named_results: SkipJsonSchema[tuple[str, ...]] = ()
+    """The entries of `publish` that name one result of a workflow function, whose outputs are not known in advance."""
     logical_time: SkipJsonSchema[str | None] = None
     """The logical time of a run that publishes."""
 

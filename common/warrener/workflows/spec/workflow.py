@@ -479,6 +479,8 @@ def _build_publish_task(
     # The tasks of a driver may produce results too. All other dependencies follow from the files.
     drivers = (task.name for task in tasks if task.policy.is_driver)
     needs = tuple(map(Dependency, drivers))
+    if needs:
+        spec["named_results"] = [path for path in ensure_list(publish["files"]) if "*" not in path and path[-1] != "/"]
     return (TaskSpec(PUBLISH_TASK_NAME, TaskKind.STAGE, key, spec, needs, policy=policy, role=TaskRole.PUBLISH),)
 
 
