@@ -280,7 +280,7 @@ async def test_written_report_has_the_results_and_confines_them(
 ):
     problems.allow("^console", "^request failed")
     monkeypatch.setattr("warrener_services.gateway.web.embedded_results.MAX_EMBEDDED_BYTES", 2_000)
-    html = """<!doctype html><link rel="stylesheet" href="lib/style.css"><script src="lib/main.js" defer></script>
+    html = """<!doctype html><link rel="stylesheet" href="lib/style.css"><script src=lib/main.js defer></script>
         <h1 id="title"></h1><img src="plot.svg" alt="Plot"><a href="#title">Top</a>"""
     files = {
         "index.html": html,

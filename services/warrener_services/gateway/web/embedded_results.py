@@ -31,7 +31,12 @@ MAX_EMBEDDED_BYTES = 15_000_000
 """The size of all embedded files. With their encoding, the report is then still small enough for most mail servers."""
 _MAX_EMBEDDED_FILES = 200
 _TOO_LARGE = f"a report holds up to {_MAX_EMBEDDED_FILES} files with {format_size(MAX_EMBEDDED_BYTES)} in all"
-_HTML_REFERENCE = re.compile(rb"""(?i)(\b(?:src|href)=["']|\burl\(["']?)([^"'()<>]{1,1000})""")
+_HTML_REFERENCE = re.compile(
+    rb"""(?ix)
+    ( \b(?:src|href)=["']? | \burl\(["']? )
+    ( (?<=["'])[^"'<>]{1,1000} | [^\s"'()<>]{1,1000} )  # Minified HTML has values without quotes.
+    """
+)
 _CSS_REFERENCE = re.compile(rb"""(?i)(\burl\(["']?)([^"'()<>]{1,1000})""")
 _OWN_BASE = b'<base href="about:srcdoc">'
 """Without it, a link to a heading in a frame would refer to the file around the frame."""
