@@ -252,11 +252,28 @@ async def test_request_can_set_only_what_is_exposed(gateway: Gateway, body: dict
     assert PRIVATE not in response.text
 
 
-async def test_user_is_told_which_file_is_missing(gateway: Gateway) -> None:
-    sheet = await gateway.upload("eve", "sheet.csv", "sample,file\na,forgotten.txt\n")
-    run = await gateway.run("eve", "sheet", {"param_files": {"sheet": sheet}})
-    problem = "sheet.csv:2: the file forgotten.txt was not uploaded; start another run, and upload it too"
-    assert run["error"] == f"copy: {problem}"
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        (
+            "sample,file,folder,note\na,b.txt,x,x",
+            "sheet.csv:2: the file b.txt was not uploaded; start another run, and upload it too",
+        ),
+        (
+            "name,file,folder,note\na,a.txt,x,x",
+            "sheet.csv:1: the column sample is missing; the first line must name the columns",
+        ),
+        (
+            "sample,file,folder,note\na,a.txt,x,x\na,a.txt,x,x",
+            "sheet.csv:3: sheet.csv:2 also has sample 'a'; rename or remove one of the two rows",
+        ),
+    ],
+)
+async def test_user_is_told_how_to_correct_the_sheet(gateway: Gateway, text: str, problem: str) -> None:
+    sheet = await gateway.upload("eve", "sheet.csv", text)
+    body = {"param_files": {"sheet": sheet}, "attachments": [await gateway.upload("eve", "a.txt", "a")]}
+    run = await gateway.run("eve", "sheet", body)
+    assert run["error"] in (f"copy: {problem}", f"undeclared: {problem}")
 
 
 async def test_python_application_takes_a_path_only_as_an_upload(gateway: Gateway) -> None:

@@ -356,6 +356,11 @@ def _is_replaced(path: str, manifest: Manifest) -> bool:
     return path in manifest.removed or (path in manifest.entries and manifest.entries[path].kind != "directory")
 
 
+def is_user_table(origin: str) -> bool:
+    """Return whether a row is in a table from the user of an application, who cannot change the workflow."""
+    return origin.startswith(f"{LAUNCH_FILES_DIR}/")
+
+
 def iter_parents(path: str) -> Iterator[str]:
     """Yield the directories that contain a relative path, from the innermost outwards."""
     while path := path.rpartition("/")[0]:

@@ -17,7 +17,7 @@ from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_external_path, is_url, normalize_path
 from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.local_access import LocalAccess
-from warrener.files.manifest import LAUNCH_FILES_DIR, FileView, is_selected
+from warrener.files.manifest import FileView, is_selected, is_user_table
 from warrener.files.transfers.base import ObjectStoreTransfer
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.site_layout import SiteLayout
@@ -199,7 +199,7 @@ def _check_table_inputs(
         ):
             continue
         if base is None or not access.resolve(base / name).exists():
-            if origin.startswith(f"{LAUNCH_FILES_DIR}/"):  # The user of an application has uploaded the table.
+            if is_user_table(origin):
                 message = f"{origin}: the file {name} was not uploaded; start another run, and upload it too"
                 raise TaskFailedError(FailureCause.ERROR, message)
             hint = suggest_path(base, name) if base else "; upload it too, with --dir" * bool(upload)

@@ -101,7 +101,8 @@ class RunFailure:
     def describe_for_user(self) -> str:
         """Return the task and the error in one line for an application's user, without secrets or internal names."""
         task = self.task.removesuffix("[]")  # This helper lists the items of the map that the author has named.
-        error = summarize_error(self.cause, redact_secrets(strip_control_characters(self.message)))
+        message = self.message.removeprefix(f"task '{task}', for_each: ")
+        error = summarize_error(self.cause, redact_secrets(strip_control_characters(message)))
         text = ": ".join(filter(None, (to_single_line(task, MAX_LINE_LENGTH), error)))
         return text.replace(f"{LAUNCH_FILES_DIR}/", "")
 

@@ -31,7 +31,7 @@ from jinja2 import nodes
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import suggest_name
-from warrener.files.manifest import LAUNCH_FILES_DIR, is_inner_path, iter_parents
+from warrener.files.manifest import LAUNCH_FILES_DIR, is_inner_path, is_user_table, iter_parents
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex, PatternIndex
 from warrener.workflows.planning.map_items import (
@@ -368,6 +368,8 @@ class _ItemBuilder:
         has_all_sources = all(source.rows for source in sources)  # Otherwise, not all columns are known.
         for name in (*self._keys, *self._fields.get("uses", ())) if has_all_sources and not self._is_partial else ():
             if name not in columns:
+                if is_user_table(origin):
+                    raise _build_error(header, f"the column {name} is missing; the first line must name the columns")
                 known = ", ".join(sorted(columns - {"item"})[:30])
                 hint = suggest_name(name, columns) or f"; it can use {known}"
                 if self._upstream:
@@ -700,6 +702,8 @@ class _ItemBuilder:
             format_values((name, one.variables[name]) for name in keys) or "these values" for one in (item, other)
         )
         if own == first and item.origin:
+            if is_user_table(item.origin):
+                return _build_error(item, f"{other.origin} also has {own}; rename or remove one of the two rows")
             message = f"duplicate key: {other.origin} also has {own}, so both would write {path[:200]}"
             grouping = f", or gather such rows with group_by: [{', '.join(self._keys)}]" * ("table" in self._fields)
             return _build_error(item, f"{message}; correct a row, or add a column to the outputs{grouping}")

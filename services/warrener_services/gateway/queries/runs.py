@@ -107,7 +107,7 @@ def find_run(tx: Transaction, name: str) -> RunRow:
         return latest
     prefix = name.lower()
     if not _RUN_ID_PREFIX.fullmatch(prefix):
-        raise NotFoundError(f"{prefix[:40]!r} is not a valid run ID; `warrener runs` lists the runs")
+        raise NotFoundError(f"{prefix[:40]!r} is not a valid run ID")
     found = tx.runs.find_by_prefix(prefix, _MAX_LISTED_CANDIDATES + 1)
     if not found:
         raise NotFoundError(format_run_not_found(prefix))
@@ -126,7 +126,7 @@ def find_latest_run(tx: Transaction, name: str) -> RunRow:
 
 def format_run_not_found(name: str) -> str:
     """Return the message for a run ID or prefix that matches no run."""
-    return f"there is no run {name}; `warrener runs` lists the runs"
+    return f"there is no run {name}"
 
 
 def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]:
