@@ -10,6 +10,8 @@ import ast
 import builtins
 import dataclasses
 import inspect
+import re
+import textwrap
 import typing
 from collections.abc import Callable
 from contextlib import suppress
@@ -41,6 +43,7 @@ class WorkflowParameter:
     """The annotated type, or else the type of the default, or else `Any`."""
     default: Any
     """The default, or `inspect.Parameter.empty`."""
+    description: str = ""
 
     @property
     def is_optional(self) -> bool:
@@ -51,6 +54,8 @@ class WorkflowParameter:
         """Return the entry for `params`. Raise `ValueError` if the type or the default is not supported."""
         describe_type(self.hint)
         fields = declare_type(get_main_type(self.hint))
+        if self.description:
+            fields = {**fields, "description": self.description}
         if self.default is not inspect.Parameter.empty:
             return {**fields, "default": self.to_json(self.default)}
         return {**fields, "required": NoneType not in list_alternatives(self.hint)}
@@ -133,6 +138,7 @@ def _is_equivalent(converted: Any, given: Any) -> bool:
 def list_parameters(function: Callable[..., Any]) -> dict[str, WorkflowParameter]:
     """Return the parameters of a workflow function by name, or raise `InvalidWorkflowError`."""
     hints = get_field_types(inspect.unwrap(function))
+    descriptions = _parse_argument_descriptions(inspect.getdoc(function) or "")
     found = {}
     for name, parameter in inspect.signature(function).parameters.items():
         problem = None
@@ -144,8 +150,17 @@ def list_parameters(function: Callable[..., Any]) -> dict[str, WorkflowParameter
             raise InvalidWorkflowError([f"{locate_function(function)}: parameter {name}: {problem}"])
         default = parameter.default
         hint = hints.get(name, Any if default is parameter.empty or default is None else type(default))
-        found[name] = WorkflowParameter(name, typing.Optional[hint] if default is None else hint, default)  # noqa: UP045
+        hint = typing.Optional[hint] if default is None else hint  # noqa: UP045
+        found[name] = WorkflowParameter(name, hint, default, descriptions.get(name, ""))
     return found
+
+
+def _parse_argument_descriptions(docstring: str) -> dict[str, str]:
+    """Return the entries of the section `Args:` of a docstring in Google's style, each as one line."""
+    section = re.search(r"^Args:\n((?:(?: .*)?(?:\n|\Z))*)", docstring, re.MULTILINE)
+    entries = re.split(r"\n(?=\S)", textwrap.dedent(section[1])) if section else []
+    matches = (re.fullmatch(r"(\w+)(?: \(.*?\))?:(.*)", entry, re.DOTALL) for entry in entries)
+    return {match[1]: " ".join(match[2].split()) for match in matches if match}
 
 
 def list_computed_defaults(function: Callable[..., Any]) -> set[str]:

@@ -221,6 +221,28 @@ def test_yaml_values_mean_the_same_as_options() -> None:
 
 
 @pytest.mark.slow
+def test_descriptions_of_parameters_come_from_the_docstring() -> None:
+    def flow(sheet: str, rate: float = 0.1, seed: int = 1) -> None:
+        """Fit a model.
+
+        Args:
+            sheet: A table with the columns
+                seed: and size.
+
+            rate (float): The learning rate.
+
+        Returns:
+            seed: Nothing.
+        """
+
+    assert {name: param.get("description") for name, param in build_definition(flow)["params"].items()} == {
+        "sheet": "A table with the columns seed: and size.",
+        "rate": "The learning rate.",
+        "seed": None,
+    }
+
+
+@pytest.mark.slow
 def test_parameters_come_from_the_signature() -> None:
     params = load_python_workflow(examples.typed_parameters).definition.params
     assert {name: (param.type, param.required, param.default, param.choices) for name, param in params.items()} == {
