@@ -236,12 +236,12 @@ async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_ser
     workflow = {
         "workflow": "w",
         "directory": str(tmp_path),
-        "params": {"rate": {"type": "integer", "default": 10}},
+        "params": {"rate": {"type": "integer", "default": 10}, "threads": 4},
         "tasks": {"fit": {"shell": command, "outputs": ["fit.html"]}},
         "publish": ["fit.html"],
     }
-    for params in ({"rate": 5}, {}, {"rate": 12}):
-        run = (await ui_server.client.submit(workflow, params=params)).id
+    for params, owner in (({"rate": 5}, "ada"), ({}, "ada"), ({"rate": 12}, "bob")):
+        run = (await ui_server.client.submit(workflow, params=params, owner=owner)).id
         await wait_for_run(ui_server.client, run, "succeeded")
     for view in ("graph", "tasks", "timeline", "results"):
         run_page = await ui_server.fetch(f"/runs/{run}?view={view}")
@@ -251,7 +251,9 @@ async def test_workflow_page_compares_the_results_of_its_runs(page: Page, ui_ser
     await page.goto("workflows/w")
     await page.get_by_role("link", name="Results").click()
     await page.get_by_label("Sort by fit.loss, ascending").click()
-    await expect(page.locator("#result-rows .mono")).to_have_text(["10", "1", "12", "9", "5", "16"])
+    await expect(page.locator("#result-rows .mono")).to_have_text(
+        ["ada", "10", "1", "bob", "12", "9", "ada", "5", "16"]
+    )
     assert await find_axe_violations(page) == []
     await page.get_by_role("link", name="fit.html").first.click()
     await expect(page.frame_locator("iframe").locator("h1")).to_have_text("Fit")

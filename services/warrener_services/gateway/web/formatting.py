@@ -32,6 +32,7 @@ from warrener.core.task_states import (
     get_active_state,
 )
 from warrener.core.timezones import get_timezone
+from warrener.files.manifest import LAUNCH_FILES_DIR
 from warrener.local.run_progress import get_display_state
 from warrener.scheduling.alerts import get_alert_kind_info
 from warrener.scheduling.limits import MAX_LIMIT_VALUE
@@ -217,7 +218,7 @@ def format_value(value: Any, max_chars: int = _MAX_VALUE_CHARS) -> str:
 
 def format_param(value: Any, name: str, max_chars: int) -> str:
     """Like `format_value`, for a parameter or an input. It is redacted as in emails and reports."""
-    return shorten(redact_param(name, format_value(value)), max_chars)
+    return shorten(redact_param(name, format_value(value).removeprefix(f"{LAUNCH_FILES_DIR}/")), max_chars)
 
 
 def is_redacted_param(text: str, name: str) -> bool:

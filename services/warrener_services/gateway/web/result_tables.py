@@ -1,6 +1,7 @@
 """Build the tables of arguments and results: for a map's items, for a run's other tasks, and for a workflow's runs.
 
-A column is named `argument.NAME`, `result`, or `result.KEY`. Only sorting reads more than one page of tasks.
+A column is named `argument.NAME`, `result`, `result.KEY`, or `run.owner`. Only sorting reads more than one page of
+tasks.
 """
 
 from __future__ import annotations
@@ -40,6 +41,7 @@ _BATCH_SIZE = 500
 _MAX_RUN_TASKS = 30
 _MAX_RUN_CELLS = 200
 _MAX_RUN_REPORTS = 3
+_OWNER_COLUMN = "run.owner"
 COMPARED_RUNS = 100
 """The number of a workflow's runs that are shown, and sorted, together."""
 
@@ -79,7 +81,11 @@ async def load_run_table(gateway: GatewayContext, page: RunPage, sort: str) -> R
     for run in page.runs:
         with suppress(NotFoundError):  # A run can be deleted at any moment.
             rows.append(await _load_compared_run(gateway, run))
-    columns = [*_choose_columns([row.cells for row in rows])]
+    cells = [row.cells for row in rows]
+    columns = [*_choose_columns(cells)]
+    if len(rows) > 1:  # What tells no runs apart would only push their results out of the window.
+        candidates = (_OWNER_COLUMN, *columns)
+        columns = [name for name in candidates if name.startswith("result") or not _is_constant(name, cells)]
     column = sort.removeprefix("-")
     keys = {row.run.id: key for row in rows if (key := _get_sort_key(row.cells.get(column)))}
     with_value = [row for row in rows if row.run.id in keys]
@@ -95,7 +101,7 @@ async def _load_compared_run(gateway: GatewayContext, run: RunView) -> ComparedR
         outputs = await gateway.read(lambda tx: _read_outputs(tx, RunId(run.id))) if run.is_finished else {}
         function_output = outputs.get("")
         results = build_run_results(function_output, await list_published_files(gateway, run.id))
-        cells = dict(_flatten("argument", params, depth=2))
+        cells = {_OWNER_COLUMN: run.owner, **dict(_flatten("argument", params, depth=2))}
         for task, output in outputs.items():
             cells |= _flatten(f"result.{task}".rstrip("."), simplify_value(output), depth=2)
         shortened = {name: _shorten_cell(name, value) for name, value in islice(cells.items(), _MAX_RUN_CELLS)}
@@ -115,7 +121,7 @@ def _read_outputs(tx: Transaction, run: RunId) -> dict[str, Json]:
     for task in sorted(tx.graphs.list_values(run, wanted, with_spec=False)):
         with suppress(ValueError):
             output = json.loads(task.output or "null")
-            if task.state == TaskState.SUCCEEDED and output not in (None, {"exit_code": 0}):
+            if task.state == TaskState.SUCCEEDED and output not in (None, [], {"exit_code": 0}):
                 outputs["" if has_function else task.name] = output
     return outputs
 
@@ -194,6 +200,10 @@ def _choose_columns(rows: Sequence[Mapping[str, Json]]) -> Iterator[str]:
     """Yield the arguments and then the results. Those that are the same in all rows come last, or not at all."""
     for prefix in ("argument", "result"):
         names = dict.fromkeys(name for row in rows for name in row if name.startswith(prefix))
-        constant = [name for name in names if rows[1:] and all(row.get(name) == rows[0].get(name) for row in rows)]
+        constant = [name for name in names if rows[1:] and _is_constant(name, rows)]
         simple = [name for name in constant if prefix == "result" or not isinstance(rows[0].get(name), (list, dict))]
         yield from [*(name for name in names if name not in constant), *simple][:_MAX_COLUMNS]
+
+
+def _is_constant(column: str, rows: Sequence[Mapping[str, Json]]) -> bool:
+    return all(row.get(column) == rows[0].get(column) for row in rows)
