@@ -73,6 +73,9 @@ async def test_start_an_application_and_return_to_its_report(
     await page.get_by_role("link", name="Applications").first.click()
     await expect(page.locator("#own-runs tbody tr")).to_contain_text("sheet.csv")
 
+    await page.goto("projects")
+    await expect(page.locator("#projects a")).to_have_text(["lab"])
+
     # The link in the email is kept while its user logs in.
     await page.context.clear_cookies()
     await page.goto(link)

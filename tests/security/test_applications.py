@@ -178,6 +178,7 @@ async def gateway(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Gat
 async def test_sheet_names_the_files_that_come_with_it(gateway: Gateway) -> None:
     run = await gateway.run_sheet({"file": "/home/eve/mine.txt"}, title="it's $HOME {{ 1 }}", genome="large")
     assert (run["error"], run["owner"], run["params"]["sheet"]) == ("", "eve", "sheet.csv")
+    assert [*run["params"]] == ["sheet", "title", "genome"]
     assert run["contents"] == {"out/a.txt": "mine\nlarge\n", "out/a.sorted": "", "out/title": "it's $HOME {{ 1 }}"}
     for path in ("intermediate", "out/../intermediate", "intermediate?exception_of=title"):
         response = await gateway.send("eve", f"GET /runs/{run['id']}/files/{path.replace('..', '%2E%2E')}")

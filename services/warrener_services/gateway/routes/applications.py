@@ -250,7 +250,8 @@ async def _build_definition(
     if files := {file.name: file for file in (*request.param_files.values(), *request.attachments)}:
         text, paths = await attach_param_files(gateway, files, project, text, {}, directory=LAUNCH_FILES_DIR)
         params = params | {name: paths[file.name] for name, file in request.param_files.items()}
-    return {**json.loads(text), LAUNCH_FIELD: launch.model_dump(mode="json")}, params
+    ordered = {name: params[name] for name in application.params if name in params}
+    return {**json.loads(text), LAUNCH_FIELD: launch.model_dump(mode="json")}, ordered
 
 
 def _find_launched_run(tx: Transaction, name: str) -> RunRow:
