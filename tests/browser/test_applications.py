@@ -85,6 +85,14 @@ async def test_start_an_application_and_return_to_its_report(
     await expect(report).to_have_text("Lines 1 2")
 
 
+async def test_workflow_page_leads_to_the_form(page: Page, ui_server: UiServer, tmp_path: Path) -> None:
+    (tmp_path / "count.yaml").write_text(WORKFLOW)
+    await ui_server.client.deploy(tmp_path / "count.yaml")
+    await page.goto("workflows/count")
+    await page.get_by_role("link", name="Open the application").click()
+    await expect(page.get_by_label("Sample sheet")).to_be_visible()
+
+
 async def test_cancel_a_run(anonymous_page: Page, ui_server: UiServer, tmp_path: Path) -> None:
     page = anonymous_page
     await log_in_as_launcher(page, ui_server, tmp_path, has_choice=True)

@@ -115,7 +115,7 @@ def _describe_triggers(definition: WorkflowDefinition, view: DeployResponse) -> 
     from warrener_services.cli.formatting.schedules import describe_next_occurrence
 
     if view.state == "unscheduled" and definition.definition.get("application"):
-        return "The project's members can start it under Applications in the web UI."
+        return "It is offered as an application; to try its form, open the workflow's page in the web UI."
     if not (trigger := definition.definition.get("on")):
         return describe_next_occurrence(view)
     by_data = f"Announcements of {', '.join(ensure_list(trigger['datasets']))} start it."
