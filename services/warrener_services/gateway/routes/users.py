@@ -257,7 +257,10 @@ async def remove_project_member(
 
 def _get_user(tx: Transaction, name: str) -> UserRow:
     if (user := tx.users.get(name)) is None:
-        raise NotFoundError(f"there is no user {name!r}; users must first log in, or be added by an administrator")
+        raise NotFoundError(
+            f"there is no user {name!r}; they must first log in with single sign-on, "
+            f"or an administrator must add them with `warrener admin set user/{name}`"
+        )
     return user
 
 
