@@ -424,6 +424,9 @@ async def test_attempts_and_cache_hits(ui_server: UiServer):
 
 @pytest.mark.slow
 async def test_pages_say_that_no_scheduler_is_running(ui_server: UiServer, monkeypatch: pytest.MonkeyPatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(GatewayContext, "has_scheduler", False)
+        assert (await ui_server.fetch("/")).select("#problems .notice") == []
     run = await create_gated_run(ui_server.client)
     paths = ("/runs", f"/runs/{run}", build_task_path(run, "review"))
     for has_scheduler in (True, False):
@@ -431,6 +434,7 @@ async def test_pages_say_that_no_scheduler_is_running(ui_server: UiServer, monke
         for path in paths:
             notices = (await ui_server.fetch(path)).select("#interruption, #scheduler-notice .notice")
             assert len(notices) == (not has_scheduler), path
+    assert "No scheduler is running" in get_text(await ui_server.fetch("/"), "#problems .notice")
 
 
 @pytest.mark.slow
