@@ -35,10 +35,8 @@ def _iter_blocks(document: Schema) -> Iterator[str]:
     yield escape(document["info"]["description"].partition("\n\n")[2])  # The page has its own first paragraph.
     yield from ("## Errors", "Any endpoint can respond with one of these errors.", _render_responses(errors))
     titles = {tag: f"{tag[0].upper()}{tag[1:]}" for tag in groups}
-    yield from (
-        "## Contents",
-        " · ".join(f"[{title}](#{title.lower().replace(' ', '-')})" for title in titles.values()),
-    )
+    links = (f"[{title}](#{title.lower().replace(' ', '-')})" for title in sorted(titles.values()))
+    yield from ("## Contents", " · ".join(links))
     for tag, operations in groups.items():
         yield f"## {titles[tag]}"
         for request, operation in operations:

@@ -75,6 +75,9 @@ async def test_start_an_application_and_return_to_its_report(
     await page.get_by_role("link", name="Applications").first.click()
     await expect(page.locator("#own-runs tbody tr")).to_contain_text("sheet.csv")
 
+    await page.goto("projects")
+    await expect(page.locator("#projects a")).to_have_text(["lab"])
+
     # The link in the email is kept while its user logs in.
     await page.context.clear_cookies()
     await page.goto(link)
@@ -82,6 +85,14 @@ async def test_start_an_application_and_return_to_its_report(
         code = (await client.create_login_url()).url.partition("#")[2]
     await page.goto(f"{page.url}#{code}")
     await expect(report).to_have_text("Lines 1 2")
+
+
+async def test_workflow_page_leads_to_the_form(page: Page, ui_server: UiServer, tmp_path: Path) -> None:
+    (tmp_path / "count.yaml").write_text(WORKFLOW)
+    await ui_server.client.deploy(tmp_path / "count.yaml")
+    await page.goto("workflows/count")
+    await page.get_by_role("link", name="Open the application").click()
+    await expect(page.get_by_label("Sample sheet")).to_be_visible()
 
 
 async def test_cancel_a_run(anonymous_page: Page, ui_server: UiServer, tmp_path: Path) -> None:

@@ -179,6 +179,7 @@ async def gateway(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Gat
 async def test_sheet_names_the_files_that_come_with_it(gateway: Gateway) -> None:
     run = await gateway.run_sheet({"file": "/home/eve/mine.txt"}, title="it's $HOME {{ 1 }}", genome="large")
     assert (run["error"], run["owner"], run["params"]["sheet"]) == ("", "eve", "sheet.csv")
+    assert [*run["params"]] == ["sheet", "title", "genome"]
     assert run["contents"] == {"out/a.txt": "mine\nlarge\n", "out/a.sorted": "", "out/title": "it's $HOME {{ 1 }}"}
     for path in ("intermediate", "out/../intermediate", "intermediate?exception_of=title"):
         response = await gateway.send("eve", f"GET /runs/{run['id']}/files/{path.replace('..', '%2E%2E')}")
@@ -275,17 +276,40 @@ async def test_page_says_that_a_successful_run_has_no_results(gateway: Gateway) 
     assert "This run has no results" in page.text
 
 
-async def test_user_is_told_which_file_is_missing(gateway: Gateway) -> None:
-    sheet = await gateway.upload("eve", "sheet.csv", "sample,file,folder,note\na,forgotten.txt,x,y\n")
-    run = await gateway.run("eve", "sheet", {"param_files": {"sheet": sheet}})
-    problem = "sheet.csv:2: the file forgotten.txt was not uploaded; start another run, and upload it too"
-    assert run["error"] == f"copy: {problem}"
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        (
+            "sample,file,folder,note\na,b.txt,x,x",
+            "sheet.csv:2: the file b.txt was not uploaded; start another run, and upload it too",
+        ),
+        (
+            "name,file,folder,note\na,a.txt,x,x",
+            "sheet.csv:1: the column sample is missing; the first line must name the columns",
+        ),
+        (
+            "sample,file,folder,note\na,a.txt,x,x\na,a.txt,x,x",
+            "sheet.csv:3: sheet.csv:2 also has sample 'a'; rename or remove one of the two rows",
+        ),
+    ],
+)
+async def test_user_is_told_how_to_correct_the_sheet(gateway: Gateway, text: str, problem: str) -> None:
+    sheet = await gateway.upload("eve", "sheet.csv", text)
+    body = {"param_files": {"sheet": sheet}, "attachments": [await gateway.upload("eve", "a.txt", "a")]}
+    run = await gateway.run("eve", "sheet", body)
+    assert run["error"] in (f"copy: {problem}", f"undeclared: {problem}")
 
 
 async def test_two_paths_cannot_stand_for_one_upload(gateway: Gateway) -> None:
     sheet = await gateway.upload("eve", "sheet.csv", "sample,file,folder,note\na,1/r.txt,x,y\nb,2/r.txt,x,y\n")
     body = {"param_files": {"sheet": sheet}, "attachments": [await gateway.upload("eve", "r.txt", "reads")]}
     assert "2/r.txt and 1/r.txt have the same name" in (await gateway.run("eve", "sheet", body))["error"]
+
+
+async def test_cell_finds_the_upload_that_the_form_has_renamed(gateway: Gateway) -> None:
+    sheet = await gateway.upload("eve", "sheet.csv", "sample,file,folder,note\na,R&D #1.txt,x,y\n")
+    body = {"param_files": {"sheet": sheet}, "attachments": [await gateway.upload("eve", "R_D _1.txt", "reads")]}
+    assert (await gateway.run("eve", "sheet", body))["state"] == "succeeded"
 
 
 async def test_sample_may_be_named_like_its_file(gateway: Gateway) -> None:

@@ -147,7 +147,10 @@ async def list_projects(request: KindRequest) -> list[ProjectView]:
 def get_user(tx: Transaction, name: str) -> UserRow:
     """Return a user, or raise `NotFoundError`."""
     if (user := tx.users.get(name)) is None:
-        raise NotFoundError(f"there is no user {name!r}; users must first log in, or be added by an administrator")
+        raise NotFoundError(
+            f"there is no user {name!r}; they must first log in with single sign-on, "
+            f"or an administrator must add them with `warrener admin set user/{name}`"
+        )
     return user
 
 
