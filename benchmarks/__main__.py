@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from benchmarks.in_flight import facebook
+from benchmarks.in_flight import in_flight
 from benchmarks.installation import start_installation
 from benchmarks.makespan import measure_makespan, read_replay
 from benchmarks.metrics import EXIT_GOAL_MISSED
@@ -26,12 +26,12 @@ from warrener.runtime.logs import configure_logs
 from warrener.runtime.service import get_loop_factory
 
 SITE = "site"
-DEFAULT_TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, SITE: 10_000}
+DEFAULT_TASKS = {"waiting": 100_000, "large": 100_000, "in_flight": 10_000, "submit": 3_000, SITE: 10_000}
 DEFAULT_TASKS |= {"schedules": 10_000, "dailies": 1_000_000, "fanout": 100_000}
 DEFAULT_SECONDS = {
     "schedules": 400.0,
     "dailies": 600.0,
-    "facebook": 60.0,
+    "in_flight": 60.0,
 }
 
 
@@ -95,8 +95,8 @@ async def _run_benchmark(options: argparse.Namespace, directory: Path) -> None:
         metrics: Mapping[str, Any]
         if options.name == submit.__name__:
             metrics = await submit(installation, tasks, SubmitMode(options.by, options.clients, options.plain))
-        elif options.name == facebook.__name__:
-            metrics = await facebook(installation, tasks, seconds)
+        elif options.name == in_flight.__name__:
+            metrics = await in_flight(installation, tasks, seconds)
         else:
             metrics = await BENCHMARKS[options.name](installation, tasks)
     _print_metrics(options, metrics)
@@ -172,7 +172,7 @@ async def _run_soak(options: argparse.Namespace, directory: Path) -> None:
 
 
 def _parse_options() -> argparse.Namespace:
-    others = submit, site, facebook
+    others = submit, site, in_flight
     documented = {
         **BENCHMARKS,
         **{measure.__name__: measure for measure in others},
@@ -215,12 +215,12 @@ def _parse_options() -> argparse.Namespace:
         "--tasks",
         type=int,
         default=0,
-        help="the maximum number of tasks (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000);"
+        help="the maximum number of tasks (default 20,000; waiting and large 100,000; in_flight 10,000; submit 3,000);"
         " ui: the tasks of the large runs (default 100,000)",
     )
     parser.add_argument(
         "--seconds", "--step-seconds", type=float, default=0,
-        help="the duration of facebook (default 60; 600 is the full test), or of one step of ui (default 30)",
+        help="the duration of in_flight (default 60; 600 is the full test), or of one step of ui (default 30)",
     )  # fmt: skip
     parser.add_argument("--slots", type=int, default=32, help="makespan: the number of concurrent tasks (default 32)")
     parser.add_argument(

@@ -1,4 +1,4 @@
-"""The `facebook` benchmark, after Facebook's requirement for Dron: 10,000 task instances running at all times.
+"""The `in_flight` benchmark, which keeps 10,000 tasks running at all times.
 
 Half of the tasks hold their slots throughout. The others finish after about a minute, and are replaced by new ones.
 """
@@ -29,11 +29,11 @@ _FILLING_PER_S = 500.0
 _TASKS_PER_RUN = 10
 
 
-async def facebook(installation: BenchmarkInstallation, tasks: int, seconds: float) -> dict[str, object]:
+async def in_flight(installation: BenchmarkInstallation, tasks: int, seconds: float) -> dict[str, object]:
     """Measure the start delay with 10,000 calls in flight, for `--seconds` (default 60, or 600 for the full test)."""
     fleet, half, rng = installation.fleet, tasks // 2, Random()
     if fleet is None:
-        raise SystemExit("facebook needs workers with thousands of slots: add --on fleet")
+        raise SystemExit("in_flight needs workers with thousands of slots: add --on fleet")
     with TemporaryDirectory(prefix="warrener-starts-") as directory:
         starts = StartDelayLog(Path(directory) / "starts")
         # Provide 25 % more slots than tasks, so that no task waits for a slot.

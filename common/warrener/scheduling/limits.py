@@ -23,7 +23,6 @@ MAX_LIMIT_VALUE = 1_000_000
 MAX_LIMITS_PER_TASK = 8
 """The maximum number of limits that one task may use."""
 KEEP_FOR_ATTEMPT = "attempt"
-KEEP_FOR_TASK = "task"
 QUOTA_PREFIX = "quota:"
 """The prefix of the limit on one owner's tasks, followed by the owner's name. It is unlimited unless a quota is set."""
 PROJECT_PREFIX = "project:"

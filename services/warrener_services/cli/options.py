@@ -74,7 +74,6 @@ PilotsOption = Annotated[
     typer.Option(metavar="N", help="Pack tasks into at most N Slurm jobs at a time. Also: max=4,cpus=32,time=2h."),
 ]
 ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
-ReasonOption = Annotated[str, typer.Option(help="A reason to record.")]
 CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]
 RunReasonOption = Annotated[str, typer.Option(help="A reason to record in the run's audit log.")]
 PublicReasonOption = Annotated[str, typer.Option(help="A reason to show to other users.")]

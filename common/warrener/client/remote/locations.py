@@ -21,7 +21,6 @@ from warrener.core.errors import InvalidSettingsError
 
 HERE = "local"
 """The value of `--on` that stands for this machine."""
-ON_VARIABLE = "WARRENER_ON"
 HOSTED_FILE = "hosted.json"
 """The file in the state directory on the host that has the server's settings. The agent writes it."""
 _LOCATIONS_FILE = "locations.json"
