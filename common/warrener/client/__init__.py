@@ -1,11 +1,10 @@
 """The Python clients for the gateway's REST API.
 
     sync_client.py              `Client`, the blocking client
-    async_client.py             `AsyncClient`, the client for asyncio
+    async_client.py             `AsyncClient`, the client for asyncio, which uses httpx
     endpoints/                  the methods of both clients, grouped by topic
     connection.py               sends and retries requests
     blocking_connection.py      does so with `http.client`
-    async_connection.py         does so with httpx, for asyncio
     workflow_files.py           loads a workflow from a YAML or Python file
     fingerprint.py              tells whether a running server suits a command
     local_server.py             a client's session with a server on this host

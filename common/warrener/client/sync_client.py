@@ -29,14 +29,13 @@ from warrener.api.runs import RunCommandResponse, RunDetailView, SubmittedRun
 from warrener.client.blocking import BlockingWrapper, blocking, get_result
 from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.client.connection import BusyCallback
-from warrener.client.endpoints.admin import AdminApi
+from warrener.client.endpoints.admin import AdminApi, UserApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
 from warrener.client.endpoints.run_files import RunFileApi
 from warrener.client.endpoints.runs import AsyncRun, RunApi
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.endpoints.uploads import UploadApi
-from warrener.client.endpoints.users import UserApi
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
 from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S

@@ -316,6 +316,7 @@ REMOVED_FIELD_HINTS: dict[str, dict[str, str]] = {
         "amqp": "poll with `warrener events read`, or bind a queue to the exchange warrener.events",
     },
     "TaskFieldsSpec": {
+        "application": "write program: NAME",
         "repeat": "write the loop in a Python workflow, or in the task's command",
         "generates_tasks": "write for_each over this task's output in another task, or use a Python workflow",
         "workflow": _INCLUDE_HINT,

@@ -29,9 +29,10 @@ from functools import partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from tempfile import mkdtemp
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 from warrener.api.tasks import TaskView
+from warrener.client.sync_client import Client
 from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError, UnavailableError, WarrenerError
 from warrener.core.task_queues import LOCAL_TARGET
@@ -41,8 +42,8 @@ from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.local.driven_runs import RETRY_DELAY_S, DrivenRun, RunResult
 from warrener.local.embedded import connect
 from warrener.local.executor_arguments import CallEncoder, EncodedCall, ValueSender
-from warrener.local.executor_output import OutputForwarder
 from warrener.local.results import load_call_result
+from warrener.messages.reports import MAX_LOG_HEAD_CHARS
 from warrener.packaging.function_packages import find_project_root
 from warrener.sdk.executor_calls import InitializerError
 from warrener.sdk.task_fields import FieldBuilder
@@ -63,6 +64,61 @@ _REMOTE_PARALLELISM = 100
 _CRASH_CAUSES = (FailureCause.EXIT, FailureCause.OOM, FailureCause.LOST, FailureCause.ERROR)
 
 log = logging.getLogger("warrener.executor")
+
+
+_STREAMS: tuple[Literal["stdout", "stderr"], ...] = ("stdout", "stderr")
+
+
+class OutputForwarder:
+    """Forwards the log of one task, and remembers how far it has got. Only one thread may use it."""
+
+    def __init__(self, client: Client, run: str, task: str) -> None:
+        self._client = client
+        self._run = run
+        self._task = task
+        self._attempt = 1
+        self._offsets = dict.fromkeys(map(str, _STREAMS), 0)
+
+    def forward(self, latest_attempt: int, *, has_ended: bool) -> None:
+        """Write the new output of all attempts up to the latest. Raise `WarrenerError` if it cannot be read."""
+        while self._attempt < latest_attempt:
+            self._forward_attempt(has_ended=True)
+            self._attempt += 1
+            self._offsets = dict.fromkeys(self._offsets, 0)
+        if self._attempt == latest_attempt:
+            self._forward_attempt(has_ended=has_ended)
+
+    def _forward_attempt(self, *, has_ended: bool) -> None:
+        has_more = True
+        while has_more:
+            page = self._client.get_log_page(
+                self._run,
+                self._task,
+                attempt=self._attempt,
+                stdout_start=self._offsets["stdout"],
+                stderr_start=self._offsets["stderr"],
+            )
+            for chunk in page.chunks:
+                is_past_head = sum(self._offsets.values()) + len(chunk.text) > MAX_LOG_HEAD_CHARS
+                if chunk.missing or is_past_head:  # The pages leave out the middle of a long log.
+                    if has_ended:
+                        self._forward_full_log()
+                    return
+                self._write(chunk.stream, chunk.text)
+            has_more = page.has_more
+
+    def _forward_full_log(self) -> None:
+        for stream in _STREAMS:
+            text = self._client.get_logs(self._run, self._task, stream=stream, attempt=self._attempt)
+            self._write(stream, text[self._offsets[stream] :])
+
+    def _write(self, stream: str, text: str) -> None:
+        self._offsets[stream] += len(text)
+        file = sys.stdout if stream == "stdout" else sys.stderr
+        if file is not None:
+            with suppress(OSError, ValueError):  # The program may have closed the stream.
+                file.write(text)
+                file.flush()
 
 
 @dataclass

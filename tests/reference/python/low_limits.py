@@ -22,7 +22,7 @@ LOW_LIMITS: dict[str, dict[str, float]] = {
     "warrener/files/manifest.py": {"_MAX_MERGED_ENTRIES": 2},
     "warrener/files/digests.py": {"MIN_REMEMBERED_BYTES": 1},
     "warrener/files/directory_store.py": {"_COPY_STEP_BYTES": 1000},
-    "warrener/workflows/planning/large_parameters.py": {"_MAX_INLINE_BYTES": 1},
+    "warrener/workflows/planning/plan.py": {"_MAX_INLINE_BYTES": 1},
     "warrener/messages/heartbeats.py": {"MAX_LISTED_DRIVERS": 1},
     "warrener/scheduling/drivers.py": {"DRIVER_MEMORY_SHARE": 0.0001},
     "warrener_services/job_submission/functions.py": {"_ENV_VALUE_CHARS": 200},

@@ -20,7 +20,7 @@ import pytest
 
 from tests.support.forward_proxy import ForwardProxy, clear_proxy_variables, run_forward_proxy
 from tests.support.mail_server import CertificateAuthority
-from warrener.client.async_connection import AsyncGatewayConnection
+from warrener.client.async_client import AsyncGatewayConnection
 from warrener.client.blocking import get_result
 from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.client.gateway_address import parse_gateway_url

@@ -8,6 +8,7 @@ This module also renders a run's templated limit names and its `concurrency` key
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -24,8 +25,9 @@ from warrener.scheduling.joins import EdgeCondition
 from warrener.scheduling.limits import LIMIT_NAME_PATTERN, QUOTA_PREFIX, LimitUse
 from warrener.scheduling.scheduling_key import SchedulingKey
 from warrener.scheduling.task_policy import TaskPolicy
+from warrener.sdk.encoding import TAG, VALUE, get_tag
+from warrener.sdk.storage import build_reference
 from warrener.workflows.planning.job_templates import reads_input_size
-from warrener.workflows.planning.large_parameters import LargeParameters
 from warrener.workflows.planning.map_items import (
     ITEM_SOURCE_FIELDS,
     MAX_ITEMS_CHARS,
@@ -55,6 +57,38 @@ MAX_SPEC_BYTES = 512 * 1024
 """The maximum size of a rendered task spec. It must fit into a dispatch message, which is limited to 1 MiB."""
 MAX_PLAN_BYTES = 128 * 1024 * 1024
 """The maximum total size of the task specs of one run. A large parameter may be copied into many tasks."""
+
+
+_MAX_INLINE_BYTES = 16 * 1024
+_PARAMETER_PATTERN = re.compile(r"\{\{ *params(?:\.(\w+)|\['([\w-]+)'\]) *\}\}")
+
+
+class LargeParameters:
+    """Builds the references to the large parameters of one run."""
+
+    def __init__(self, params: Mapping[str, Json]) -> None:
+        self._params = params
+        self._digests: dict[str, str | None] = {}
+
+    def replace(self, node: Json, replaced: set[str]) -> Json:
+        """Return unrendered arguments with a reference for each large parameter, and add its name to `replaced`."""
+        if isinstance(node, list):
+            return [self.replace(item, replaced) for item in node]
+        if not isinstance(node, dict):
+            return node
+        if get_tag(node) != "data":
+            return {key: self.replace(item, replaced) for key, item in node.items()}
+        found = _PARAMETER_PATTERN.fullmatch(node[VALUE]) if isinstance(node[VALUE], str) else None
+        if found is None or (digest := self._get_digest(name := found[1] or found[2])) is None:
+            return node
+        replaced.add(name)
+        return {**node, TAG: "parameter", VALUE: build_reference(digest, "json", parameter=name)}
+
+    def _get_digest(self, name: str) -> str | None:
+        if name not in self._digests:
+            text = dump_json(self._params.get(name))
+            self._digests[name] = hashlib.sha256(text.encode()).hexdigest() if len(text) > _MAX_INLINE_BYTES else None
+        return self._digests[name]
 
 
 @dataclass(frozen=True, slots=True)

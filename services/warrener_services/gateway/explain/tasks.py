@@ -6,12 +6,13 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from itertools import islice
 
 from warrener.api.admin import WorkerView
-from warrener.api.tasks import TaskExplanationView, TaskPage, TaskView
+from warrener.api.tasks import ReferenceView, TaskExplanationView, TaskPage, TaskView
 from warrener.core.errors import FailureCause
 from warrener.core.ids import TaskRef
 from warrener.core.run_states import RunState
@@ -26,6 +27,7 @@ from warrener.core.task_states import (
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import SCHEDULE_ORIGIN
 from warrener.db.rows.tasks import EndedAttemptRow, TaskRow, list_failed_tries
+from warrener.events.wait_conditions import DatasetCondition, RunWindowCondition, load_conditions
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.messages.usage_and_progress import ProgressSnapshot
 from warrener.scheduling.ordering import NEVER
@@ -37,12 +39,13 @@ from warrener_services.gateway.explain.blocked_tasks import (
     explain_function_wait,
     explain_missing_env,
     explain_waiting,
+    is_throttled,
     load_run_explanation_context,
 )
 from warrener_services.gateway.explain.explainer import WaitExplainer
 from warrener_services.gateway.explain.ready_tasks import advise_on_ready, explain_ready
-from warrener_services.gateway.explain.references import iter_references
 from warrener_services.gateway.explanation_formatting import (
+    MAX_LISTED_NAMES,
     Explanation,
     format_duration,
     format_one_line,
@@ -61,6 +64,43 @@ START_OVERDUE_AFTER = timedelta(seconds=5)
 
 A function call stays dispatched while it runs, until its worker requests a lease for it after one second.
 """
+
+
+def iter_references(
+    task: TaskRow,
+    upstream: Sequence[TaskRow],
+    context: RunExplanationContext,
+    project: str,
+) -> Iterator[ReferenceView]:
+    """Yield what a task is waiting for, most important first. The explanation of a ready task has its own.
+
+    `project` is that of the task's run. The other arguments are those of `explain_task_state`.
+    """
+    if task.state is TaskState.WAITING:
+        blocking = [row for row in upstream if row.state not in FINAL_TASK_STATES]
+        if is_throttled(task):
+            blocking = [*context.full_groups.get(context.find_full_group(task) or "", ())]
+        yield from (ReferenceView(type="task", name=row.name, run=row.run) for row in blocking[:MAX_LISTED_NAMES])
+    elif task.state in IN_FLIGHT_STATES:
+        if task.worker:
+            yield ReferenceView(type="worker", name=task.worker)
+        else:
+            yield ReferenceView(type="queue", name=task.task_queue)
+    elif task.state is TaskState.DEFERRED:
+        yield from islice(_iter_awaited(task, context, project), MAX_LISTED_NAMES)
+
+
+def _iter_awaited(task: TaskRow, context: RunExplanationContext, project: str) -> Iterator[ReferenceView]:
+    """Yield the datasets and the other runs for which a deferred task is waiting."""
+    wait = context.get_wait(task, task.wait_type)
+    for condition in load_conditions(wait) if wait is not None and wait.is_open else ():
+        if condition.progress.met is not None:
+            continue
+        if isinstance(condition, DatasetCondition):
+            yield from (ReferenceView(type="dataset", name=path, project=project) for path in condition.paths)
+        elif isinstance(condition, RunWindowCondition):
+            yield ReferenceView(type="workflow", name=condition.workflow, project=project)
+            yield from (ReferenceView(type="run", name=run) for run in condition.progress.awaited_runs)
 
 
 def is_start_overdue(task: TaskRow, now: datetime) -> bool:

@@ -15,7 +15,7 @@ import json
 import math
 import re
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, MutableMapping
+from collections.abc import Awaitable, Callable, Iterable, MutableMapping
 from contextlib import ExitStack
 from dataclasses import replace
 from email.utils import formatdate
@@ -53,7 +53,6 @@ from warrener_services.gateway.middleware.request_limits import (
     RejectedRequestLogger,
     create_user_limiter,
 )
-from warrener_services.gateway.middleware.response_headers import Header, add_security_headers
 from warrener_services.gateway.middleware.sessions import Session, SessionManager
 from warrener_services.gateway.middleware.users import (
     ApiTokenAuthenticator,
@@ -106,6 +105,41 @@ _NO_CSRF_TOKEN = "the page belongs to an earlier session, or the header X-CSRF-T
 _SUBMIT_PATH = f"{API_PREFIX}/runs"
 _RESULTS_PATH = f"{API_PREFIX}/runs/results"
 _NO_JSON = "unsupported content type; send the body with Content-Type: application/json"
+
+
+Header = tuple[bytes, bytes]
+
+_COMMON_HEADERS = [
+    (b"x-content-type-options", b"nosniff"),
+    # The other ports of a host count as the same site, so their pages could otherwise embed our responses.
+    (b"cross-origin-resource-policy", b"same-origin"),
+]
+_NO_STORE = (b"cache-control", b"no-store")
+_API_HEADERS = [
+    *_COMMON_HEADERS,
+    # The API returns what jobs have written. Even if a route declared that as HTML, no script in it could run.
+    (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
+    (b"referrer-policy", b"no-referrer"),
+    _NO_STORE,
+]
+_UI_HEADERS = [
+    *_COMMON_HEADERS,
+    (
+        b"content-security-policy",
+        b"default-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'; object-src 'none'",
+    ),
+    (b"cross-origin-opener-policy", b"same-origin"),
+    (b"referrer-policy", b"same-origin"),
+]
+
+
+def add_security_headers(headers: Iterable[Header], *, is_ui: bool) -> list[Header]:
+    """Return a response's headers and the security headers. Only a route of the UI can replace one of them."""
+    if not is_ui:
+        return [*headers, *_API_HEADERS]
+    own = [*headers]
+    names = {name for name, _ in own}
+    return [*own, *(header for header in (*_UI_HEADERS, _NO_STORE) if header[0] not in names)]
 
 
 class _RequestRejectedError(Exception):

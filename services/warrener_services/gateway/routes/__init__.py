@@ -40,8 +40,7 @@ ROUTE_MODULES = {
     "cleanups": r"cleanups|usage|runs/[^/]+/delete",
     "cache": r"cache",
     "subscriptions": r"subscriptions",
-    "login": r"login$",
-    "login_codes": r"login-codes",
+    "login": r"login",
     "metrics": r"/metrics",
     **{_KIND_PREFIX + name: f"(?:{kind.path_pattern})$" for name, kind in KINDS.items()},
 }

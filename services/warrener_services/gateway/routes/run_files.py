@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from pathlib import PurePosixPath
 from typing import Annotated
 from urllib.parse import quote
@@ -11,17 +12,19 @@ from fastapi import Path, Query, Request, Response
 from fastapi.responses import StreamingResponse
 
 from warrener.api.run_files import FileOriginView, RunDirectoryView, RunFilePageView, TaskInputsView
-from warrener.core.errors import ConflictError
+from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.field_types import SanitizeForStorage
+from warrener.db.rows.runs import RunRow
 from warrener.messages.files import Layer, parse_task_files
-from warrener.messages.run_files import MAX_PATH_LENGTH
+from warrener.messages.run_files import MAX_PATH_LENGTH, ListedFile
+from warrener.workflows.layers import list_run_layers
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.current_files import list_current_layers
-from warrener_services.gateway.file_origins import find_file_origin
 from warrener_services.gateway.queries.runs import find_run, find_task
 from warrener_services.gateway.queries.tasks import build_task_inputs
 from warrener_services.gateway.routes.dependencies import GatewayDep, RunIdParam, create_router
 from warrener_services.gateway.run_reader import RunReader, open_run
+from warrener_services.gateway.site_files import SiteFileClient
 
 router = create_router(prefix="/runs/{run}", tags=["runs"])
 
@@ -32,6 +35,41 @@ _InputsOf = Annotated[
 _ExceptionOf = Annotated[
     str | None, Query(max_length=200, description="Read the stored values of this failed function's exception.")
 ]
+
+
+async def find_file_origin(gateway: GatewayContext, run: RunRow, path: str) -> FileOriginView:
+    """Return the origin of one of a run's files. Raise `NotFoundError` if it has no such file."""
+    client = SiteFileClient(gateway, run.project)
+    outputs = await _list_files(client, run, await gateway.read(lambda tx: list_run_layers(tx, run.id)))
+    if (found := next((file for file in reversed(outputs) if file.path == path), None)) is None:
+        raise NotFoundError(f"no task of run {run.id} has written a regular file {path[:200]}")
+    # The manifest of a cached task's inputs has the task numbers of another run, so the contents are matched instead.
+    writers = {(file.path, file.digest): file.task for file in reversed(outputs)}
+    rows = await gateway.read(lambda tx: {row.n: row for row in tx.tasks.list_by_run(run.id)})
+    lineage = set[int]()
+    pending = {found.task}
+    inputs = dict[str, str | None]()
+    while pending:
+        lineage |= pending
+        layers = [Layer(n, manifest) for n in pending if (manifest := parse_task_files(rows[n].files).inputs)]
+        read = [(file, writers.get((file.path, file.digest))) for file in await _list_files(client, run, layers)]
+        inputs |= {file.path: None if n is None else rows[n].name for file, n in read if file.task == found.task}
+        pending = {n for _, n in read if n is not None} - lineage
+    writer = rows[found.task]
+    touched_by = parse_task_files(writer.files).touched_by or None
+    return FileOriginView(
+        task=writer.name, digest=found.digest, inputs=inputs, lineage=sorted(lineage), touched_by=touched_by
+    )
+
+
+async def _list_files(client: SiteFileClient, run: RunRow, layers: Sequence[Layer]) -> list[ListedFile]:
+    files = list[ListedFile]()
+    async for page in client.list_files(run, layers):
+        if page.error or page.tasks:
+            reason = page.error or "they are no longer stored, as after `warrener clean`"
+            raise NotFoundError(f"the lists of the files of run {run.id} cannot be read: {reason}")
+        files += page.files
+    return files
 
 
 @router.get("/files/{path:path}", summary="Download a file of a run", response_class=StreamingResponse)

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from array import array
-from collections.abc import AsyncIterator, Hashable, Sequence
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import partial
+from typing import TypeVar
 
 from cachetools import LRUCache
 
-from warrener.api.run_graphs import RunGraphView, RunResourcesView, RunTimelineView
+from warrener.api.run_graphs import GroupResourcesView, RunGraphView, RunResourcesView, RunTimelineView
 from warrener.core.errors import NotFoundError
 from warrener.core.ids import RunId, TaskRef
 from warrener.core.validation_messages import suggest_name
@@ -20,9 +22,9 @@ from warrener.db.base import Store, Transaction
 from warrener.db.rows.run_graphs import get_revision
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import GroupMembers
-from warrener.scheduling.task_groups import TaskGrouping, group_tasks
+from warrener.messages.usage_and_progress import ResourceUsage, parse_usage
+from warrener.scheduling.task_groups import NO_GROUP, TaskGroup, TaskGrouping, group_tasks
 from warrener_services.gateway.run_graphs.graph import build_graph_view
-from warrener_services.gateway.run_graphs.resources import build_resources_view
 from warrener_services.gateway.run_graphs.snapshots import (
     BlockItems,
     RunSnapshot,
@@ -37,6 +39,45 @@ _CAPACITY_TASKS = 1_000_000
 _RUN_OVERHEAD_TASKS = 10_000
 """The number of tasks that take as much memory as the views of a run."""
 _TIMELINES_PER_RUN = 4
+
+
+T = TypeVar("T", int, float)
+
+_MAX_TOTAL = 2**63 - 1
+
+
+def build_resources_view(
+    run: str, snapshot: RunSnapshot, reports: Iterable[tuple[int, str, float | None]]
+) -> RunResourcesView:
+    """Build the view of a run's resource use from the results of `list_latest_usage`."""
+    by_group = defaultdict[int, list[tuple[ResourceUsage, float | None]]](list)
+    for n, text, run_s in reports:
+        if snapshot.members[n] != NO_GROUP and (usage := parse_usage(text)) is not None:
+            by_group[snapshot.members[n]].append((usage, usage.run_s or run_s))
+    groups = [_build_group_view(snapshot.grouping.groups[index], by_group[index]) for index in sorted(by_group)]
+    return RunResourcesView(run=run, groups=groups)
+
+
+def _combine(combine: Callable[[list[T]], T], values: Iterable[T | None]) -> T | None:
+    known = [value for value in values if value is not None]
+    return min(combine(known), _MAX_TOTAL) if known else None
+
+
+def _build_group_view(group: TaskGroup, reports: Sequence[tuple[ResourceUsage, float | None]]) -> GroupResourcesView:
+    usages = [usage for usage, _ in reports]
+    timed = [(usage.cpu_s, run_s) for usage, run_s in reports if usage.cpu_s is not None and run_s and run_s > 0]
+    return GroupResourcesView(
+        group=group.name,
+        task=None if group.is_map else group.task,
+        measured=len(usages),
+        cpu_s=_combine(sum, (usage.cpu_s for usage in usages)),
+        mean_cpus=sum(cpu_s for cpu_s, _ in timed) / sum(run_s for _, run_s in timed) if timed else None,
+        requested_cpus=_combine(max, (usage.requested.cpus for usage in usages)),
+        peak_memory_bytes=_combine(max, (usage.memory_bytes for usage in usages)),
+        requested_memory_bytes=_combine(max, (usage.requested.memory_bytes for usage in usages)),
+        read_bytes=_combine(sum, (usage.read_bytes for usage in usages)),
+        written_bytes=_combine(sum, (usage.written_bytes for usage in usages)),
+    )
 
 
 @dataclass(slots=True)

@@ -12,26 +12,30 @@ entries, and none can miss one. The groups that do not depend on shards are kept
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
 import structlog
 
-from warrener.core.ids import TaskRef
+from warrener.core.field_types import MAX_INT32
+from warrener.core.ids import AttemptRef, RunId, TaskRef
 from warrener.core.pools import PoolQueue
 from warrener.core.task_states import IN_FLIGHT_STATES, TaskState
+from warrener.core.timezones import SECOND
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, TaskChanges
+from warrener.db.rows.drivers import DriverProcessRow
 from warrener.db.rows.tasks import TaskRow
+from warrener.events.journal import SubscriptionFilter, parse_event_filter
+from warrener.scheduling.circuits import Circuit
 from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, load_active_policy
 from warrener.workflows.targets_config import NO_ACTIVE_TARGETS, ActiveTargetsConfig
 from warrener_services.scheduler.config import SchedulerConfig
 from warrener_services.scheduler.state.attempts import InFlightAttempts
 from warrener_services.scheduler.state.crashes import WorkerCrashesByTask
-from warrener_services.scheduler.state.driver_processes import KeptDriverProcesses
-from warrener_services.scheduler.state.event_processor_view import CircuitAndSubscriptionCache
 from warrener_services.scheduler.state.limits import SchedulerLimitShares
 from warrener_services.scheduler.state.lost_queues import LostQueueTracker
 from warrener_services.scheduler.state.maps import ActiveMaps
@@ -43,6 +47,87 @@ from warrener_services.scheduler.state.schedule_poll_timer import SchedulePollTi
 from warrener_services.scheduler.state.storage_quotas import StorageQuotas
 from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.registry import WorkerRegistry
+
+_MAX_CIRCUITS = 10_000
+
+
+@dataclass(slots=True)
+class CircuitAndSubscriptionCache:
+    """The event processor's circuits and subscriptions, which ticks reload at most once a second.
+
+    `probed` holds each circuit's `next_try_at` at the time of our last probe, and `probe_requested` holds when we last
+    requested permission to probe. Each subscription is a tuple of name, project and filter.
+    """
+
+    circuits: dict[str, Circuit] = field(default_factory=dict)
+    probed: dict[str, datetime | None] = field(default_factory=dict)
+    probe_requested: dict[str, datetime | None] = field(default_factory=dict)
+    probing_attempts: dict[AttemptRef, str] = field(default_factory=dict)
+    """The running attempts that keep retrying an unreachable target, each with the name of the target's circuit.
+
+    No other task needs to be dispatched to test such a target.
+    """
+    subscriptions: Sequence[tuple[str, str, SubscriptionFilter]] = ()
+    read_at: datetime | None = None
+    has_wakeups: bool = True
+    """Whether the database may hold unprocessed wakeups."""
+    is_signalled: bool = False
+    """Whether another service has signalled that there is work for the event processor."""
+
+    def refresh(self, tx: Transaction, attempts: InFlightAttempts, now: datetime) -> None:
+        """Reload the circuits and subscriptions if they are more than a second old."""
+        if self.read_at is not None and self.read_at <= now < self.read_at + SECOND:
+            return
+        self.read_at = now
+        self.has_wakeups = True
+        subscriptions = []
+        # Load the `external:` and `target:` circuits, and skip the `host:` circuits that sort between them. Sensors
+        # can create any number of those.
+        external_circuits = tx.events.circuits.find(_MAX_CIRCUITS, after="h", backwards=True)
+        self.circuits = {
+            entry.name: entry for entry in (*external_circuits, *tx.events.circuits.find(_MAX_CIRCUITS, after="t"))
+        }
+        for entry in tx.events.subscriptions.find(MAX_INT32):
+            with suppress(ValueError, TypeError, AttributeError):  # A corrupt subscription must not stop the scheduler.
+                subscriptions.append((entry.name, entry.project, parse_event_filter(entry.rule)))
+        self.subscriptions = subscriptions
+        for ref in [*self.probing_attempts]:
+            if attempts.get(ref.task, ref.attempt) is None:
+                del self.probing_attempts[ref]
+
+
+class KeptDriverProcesses:
+    """The rows of the table `driver_processes` by run, and the memory that they count for on each worker instance."""
+
+    def __init__(self) -> None:
+        self._rows: dict[RunId, DriverProcessRow] = {}
+        self._used_mib = Counter[tuple[str, str]]()
+
+    def load(self, tx: Transaction, shards: Collection[int]) -> None:
+        for row in tx.drivers.list_processes(shards):
+            self.add(row)
+
+    def get(self, run: RunId) -> DriverProcessRow | None:
+        return self._rows.get(run)
+
+    def get_used_mib(self, worker: str, instance_id: str) -> int:
+        return self._used_mib[worker, instance_id]
+
+    def add(self, row: DriverProcessRow) -> None:
+        """Add a run's process, in place of any earlier one."""
+        self.remove(row.run)
+        self._rows[row.run] = row
+        self._used_mib[row.worker, row.instance_id] += row.memory_mib
+
+    def remove(self, run: RunId) -> DriverProcessRow | None:
+        """Remove and return a run's process, if it has one."""
+        row = self._rows.pop(run, None)
+        if row is not None:
+            instance = (row.worker, row.instance_id)
+            self._used_mib[instance] -= row.memory_mib
+            if not self._used_mib[instance]:
+                del self._used_mib[instance]
+        return row
 
 
 class CpuShare(NamedTuple):

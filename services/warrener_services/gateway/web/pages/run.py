@@ -41,11 +41,10 @@ from warrener_services.gateway.web.formatting import FAILED_STATES, is_tolerated
 from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_grid
 from warrener_services.gateway.web.internal_tasks import hide_in_graph, hide_in_timeline
 from warrener_services.gateway.web.live import is_live_render
-from warrener_services.gateway.web.log_viewer import load_log_tail
+from warrener_services.gateway.web.log_viewer import Level, load_log_tail, load_run_log
 from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file
 from warrener_services.gateway.web.rendering import get_base_path, render
 from warrener_services.gateway.web.result_tables import ROWS_PER_PAGE, load_result_table
-from warrener_services.gateway.web.run_log import Level, load_run_log
 from warrener_services.gateway.web.run_results import RunResults, load_run_results
 from warrener_services.gateway.web.sources import load_source
 
