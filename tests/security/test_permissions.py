@@ -184,7 +184,7 @@ MATRIX = [
         "POST ~/schedules/nightly/resume", "DELETE ~/deployments/$new_schedule", "DELETE ~/workflows/nightly/state",
         "POST ~/schedule-labels/rare/pause", "POST ~/schedule-labels/rare/resume",
         ("POST ~/cache/invalidations", {"workflow": "gate"}),
-        ("POST ~/cleanups", {"dry_run": True}),
+        ("POST ~/cleanups", {"dry_run": True, "older_than_s": 0}),
         ("PUT ~/sources/$new_name", SOURCE), "DELETE ~/sources/$new_source",
         "POST ~/sources/nightly/pause", "POST ~/sources/nightly/resume",
         "POST ~/sources/nightly/replay", "POST ~/sources/nightly/discard",

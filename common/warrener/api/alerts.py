@@ -128,15 +128,16 @@ class EmailAddressView(ResponseModel):
     address: LongString
 
 
+_FilterText = Annotated[str, Field(max_length=200), SanitizeForStorage]
+
+
 class AlertQuery(RequestModel):
     """The filters for listing alerts."""
 
     open_only: bool = Field(default=False, description="Only alerts that are neither resolved nor acknowledged.")
-    kind: list[AlertKind] = Field(default=[], description="Only alerts of these kinds.")
-    severity: list[Severity] = Field(default=[], description="Only alerts with these severities.")
-    site: Annotated[str, SanitizeForStorage] | None = Field(default=None, description="Only alerts for this site.")
-    owner: Annotated[str, SanitizeForStorage] | None = Field(
-        default=None, description="Only alerts for this owner's runs."
-    )
+    kind: list[AlertKind] = Field(default=[], max_length=100, description="Only alerts of these kinds.")
+    severity: list[Severity] = Field(default=[], max_length=100, description="Only alerts with these severities.")
+    site: _FilterText | None = Field(default=None, description="Only alerts for this site.")
+    owner: _FilterText | None = Field(default=None, description="Only alerts for this owner's runs.")
     before: int | None = Field(default=None, ge=1, le=2**62, description="Only alerts with an ID lower than this.")
     limit: int = Field(default=50, ge=1, le=MAX_PAGE_SIZE)

@@ -103,13 +103,15 @@ def test_short_jobs_of_a_map_share_their_messages_and_hits_need_none(
     for_each_run = 40
     workflow = write_map(directory, size)
     first = server.count("run", workflow)
-    assert first["message dispatches/1"] <= 5
-    assert first["message claims/1"] <= 5
-    assert count_rows(first) <= 9 * size + for_each_run
-    assert count_thread_calls(first) <= 7 * size + for_each_run
+    assert first["message dispatches/1"] <= 6 + size // 6  # Jobs that become ready in different ticks cannot share.
+    assert first["message claims/1"] <= 6 + size // 6
+    # A job that is running at a heartbeat reports its usage, and narrows its lease in the cache once.
+    outlasting = size if first["message heartbeat/1"] else 0
+    assert count_rows(first) <= 8 * size + 4 * outlasting + for_each_run
+    assert count_thread_calls(first) <= 7 * size + 2 * outlasting + for_each_run
     unchanged = server.count("run", workflow)
     assert unchanged["message dispatches/1"] <= 4
-    assert count_commits(unchanged) <= 15
+    assert count_commits(unchanged) - unchanged["message heartbeat/1"] <= 15
     assert count_rows(unchanged) <= 2 * size + for_each_run
     assert count_thread_calls(unchanged) <= for_each_run
 
@@ -137,6 +139,7 @@ def test_call_in_a_chain_costs_a_job_and_a_turn(server: CountedServer, directory
     server.count("run", "flow.py", "-p", "length=1")  # Only a server's first run uploads the code and preloads modules.
     counts = server.count("run", "flow.py", "-p", f"length={length}")
     assert counts["message dispatches/1"] <= 2 * length + 2
+    for_each_run += 4 * counts["message heartbeat/1"]  # Each one may find a job running, and report on it.
     assert count_commits(counts) <= 4 * length + for_each_run
     assert count_messages(counts) <= 14 * length + for_each_run
     assert count_rows(counts) <= 10 * length + for_each_run
