@@ -97,6 +97,7 @@ class LocalServerSession:
         record: Describes the server, once there is one.
         settings: The server's `slots` on this machine, its default `target`, its `site` and `site_dir`, once ready.
         is_automatic: Whether each request decides whether the scheduler is needed, and whether it keeps running.
+        replaces_stale_server: Whether an idle server is replaced if this process would have started it differently.
         on_interrupted_runs: Called when the server is ready, if it has unfinished runs but no scheduler.
     """
 
@@ -124,6 +125,7 @@ class LocalServerSession:
         self._read_only = read_only
         self._slots = slots
         self.is_automatic = not creates_state
+        self.replaces_stale_server = True
         self._has_workflow = self._submits = False
         self.on_interrupted_runs: Callable[[], None] = lambda: None
         self.state_dir: Path | None = None
@@ -387,7 +389,8 @@ class LocalServerSession:
                     is_stale = not found[0].fingerprint.startswith(
                         own.partition(":")[0] if is_reader and not self._has_workflow else own
                     )
-                    if is_stale and states.stop_server(*found, self._get_stop_condition()):
+                    is_unwanted = is_stale and self.replaces_stale_server
+                    if is_unwanted and states.stop_server(*found, self._get_stop_condition()):
                         found = states.connect_to_server(state)
                         may_start = True
                 elif not (self._read_only or states.is_project_state(state)):

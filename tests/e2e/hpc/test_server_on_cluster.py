@@ -12,6 +12,7 @@ from tests.support.cluster_project import Project, open_project
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
 from warrener.client.state_directory import read_record
+from warrener_services.cli.launch.other_hosts import request_handover
 
 pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -175,6 +176,17 @@ def test_server_job_hands_over_to_its_successor(project: Project, slurm: SlurmSe
     wait_until_sync(lambda: not list_server_jobs("PENDING,RUNNING"), timeout_s=100)
     assert get_status(project)["state"] == "succeeded"
     assert not list_server_jobs("PENDING,RUNNING")
+
+
+def test_commands_do_not_replace_the_server_of_a_job(project: Project) -> None:
+    project.env |= {"WARRENER_SERVER_JOB": "--mem=100M", "WARRENER_IDLE_TIMEOUT": "5m"}
+    (project.remote_home / "go").touch()
+    project.run("warrener", "run", "w.yaml", *ON_SLURM)
+    first = read_record(project.remote_directory / ".warrener")
+    project.run("warrener", "run", "w.yaml", *ON_SLURM)
+    last = read_record(project.remote_directory / ".warrener")
+    request_handover(project.remote_directory / ".warrener")  # The job then ends.
+    assert last == first
 
 
 def test_server_job_warns_at_once_of_a_function_that_a_handover_may_fail(project: Project) -> None:

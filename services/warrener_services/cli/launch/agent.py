@@ -77,12 +77,20 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, i
     try:
         if not is_beside_server:
             await run_in_thread(_prepare_project, request)
+            if shutil.disk_usage(state).free < states.MIN_FREE_BYTES:  # The server could not even record this.
+                send(note=f"warning: the disk that holds {request.directory} is full; runs wait until there is space")
         uses_job = not is_beside_server and os.environ.get(server_job.OPTIONS_VARIABLE, "false") != "false"
-        server = await _find_server(request, notify, uses_job=uses_job)
+        server = await _find_server(request, notify, uses_job=uses_job, is_beside_server=is_beside_server)
         if uses_job and isinstance(server, _LocalServer) and (request.needs_scheduler or _has_unfinished_runs(state)):
             await run_in_thread(server_job.ensure_job, state)
+    except states.StateDirectoryWriteError as error:  # The setting `state` does not apply here.
+        send(error=f"{error.problem}; correct that, or name another directory with --on HOST:DIRECTORY", kind="invalid")
+        return
+    except states.StateDirectoryLostError as error:
+        send(error=str(error), kind="lost")
+        return
     except WarrenerError as error:
-        send(error=str(error), is_invalid=isinstance(error, InvalidRequestError))
+        send(error=str(error), kind="invalid" if isinstance(error, InvalidRequestError) else "failed")
         return
     if isinstance(server, _LocalServer):
         send(ready=asdict(server.attached))
@@ -136,7 +144,9 @@ def _has_unfinished_runs(state: Path) -> bool:
     return False
 
 
-async def _find_server(request: AttachRequest, notify: Notify, *, uses_job: bool) -> _LocalServer | Stream:
+async def _find_server(
+    request: AttachRequest, notify: Notify, *, uses_job: bool, is_beside_server: bool
+) -> _LocalServer | Stream:
     """Return the server on this host, which may be new, or the streams of an agent on its host."""
     project = Path(request.directory)
     state = project / states.STATE_DIR_NAME
@@ -159,6 +169,8 @@ async def _find_server(request: AttachRequest, notify: Notify, *, uses_job: bool
         session = LocalServerSession(
             NO_CONFIGURATION, project, creates_state=True, read_only=not request.needs_scheduler, slots=slots
         )
+        # That server has started this process, which therefore has no newer settings for it.
+        session.replaces_stale_server = not is_beside_server
         try:
             return _LocalServer(session, await run_in_thread(_use_server, session, request))
         except states.ServerOnOtherHostError:  # Another host can also take the project while this server is starting.
