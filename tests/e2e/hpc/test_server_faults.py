@@ -16,7 +16,7 @@ from tests.support.cluster_project import Project, open_project
 from tests.support.sampling import RUN_ALL, SEED
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
-from warrener.client.state_directory import read_record
+from warrener.client.state_directory import hold_start_lock, read_record
 
 pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(1800)]
 
@@ -82,9 +82,14 @@ class Faults:
         assert [command.returncode for command in commands] == [0, 0], outputs
 
     def end_allocation(self) -> None:
-        wait_until_sync(lambda: self._list_server_jobs("PENDING"), timeout_s=100)
-        jobs = wait_until_sync(lambda: self._list_server_jobs("RUNNING"), timeout_s=100)
+        """Kill a server job that has submitted its successor, which it does within its first second."""
+        jobs = wait_until_sync(self._list_jobs_with_successor, timeout_s=100)
         self._slurm.run("scancel", "--full", "--signal=KILL", *jobs)
+        wait_until_sync(lambda: not set(jobs) & set(self._list_server_jobs("RUNNING")), timeout_s=100)
+
+    def _list_jobs_with_successor(self) -> list[str]:
+        dependencies = self._slurm.run("squeue", "-h", "-t", "PENDING", "-o", "%E")
+        return [job for job in self._list_server_jobs("RUNNING") if f"afterany:{job}(" in dependencies]
 
     def _list_server_jobs(self, state: str) -> list[str]:
         return re.findall(r"(\d+) warrener-server", self._slurm.run("squeue", "-h", "-t", state, "-o", "%i %j"))
@@ -146,6 +151,27 @@ def test_no_job_runs_twice_and_nothing_is_left(project: Project, slurm: SlurmSer
     records = (slurm.directory / "completed").read_text().splitlines()
     jobs = [line for line in records if str(project.remote_home) in line and "Name=warrener-" not in line]
     assert len(jobs) == len(expected) * has_server_job
+
+
+def test_server_job_has_a_successor_before_its_server_has_started(project: Project, slurm: SlurmServer) -> None:
+    project.env["WARRENER_SERVER_JOB"] = "--mem=100M --time=30"
+    write_workflow(project, 1)
+    project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
+    faults = Faults(project, slurm)
+    with hold_start_lock(project.remote_directory / ".warrener"):  # The next jobs cannot start a server.
+        faults.end_allocation()
+        faults.end_allocation()
+    (project.remote_home / "gate0").touch()
+    wait_until_sync(lambda: "all" in list_started(project), timeout_s=100)
+
+
+def test_chain_of_server_jobs_ends_if_they_cannot_start_a_server(project: Project, slurm: SlurmServer) -> None:
+    project.env["WARRENER_SERVER_JOB"] = "--mem=100M --time=30"
+    write_workflow(project, 1)
+    project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
+    (project.remote_directory / ".warrener/start.lock").chmod(0)
+    Faults(project, slurm).end_allocation()
+    wait_until_sync(lambda: "warrener-server" not in slurm.run("squeue", "-h", "-o", "%j"), timeout_s=100)
 
 
 @pytest.mark.parametrize(("command", "outcome"), [("true", "has succeeded Ended"), ("false", "tasks failed Failed")])

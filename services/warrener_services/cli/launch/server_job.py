@@ -2,8 +2,8 @@
 
     python -m warrener_services.cli.launch.server_job PROJECT        the job
 
-The job takes the project over from whichever server has it, and starts its own. It then submits its successor, which
-Slurm starts when most of this job's time has passed, or when this job ends in any other way. The jobs of the runs
+The job submits its successor, which Slurm starts when most of this job's time has passed, or when this job ends in any
+other way. It then takes the project over from whichever server has it, and starts its own. The jobs of the runs
 continue throughout, as after any restart of a server. The last server job cancels its successor.
 
 While the first job waits in the queue, a server on the login node does the work, so that no command has to wait for it.
@@ -38,7 +38,7 @@ _START_TIMEOUT_S = 20.0
 _TAKEOVER_TIMEOUT_S = 300.0
 _POLL_S = 1.0
 _SLURM_TIMEOUT_S = 60.0
-_MAX_RESTARTS = 5
+_MAX_STARTS = 10
 _HANDOVER_FRACTION = 0.9
 
 
@@ -156,11 +156,16 @@ def main(project: str) -> None:
     for name in [name for name in os.environ if name.startswith("SLURM") and name != "SLURM_CONF"]:
         del os.environ[name]
     os.chdir(project)
-    successor = None
-    for _ in range(_MAX_RESTARTS):
-        server = _take_over(state, job)
+    successor = _submit_successor(state, job)  # The takeover can take a minute, in which this job may be killed.
+    server = None
+    for _ in range(_MAX_STARTS):
+        try:
+            server = _take_over(state, job)
+        except Exception:
+            if server is None and successor is not None:  # Jobs that all fail like this must not form an endless chain.
+                _run_slurm("scancel", successor)
+            raise
         signal.signal(signal.SIGTERM, lambda *_, server=server: _stop(server))
-        successor = successor or _submit_successor(state, job)
         while psutil.pid_exists(server):
             time.sleep(_POLL_S if successor else 60 * _POLL_S)
             successor = successor or _submit_successor(state, job)
@@ -171,6 +176,8 @@ def main(project: str) -> None:
             if states.read_record(state) is None:
                 write_private_json(state / _RECORD_FILE, {"ended": [job, successor]})
                 break
+    else:
+        sys.stderr.write("The server keeps stopping, so this job gives up. The next command resumes the runs.\n")
     if successor is not None:
         _run_slurm("scancel", successor)
 
