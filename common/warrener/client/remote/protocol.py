@@ -7,6 +7,9 @@
 
 A frame belongs to a *channel*, which stands for one connection to a socket of the server. Its header has the number of
 the channel, a `FrameType`, and the length of what follows. The client opens the channels, and either side closes them.
+
+The client also sends heartbeats. If a laptop goes to sleep, sshd keeps its session for hours, and an agent that waited
+for the end of its stream would keep the server running for that long.
 """
 
 from __future__ import annotations
@@ -28,6 +31,8 @@ GREETING = b"\nwarrener-agent "
 GATEWAY_SERVICE = "gateway"
 UI_SERVICE = "ui"
 MAX_LINE_BYTES = 4 * 1024 * 1024
+_HEARTBEAT_INTERVAL_S = 15.0
+_SILENCE_TIMEOUT_S = 120.0
 _HEADER = struct.Struct("!IBI")
 _READ_BYTES = 256 * 1024
 
@@ -98,6 +103,7 @@ class FrameType(IntEnum):
     OPEN = 0
     DATA = 1
     CLOSE = 2
+    HEARTBEAT = 3
 
 
 class Writer(Protocol):
@@ -136,19 +142,30 @@ class Multiplexer:
 
     async def run(self) -> None:
         """Deliver what arrives until the other side has gone, and then close all connections."""
+        is_agent = self._connect is not None
         async with asyncio.TaskGroup() as senders:
+            heartbeats = None if is_agent else senders.create_task(self._send_heartbeats())
             try:
-                with suppress(OSError, asyncio.IncompleteReadError):
+                with suppress(OSError, TimeoutError, asyncio.IncompleteReadError):
                     while True:
-                        number, kind, size_bytes = _HEADER.unpack(await self._reader.readexactly(_HEADER.size))
-                        data = await self._reader.readexactly(size_bytes)
+                        async with asyncio.timeout(_SILENCE_TIMEOUT_S if is_agent else None):
+                            number, kind, size_bytes = _HEADER.unpack(await self._reader.readexactly(_HEADER.size))
+                            data = await self._reader.readexactly(size_bytes)
                         if kind == FrameType.OPEN:
                             await self._open(number, data.decode(), senders)
-                        else:
+                        elif kind != FrameType.HEARTBEAT:
                             await self._deliver(number, data if kind == FrameType.DATA else None)
             finally:
+                if heartbeats is not None:
+                    heartbeats.cancel()
                 while self._channels:
                     self._channels.popitem()[1].transport.abort()
+
+    async def _send_heartbeats(self) -> None:
+        with suppress(OSError):
+            while True:
+                await asyncio.sleep(_HEARTBEAT_INTERVAL_S)
+                self._send(0, FrameType.HEARTBEAT)
 
     async def _open(self, number: int, service: str, senders: asyncio.TaskGroup) -> None:
         try:
