@@ -34,6 +34,12 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import raise_if_cancelled, run_in_thread
 from warrener.fs.tree_removal import DiskUsage, measure_disk_usage
 
+FULL_DISK_MESSAGE = (
+    "the gateway's disk has no room for this file; free some space there, as with `warrener clean`, and repeat the "
+    "command"
+)
+_FULL_DISK_ERRORS = (errno.ENOSPC, errno.EDQUOT)
+
 
 class GatewayStore:
     """The contents of all projects. The methods raise `OSError` if the disk or the bucket fails.
@@ -189,7 +195,10 @@ class GatewayStore:
 
     @contextmanager
     def open_incomplete(self, project: str, sender: str, digest: str) -> Iterator[BinaryIO]:
-        """Yield the file of an incomplete upload for appending. Raise `OverloadedError` if another request has it."""
+        """Yield the file of an incomplete upload for appending. Raise `OverloadedError` if another request has it.
+
+        An upload that fills the disk is discarded, because jobs and the database need that space too.
+        """
         path = self._locate_incomplete(project, sender, digest)
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -197,8 +206,13 @@ class GatewayStore:
             # The request that had the lock may have moved the file into the store.
             if not (_lock(descriptor) and _is_at(descriptor, path)):
                 raise OverloadedError("another request is still sending this file; retry in 1 s", retry_after_s=1)
-            with open(descriptor, "ab", closefd=False) as file:
-                yield file
+            try:
+                with open(descriptor, "ab", closefd=False) as file:
+                    yield file
+            except OSError as error:
+                if error.errno in _FULL_DISK_ERRORS:
+                    path.unlink(missing_ok=True)
+                raise
 
     async def complete(self, project: str, sender: str, digest: str) -> None:
         """Move an upload into the store. Raise `DigestMismatchError` if it is damaged, which discards it."""
@@ -256,11 +270,8 @@ def explain_store_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise ConflictError(
-                "the gateway's disk has no room for this file; free some space there, as with `warrener clean`, and "
-                "repeat the command"
-            ) from None
+        if error.errno in _FULL_DISK_ERRORS:
+            raise ConflictError(FULL_DISK_MESSAGE) from None
         raise UnavailableError(f"the gateway cannot use its store: {error.strerror or error}") from error
 
 

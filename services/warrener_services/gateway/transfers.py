@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import hashlib
-import os
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, suppress
@@ -24,7 +22,7 @@ from warrener.db.rows.runs import SentContentRow
 from warrener.files.directory_store import DigestMismatchError
 from warrener.files.disk_space import get_usable_bytes
 from warrener.fs.threads import run_in_thread
-from warrener_services.gateway.contents import explain_store_errors
+from warrener_services.gateway.contents import FULL_DISK_MESSAGE, explain_store_errors
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.request_guard import IS_HEAD_SCOPE_KEY
 from warrener_services.gateway.permissions import current_access
@@ -179,7 +177,7 @@ class Receiver:
         if not self._gateway.is_single_user:
             self._store.site.root.mkdir(mode=0o700, parents=True, exist_ok=True)
             if size_bytes > get_usable_bytes(self._store.site.root):
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+                raise ConflictError(FULL_DISK_MESSAGE)
 
 
 async def _iter_once(content: bytes) -> AsyncIterator[Sequence[bytes]]:

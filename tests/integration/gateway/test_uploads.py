@@ -269,6 +269,7 @@ async def test_upload_to_a_full_disk_fails_clearly_and_succeeds_once_there_is_ro
         (small_disk / "filler").write_bytes(DATA + bytes(200_000))
         with pytest.raises(ConflictError, match="the gateway's disk has no room"):
             await client.upload(upload)
+        assert sum(path.stat().st_size for path in small_disk.rglob("incoming/*")) == 0
         (small_disk / "filler").unlink()
         await client.upload(upload)
         assert await client.find_missing_uploads([DIGEST, earlier.digest]) == {}
