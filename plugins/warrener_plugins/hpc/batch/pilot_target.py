@@ -419,7 +419,16 @@ class PilotTarget(BatchTarget):
                 await self._update_groups()
             except OSError as error:
                 log.warning("cannot manage the pilots", error=str(error))
+            await self._wait_for_next_round()
+
+    async def _wait_for_next_round(self) -> None:
+        """Wait the longer, the longer no attempt has changed. This saves CPU time on a login node."""
+        started_s = time.monotonic()
+        while True:
             await asyncio.sleep(self._timeouts.file_poll_s)
+            now_s = time.monotonic()
+            if now_s - started_s >= min((now_s - self._changed_s) / 10, self._timeouts.pilot_delay_s):
+                return
 
     def _claim_management(self) -> bool:
         """Return whether the worker's latest requests came to this process. A helper can outlive its connection."""
