@@ -30,6 +30,7 @@ from warrener.local.run_progress import (
     count_progress,
 )
 from warrener.local.run_summary import OMITTED_FRAMES, shorten_log, summarize_run
+from warrener_services.cli.formatting import live_view
 from warrener_services.cli.formatting.live_view import _LiveRunView, display_progress, format_return_value, render_tasks
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
@@ -165,6 +166,15 @@ def test_ctrl_c_during_a_write_does_not_repeat_the_line(monkeypatch: pytest.Monk
         signal.signal(signal.SIGINT, previous)
     view.update(RunProgress(notices=["Stopping"]))
     assert stream.getvalue().splitlines() == ["Thinking", "Stopping"]
+
+
+def test_ctrl_c_during_the_delivery_does_not_call_the_run_unfinished(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(RunFollower, "follow", Mock())
+    monkeypatch.setattr(live_view, "summarize_run", Mock(side_effect=KeyboardInterrupt))
+    assert live_view.watch_run(Mock(), "r") == 130
+    assert "r has ended. To get the rest of its results" in capsys.readouterr().err
 
 
 def test_quiet_display_shows_notices_but_not_waits(capsys: pytest.CaptureFixture[str]) -> None:

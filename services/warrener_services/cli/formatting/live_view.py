@@ -94,10 +94,12 @@ def watch_run(
         output_since: The output of tasks that ended before this time is not shown.
         directory: The workflow's directory, if this command has submitted the run.
     """
+    has_ended = False
     try:
         with display_progress("Ctrl-C stops watching; the run continues", as_json=as_json) as show:
             follower = RunFollower(client, show, show_output=not as_json)
             follower.follow(run, output_since=output_since)
+            has_ended = True
 
             def download(detail: RunDetailView) -> PublishedFiles:
                 own = find_own_upload(client, detail)
@@ -106,10 +108,11 @@ def watch_run(
 
             summary = follower.retry(lambda: summarize_run(client, run, download))
     except KeyboardInterrupt:
-        print_stderr(
-            f"\n{run} is still running. To watch it again: warrener status {run} --watch; to stop it: "
-            f"warrener cancel {run}"
-        )
+        command = f"warrener status {run} --watch"
+        if has_ended:
+            print_stderr(f"\n{run} has ended. To get the rest of its results: {command}")
+        else:
+            print_stderr(f"\n{run} is still running. To watch it again: {command}; to stop it: warrener cancel {run}")
         return EXIT_INTERRUPTED
     return print_summary(client, summary, as_json=as_json)
 
