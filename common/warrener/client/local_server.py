@@ -47,7 +47,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from warrener.client import state_directory as states
 from warrener.client.fingerprint import compute_fingerprint
 from warrener.client.remote.locations import HERE
-from warrener.client.state_directory import ControlConnection, ServerRecord, StopCondition
+from warrener.client.state_directory import ControlConnection, ServerRecord, StateDirectoryLostError, StopCondition
 from warrener.config.config_file import Configuration, ConfiguredValue, get_user_config_path
 from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 
@@ -69,10 +69,6 @@ _ADDRESS_SETTINGS = ("health", "listen")
 
 class ServerStartError(WarrenerError):
     """The embedded server could not be started, or keeps crashing."""
-
-
-class StateDirectoryLostError(WarrenerError):
-    """The state directory was deleted or moved while a command was using its embedded server."""
 
 
 def is_gateway_configured(configuration: Configuration) -> bool:

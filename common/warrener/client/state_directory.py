@@ -34,7 +34,7 @@ from typing import Any, Literal
 
 from warrener.config.config_file import CONFIG_FILE, list_search_directories
 from warrener.core import system
-from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError
+from warrener.core.errors import GatewayUnavailableError, InvalidSettingsError, WarrenerError
 from warrener.fs.ignore_file import create_ignore_file
 
 STATE_DIR_NAME = ".warrener"
@@ -74,6 +74,18 @@ gives up its detached runs. That is the only request that `warrener up` grants.
 
 class ServerOnOtherHostError(InvalidSettingsError):
     """The server of a state directory on a shared file system runs on another host."""
+
+
+class StateDirectoryLostError(WarrenerError):
+    """The state directory was deleted or moved while a command was using its server."""
+
+
+class StateDirectoryWriteError(InvalidSettingsError):
+    """A state directory cannot be written or locked. `problem` is the message without its advice."""
+
+    def __init__(self, problem: str) -> None:
+        super().__init__(f"{problem}; to use another directory, set WARRENER_STATE, or `state` in warrener.toml")
+        self.problem = problem
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,16 +275,13 @@ def _is_private_file(path: Path) -> bool:
 
 @contextmanager
 def explain_os_errors(state: Path) -> Iterator[None]:
-    """Convert an `OSError` into an `InvalidSettingsError` that says how to choose another state directory."""
+    """Convert an `OSError` into a `StateDirectoryWriteError`, which says how to choose another state directory."""
     try:
         yield
     except OSError as error:
         lacks_locks = error.errno in (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
         reason = "its file system does not support locks" if lacks_locks else error.strerror or error
-        raise InvalidSettingsError(
-            f"cannot write to {state}: {reason}; to use another directory, set WARRENER_STATE, or `state` in "
-            "warrener.toml"
-        ) from error
+        raise StateDirectoryWriteError(f"cannot write to {state}: {reason}") from error
 
 
 def read_record(state: Path) -> ServerRecord | None:

@@ -17,10 +17,9 @@ from typing import Any, TextIO
 
 from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, is_short_job
 from warrener.api.runs import DryRunView
-from warrener.client.local_server import StateDirectoryLostError
 from warrener.client.overrides import add_overrides, warn_of_unused
 from warrener.client.remote.locations import remember_run
-from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, find_project_state
+from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, StateDirectoryLostError, find_project_state
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow
 from warrener.config.config_file import load_configuration

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import subprocess
 from collections.abc import Iterator
 
 import pytest
@@ -92,6 +93,18 @@ def test_ctrl_c_stops_the_run_and_the_project_remembers_where_each_run_is(projec
     assert get_status(project, str(remote["id"]))["state"] == "cancelled"
 
 
+def test_command_does_not_recreate_a_deleted_project(project: Project) -> None:
+    command = project.start("warrener", "run", "w.yaml", *ON_SLURM)
+    wait_until_sync(lambda: list_started(project), timeout_s=100)
+    directory = project.remote_directory
+    directory.rename(project.remote_home / "trash")
+    output, _ = command.communicate(timeout=100)
+    (project.remote_home / "go").touch()
+    assert "was deleted" in output
+    assert "warrener cancel" not in output
+    assert not directory.exists()
+
+
 def test_command_on_another_login_node_finds_the_server(project: Project) -> None:
     project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
     wait_until_sync(lambda: list_started(project), timeout_s=100)
@@ -121,7 +134,24 @@ def test_impossible_requests_are_explained(project: Project) -> None:
     assert "a: target: `local` asks" in project.run("warrener", "run", "local.py", *ON_SLURM, exit_code=2)
     output = project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=2, WARRENER_TARGET_PYTHON="python0")
     assert "HPC has no Python" in output
-    assert "cannot write to /proc/p" in project.run("warrener", "run", "w.yaml", "--on", "HPC:/proc/p", exit_code=2)
+    output = project.run("warrener", "run", "w.yaml", "--on", "HPC:/proc/p", exit_code=2)
+    assert "cannot write to /proc/p" in output
+    assert "--on HOST:DIRECTORY" in output
+
+
+def test_commands_say_that_the_disk_is_full(project: Project) -> None:
+    disk = project.remote_home / "warrener-projects"
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", disk], check=True)
+    try:
+        project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
+        subprocess.run(["dd", "if=/dev/zero", f"of={project.remote_directory}/filler", "bs=4k"], check=False)
+        output, _ = project.start("warrener", "why", "last").communicate(timeout=100)
+    finally:
+        project.kill_server(project.remote_directory)
+        (project.remote_home / "go").touch()
+        subprocess.run(["umount", "--lazy", disk], check=True)
+    assert "is full; runs wait until there is space" in output
 
 
 def test_data_sheets_and_results_may_be_on_the_cluster(project: Project) -> None:

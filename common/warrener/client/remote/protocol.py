@@ -2,7 +2,7 @@
 
     agent   `GREETING`, after whatever the account's start-up files have printed
     client  an `AttachRequest`, as one line of JSON
-    agent   any number of lines {"note": TEXT}, and then {"ready": ATTACHED} or {"error": TEXT, "is_invalid": BOOL}
+    agent   any number of lines {"note": TEXT}, and then {"ready": ATTACHED} or {"error": TEXT, "kind": KIND}
     both    frames, until either side closes its stream
 
 A frame belongs to a *channel*, which stands for one connection to a socket of the server. Its header has the number of

@@ -36,7 +36,7 @@ from warrener.client.remote.protocol import (
     open_stream_pair,
     read_greeting,
 )
-from warrener.client.state_directory import GATEWAY_SOCKET, create_socket_dir
+from warrener.client.state_directory import GATEWAY_SOCKET, StateDirectoryLostError, create_socket_dir
 from warrener.config.config_file import PATH_SETTINGS, SECRET_SETTINGS, Configuration
 from warrener.core.errors import InvalidSettingsError, UnavailableError, WarrenerError
 from warrener.core.system import find_local_peer_user
@@ -55,6 +55,7 @@ if os.path.exists(python):
 sys.stdout.buffer.write({GREETING!r} + json.dumps(host).encode() + b"\\n")
 """
 """Starts the agent with the interpreter `python`. If that is not installed, it describes the host instead."""
+_ERROR_TYPES = {"invalid": InvalidSettingsError, "lost": StateDirectoryLostError, "failed": WarrenerError}
 _LOCAL_SETTINGS = frozenset(
     {
         *PATH_SETTINGS, *SECRET_SETTINGS, "content_dir", "gateway", "health", "host", "join", "listen", "on", "profile",
@@ -123,6 +124,7 @@ class RemoteServerSession:
         Raises:
             AgentUnavailableError: If the host cannot be reached.
             InvalidSettingsError: If the host, its directory or the target cannot be used.
+            StateDirectoryLostError: If the project's directory on the host does not exist.
             WarrenerError: If the server fails to start for another reason.
         """
         with self._lock:
@@ -221,6 +223,7 @@ class RemoteServerSession:
             with suppress(ConnectionError):  # The reply says why.
                 writer.write(json.dumps(asdict(self.request)).encode() + b"\n")
             self.attached = await self._read_reply(reader, read_errors)
+            self.request.variables = None  # The host has them now, and must not recreate a deleted project.
             multiplexer = Multiplexer(reader, writer)
             path = f"{self._socket_dir}/{GATEWAY_SOCKET}"
             listener = await asyncio.start_unix_server(partial(multiplexer.forward, GATEWAY_SERVICE), path)
@@ -277,7 +280,7 @@ class RemoteServerSession:
                 if "ready" in message:
                     return Attached(**message["ready"])
                 if "error" in message:
-                    raise (InvalidSettingsError if message["is_invalid"] else WarrenerError)(prefix + message["error"])
+                    raise _ERROR_TYPES[message["kind"]](prefix + message["error"])
                 self.notify(message["note"])
         raise AgentUnavailableError(f"{prefix}the connection to the project's server has ended: {await read_errors()}")
 

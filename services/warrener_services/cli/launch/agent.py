@@ -12,6 +12,8 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shlex
+import shutil
 import sqlite3
 import sys
 import time
@@ -106,7 +108,10 @@ def _prepare_project(request: AttachRequest) -> None:
     state = project / states.STATE_DIR_NAME
     stored = read_private_json(state / HOSTED_FILE)
     if request.variables is None and not stored:
-        raise InvalidSettingsError(f"{project} has no runs, because it does not exist or was deleted")
+        raise states.StateDirectoryLostError(
+            f"{project} has no runs, because it does not exist or was deleted. Any jobs that they had in Slurm "
+            "continue until you stop them with `scancel`"
+        )
     with states.explain_os_errors(state):
         project.mkdir(mode=0o700, parents=True, exist_ok=True)
         os.chdir(project)
@@ -131,8 +136,8 @@ def _replace_other_version(state: Path, installation: str) -> None:
             return
     raise InvalidSettingsError(
         f"the project has unfinished runs that another version of Warrener has started ({installation}), and only "
-        f"that version can continue them. To see, finish or cancel them, log in and use it there: cd {state.parent} && "
-        f"{INSTALLATIONS_DIR}/{installation}/bin/warrener runs"
+        f"that version can continue them. To see, finish or cancel them, log in and use it there: "
+        f"cd {shlex.quote(str(state.parent))} && {INSTALLATIONS_DIR}/{installation}/bin/warrener runs"
     )
 
 
