@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import subprocess
 from collections.abc import Iterator
 
 import pytest
@@ -12,6 +13,7 @@ from tests.support.cluster_project import Project, open_project
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
 from warrener.client.state_directory import read_record
+from warrener_services.cli.launch.other_hosts import request_handover
 
 pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -91,6 +93,18 @@ def test_ctrl_c_stops_the_run_and_the_project_remembers_where_each_run_is(projec
     assert get_status(project, str(remote["id"]))["state"] == "cancelled"
 
 
+def test_command_does_not_recreate_a_deleted_project(project: Project) -> None:
+    command = project.start("warrener", "run", "w.yaml", *ON_SLURM)
+    wait_until_sync(lambda: list_started(project), timeout_s=100)
+    directory = project.remote_directory
+    directory.rename(project.remote_home / "trash")
+    output, _ = command.communicate(timeout=100)
+    (project.remote_home / "go").touch()
+    assert "was deleted" in output
+    assert "warrener cancel" not in output
+    assert not directory.exists()
+
+
 def test_command_on_another_login_node_finds_the_server(project: Project) -> None:
     project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
     wait_until_sync(lambda: list_started(project), timeout_s=100)
@@ -120,7 +134,24 @@ def test_impossible_requests_are_explained(project: Project) -> None:
     assert "a: target: `local` asks" in project.run("warrener", "run", "local.py", *ON_SLURM, exit_code=2)
     output = project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=2, WARRENER_TARGET_PYTHON="python0")
     assert "HPC has no Python" in output
-    assert "cannot write to /proc/p" in project.run("warrener", "run", "w.yaml", "--on", "HPC:/proc/p", exit_code=2)
+    output = project.run("warrener", "run", "w.yaml", "--on", "HPC:/proc/p", exit_code=2)
+    assert "cannot write to /proc/p" in output
+    assert "--on HOST:DIRECTORY" in output
+
+
+def test_commands_say_that_the_disk_is_full(project: Project) -> None:
+    disk = project.remote_home / "warrener-projects"
+    disk.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=8m", "tmpfs", disk], check=True)
+    try:
+        project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach")
+        subprocess.run(["dd", "if=/dev/zero", f"of={project.remote_directory}/filler", "bs=4k"], check=False)
+        output, _ = project.start("warrener", "why", "last").communicate(timeout=100)
+    finally:
+        project.kill_server(project.remote_directory)
+        (project.remote_home / "go").touch()
+        subprocess.run(["umount", "--lazy", disk], check=True)
+    assert "is full; runs wait until there is space" in output
 
 
 def test_data_sheets_and_results_may_be_on_the_cluster(project: Project) -> None:
@@ -175,6 +206,17 @@ def test_server_job_hands_over_to_its_successor(project: Project, slurm: SlurmSe
     wait_until_sync(lambda: not list_server_jobs("PENDING,RUNNING"), timeout_s=100)
     assert get_status(project)["state"] == "succeeded"
     assert not list_server_jobs("PENDING,RUNNING")
+
+
+def test_commands_do_not_replace_the_server_of_a_job(project: Project) -> None:
+    project.env |= {"WARRENER_SERVER_JOB": "--mem=100M", "WARRENER_IDLE_TIMEOUT": "5m"}
+    (project.remote_home / "go").touch()
+    project.run("warrener", "run", "w.yaml", *ON_SLURM)
+    first = read_record(project.remote_directory / ".warrener")
+    project.run("warrener", "run", "w.yaml", *ON_SLURM)
+    last = read_record(project.remote_directory / ".warrener")
+    request_handover(project.remote_directory / ".warrener")  # The job then ends.
+    assert last == first
 
 
 def test_server_job_warns_at_once_of_a_function_that_a_handover_may_fail(project: Project) -> None:
