@@ -32,7 +32,7 @@ class ApplicationSpec(SpecModel):
 
 
 class LaunchSpec(SpecModel):
-    """What is known about the user's data in one run of an application."""
+    """The field `launch`, which the gateway adds to a run of an application to record what its user has supplied."""
 
     text_params: tuple[str, ...] = ()
     """The parameters to which the user has given a text of their own."""
@@ -53,7 +53,10 @@ def is_free_path(param: ParamSpec) -> bool:
 
 
 def list_example_params(params: Mapping[str, ParamSpec], exposed: Sequence[str]) -> list[dict[str, Json]]:
-    """Return parameters for runs that together make each choice of an application, and so name all of its files."""
+    """Return one set of example parameters with the required ones, and one for each choice of an exposed parameter.
+
+    Planning a run with each set finds the files that the application can read, which a deployment must upload.
+    """
     required = {name: _get_example_value(param) for name, param in params.items() if param.required}
     choices = {
         name: params[name].choices or ((True, False) if params[name].type == "boolean" else ()) for name in exposed

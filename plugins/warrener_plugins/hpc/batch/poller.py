@@ -4,8 +4,8 @@ With 10,000 attempts, most are unchanged from one poll to the next, so their sta
 read only if it has a new event, or if its files and the batch system disagree.
 
 Only the runner's exit report (`exit.json`) is trusted for the result of a command, because batch systems alter exit
-codes and report jobs as completed that never started. If a member ends without an exit report, its final state is
-inferred from the batch system and saved as the attempt's verdict.
+codes and report jobs as completed that never started. If a job (a *member* of a job array) ends without an exit report,
+its final state is inferred from the batch system and saved in the attempt's directory, as its *verdict*.
 """
 
 from __future__ import annotations
@@ -380,7 +380,7 @@ class BatchJobPoller:
         return states
 
     def _find_memory_kills(self, ended: Collection[TrackedBatchAttempt]) -> dict[TrackedBatchAttempt, JobFinished]:
-        """Return the verdicts of jobs that were killed by polling their memory. Their states do not tell."""
+        """Return the verdicts of jobs that Slurm killed for their polled memory use, which only their logs show."""
         killed = (attempt for attempt in ended if is_slurm_memory_kill(self._read_error_output(attempt)))
         return dict.fromkeys(killed, _KILLED_STATES["memory"])
 

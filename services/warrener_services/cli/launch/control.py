@@ -55,6 +55,7 @@ _LOCK_POLL_S = 0.5
 """A server must notice that its state directory was replaced before a new server has started there."""
 _ENV_POLLS = 250
 _ENV_POLL_S = 0.02
+"""With `_ENV_POLLS`, how long a request waits for the environment variables of its command to arrive."""
 _INTERRUPTED_RUNS = "unfinished runs were interrupted; see `warrener runs`, and repeat their commands to resume them"
 
 UnfinishedCheck = Callable[[Collection[str] | None], Awaitable[bool]]
@@ -90,7 +91,7 @@ class ControlServer:
         self._env_requests: asyncio.Queue[tuple[ControlConnection, dict[str, Any]]] = asyncio.Queue()
         self._client_envs: dict[ControlConnection, dict[str | None, CommandContext]] = {}
         self.envs: CommandEnvStore | None = None
-        """The variables of commands, while the scheduler runs."""
+        """The environment variables that clients have sent for their runs. It is `None` unless the scheduler runs."""
         self.command_server_pid: int | None = None
         self.targets: frozenset[str] = frozenset()
         self.default_target: str | None = None
@@ -181,7 +182,7 @@ class ControlServer:
     async def wait_with_idle_services(
         self, has_work_left: Callable[[], Awaitable[bool]], idle_timeout_s: float, greeting: Mapping[str, Any]
     ) -> int:
-        """Be idle although the services still run. Return the slots that are needed next, or 0 if they must stop."""
+        """Wait for work while the services stay up. Return the slots that it needs, or 0 if the services must stop."""
         self.has_scheduler = False
         self._has_no_idle_services.clear()
         if self._is_stopping or await has_work_left():
