@@ -46,7 +46,9 @@ class AutoscalerTestbed:
     def wait_for_group(self, condition: Callable[[ScalingGroupView], bool], within_s: float = 60) -> ScalingGroupView:
         """Wait until the group's status satisfies the condition, and return the status."""
         return wait_until_sync(
-            self.client.list_scaling_groups, lambda groups: groups and condition(groups[0]), timeout_s=within_s
+            lambda: self.client.get("scaling-groups"),
+            lambda groups: groups and condition(groups[0]),
+            timeout_s=within_s,
         )[0]
 
     def submit(self, number: int, seconds: str, key: str = "a") -> str:

@@ -192,7 +192,9 @@ async def test_alarm_that_a_pool_causes_is_reported_and_ends_when_its_user_is_de
             await (await _when_up(client)).wait(120)
             attack = asyncio.create_task(_publish_without_commit(url))
             try:
-                await wait_until(client.list_alerts, lambda alerts: "disk alarm" in str(alerts), timeout_s=120)
+                await wait_until(
+                    lambda: client.get("alerts"), lambda alerts: "disk alarm" in str(alerts), timeout_s=120
+                )
                 during = [await client.submit(WORKFLOW) for _ in range(5)]
                 channels = node.ctl("list_channels", "user", "messages_uncommitted")
                 assert re.findall(r"^(\S+)\t[1-9]", channels, re.MULTILINE) == [user]

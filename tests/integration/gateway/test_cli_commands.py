@@ -79,7 +79,7 @@ async def test_workers_command_lists_workers_and_shows_details(
     await publish_message(settings, "member", MembershipUpdate(members=seen, is_snapshot=True))
     row = WorkerRow.from_heartbeat(BEAT, await store.now())
     await store.transact(lambda tx: tx.workers.save([row]))
-    await wait_until(client.list_members)
+    await wait_until(lambda: client.get("members"))
     table = (await run_cli("workers")).stdout
     assert all(token in table for token in ("job-a", "north", "alive", "node2", "failed"))
     one = (await run_cli("workers", "show", "job-a")).stdout
@@ -115,7 +115,7 @@ async def test_autoscaler_groups_are_listed_with_reasons(
         error="no room",
     )
     await publish_message(settings, "autoscaler", token)
-    await wait_until(client.list_scaling_groups)
+    await wait_until(lambda: client.get("scaling-groups"))
     text = (await run_cli("workers", "autoscaler")).stdout
     assert all(
         part in text for part in ("0-9", "burst: the backlog is long.", "last action: started", "error: no room")

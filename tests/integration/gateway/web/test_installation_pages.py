@@ -27,6 +27,7 @@ from warrener.api.admin import GossipMemberView, ScalingGroupView
 from warrener.api.links import build_task_path
 from warrener.workflows.loader import parse_yaml
 from warrener_services.gateway.web.pages import overview as overview_page
+from warrener_services.gateway.web.pages import queues as queue_pages
 from warrener_services.gateway.web.pages import workers as worker_pages
 from warrener_services.gateway.web.rendering import NAVIGATION, OPERATOR_NAVIGATION, USER_NAVIGATION
 
@@ -271,6 +272,7 @@ async def test_lists_of_a_large_fleet_are_bounded_and_start_with_problems(
         ("list_scaling_groups", list_scaling_groups),
     ):
         monkeypatch.setattr(worker_pages, name, route)
+    monkeypatch.setattr(queue_pages, "list_workers", list_fleet)
     members = list_texts(await ui_server.fetch("/workers?view=members"), "#worker-view .state")
     assert members == ["Failed"] + ["Alive"] * 49
     assert get_text(await ui_server.fetch("/workers?view=groups"), "#worker-view .fill") == "No quota"

@@ -43,7 +43,7 @@ async def test_page_follows_members_that_join_fail_return_and_leave(tmp_path: Pa
                 timeout_s=120,
             )
             await wait_until(
-                server.client.list_members, lambda found: sum(len(member.workers) for member in found) == 3
+                lambda: server.client.get("members"), lambda found: sum(len(member.workers) for member in found) == 3
             )
             page = await wait_for_members(server, "Alive", "head", "Alive", "node")
             assert get_text(page, "#member-node code") == node.address
