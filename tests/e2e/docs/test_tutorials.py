@@ -22,6 +22,7 @@ GUIDES = [
     "page", ["README.md", *(pytest.param(page, marks=[pytest.mark.slow, pytest.mark.timeout(900)]) for page in GUIDES)]
 )
 def test_reader_sees_what_the_page_shows(page: str, tmp_path: Path) -> None:
+    (tmp_path / "pyproject.toml").touch()  # A reader who has installed Warrener with `uv add` works below this file.
     count = 0
     for outcome in follow_page(ROOT / page, tmp_path):
         assert outcome.is_as_shown, f"$ {outcome.command.text}\n{outcome.screen}\n(exit code {outcome.exit_code})"
