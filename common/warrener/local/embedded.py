@@ -21,6 +21,7 @@ from warrener.client.state_directory import SERVER_LOG, STATE_DIR_NAME
 from warrener.config.config_file import Configuration, load_configuration
 from warrener.config.target_address import LOCAL_TYPE, describe_target
 from warrener.core.errors import InvalidSettingsError, WarrenerError
+from warrener.fs.python_projects import find_project_root
 
 if TYPE_CHECKING:
     from warrener.client.sync_client import Client
@@ -231,6 +232,12 @@ def _connect_through_agent(
 def _is_second_interrupt(error: BaseException | None) -> bool:
     """Return whether the user pressed Ctrl-C while an earlier Ctrl-C was being handled, and so wants to exit now."""
     return isinstance(error, KeyboardInterrupt) and isinstance(error.__context__, KeyboardInterrupt)
+
+
+def find_project_directory(file: Path) -> Path:
+    """Return the directory whose server runs the workflows of a file, without loading the file."""
+    file = file.absolute()
+    return find_project_root(file) if file.suffix == ".py" else file.parent
 
 
 @contextmanager

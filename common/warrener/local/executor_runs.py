@@ -39,12 +39,12 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import TaskState
 from warrener.core.validation_messages import ValidationProblem, format_path
 from warrener.fs.confined_reader import ConfinedFileReader
+from warrener.fs.python_projects import find_project_root
 from warrener.local.driven_runs import RETRY_DELAY_S, DrivenRun, RunResult
 from warrener.local.embedded import connect
 from warrener.local.executor_arguments import CallEncoder, EncodedCall, ValueSender
 from warrener.local.results import load_call_result
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS
-from warrener.packaging.function_packages import find_project_root
 from warrener.sdk.executor_calls import InitializerError
 from warrener.sdk.task_fields import FieldBuilder
 from warrener.workflows.loader import inline_software_files, set_directory

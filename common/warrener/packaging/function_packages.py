@@ -17,7 +17,6 @@ import json
 import os
 import re
 import sys
-import sysconfig
 import time
 import types
 import warnings
@@ -32,6 +31,7 @@ from warrener.core import system
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
+from warrener.fs.python_projects import is_local_path
 from warrener.packaging.source_trees import list_tree_files
 from warrener.packaging.uploads import Upload
 from warrener.sdk import pickling
@@ -232,7 +232,7 @@ def _iter_start_files(
         loaded = sys.modules.get(function.__module__)
         file = (vars(loaded) if loaded else function.__globals__).get("__file__")
         name = get_module_name(function.__module__)
-        if file and (_is_local(Path(file)) or locate(name)) and name.partition(".")[0] not in _OWN_PACKAGES:
+        if file and (is_local_path(Path(file)) or locate(name)) and name.partition(".")[0] not in _OWN_PACKAGES:
             yield name, Path(file).absolute()
 
 
@@ -247,29 +247,7 @@ def _locate_module(directory: Path, name: str) -> list[Path]:
     if spec is None:  # A function may change `sys.path` before it imports the module.
         return [directory, directory / "src"]
     paths = spec.submodule_search_locations or ([spec.origin] if spec.has_location and spec.origin else [])
-    return [path.parent for path in (Path(path).absolute() for path in paths) if _is_local(path)]
-
-
-def find_project_root(file: Path | None) -> Path:
-    """Return the directory in which the tasks of a Python file work.
-
-    That is the nearest one with a `warrener.toml` or a `pyproject.toml`, or else the one from which the file is
-    imported. For a notebook, whose file is None, and for an installed module, the search starts at the current one.
-    """
-    start = Path.cwd() if file is None or not _is_local(file) else Path(os.path.abspath(file.parent))  # noqa: PTH100
-    for directory in (start, *start.parents):
-        for marker in (directory / "warrener.toml", directory / "pyproject.toml"):
-            with suppress(OSError):  # Another user's file in /tmp, for example, does not count.
-                if marker.stat().st_uid in (os.geteuid(), start.stat().st_uid):
-                    return directory
-    while file is not None and (start / "__init__.py").is_file() and start != start.parent:
-        start = start.parent
-    return start
-
-
-def _is_local(path: Path) -> bool:
-    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
-    return not (is_installed or any(path.is_relative_to(sysconfig.get_path(key)) for key in ("stdlib", "platstdlib")))
+    return [path.parent for path in (Path(path).absolute() for path in paths) if is_local_path(path)]
 
 
 def _get_archive_name(name: str, module: LocalModule) -> str:

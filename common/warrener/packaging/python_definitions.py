@@ -25,7 +25,8 @@ from warrener.core.validation_messages import JsonPath, ValidationProblem, forma
 from warrener.files.manifest import FUNCTIONS_DIR, VARIABLES_DIR
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.fs.project_environment import find_project_python
-from warrener.packaging.function_packages import FunctionPackage, find_project_root
+from warrener.fs.python_projects import find_project_root
+from warrener.packaging.function_packages import FunctionPackage
 from warrener.packaging.python_parameters import (
     WorkflowParameter,
     declare_fields,

@@ -16,7 +16,7 @@ from warrener.core.errors import InvalidWorkflowError
 from warrener.core.gc_tuning import begin_user_imports
 from warrener.core.validation_messages import suggest_name
 from warrener.fs.project_environment import UV_LOCK, find_environment_root, find_local_environment, find_project_python
-from warrener.packaging.function_packages import find_project_root
+from warrener.fs.python_projects import find_project_root
 from warrener.packaging.user_code import convert_user_error, is_user_file
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.workflows.loader import read_source_file

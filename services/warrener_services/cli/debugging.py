@@ -32,11 +32,11 @@ from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_queue_target
 from warrener.core.task_states import TaskState
 from warrener.files.base import MissingContentError
+from warrener.fs.python_projects import find_project_root
 from warrener.local.results import download_arguments
 from warrener.local.run_summary import format_command_lines, read_command
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import Layer
-from warrener.packaging.function_packages import find_project_root
 from warrener.packaging.python_files import find_module_file, import_file
 from warrener.packaging.user_code import format_user_traceback, is_user_file
 from warrener.runtime.logs import configure_logs

@@ -34,6 +34,16 @@ tasks:
   wait:
     shell: echo $$ >> "$PROJECT/starts"; seq 300000; until [ -e "$PROJECT/go" ]; do sleep 0.05; done
 """
+LOOK_FOR_STATE = """\
+from pathlib import Path
+
+from warrener import workflow
+
+
+@workflow
+def look() -> list[str]:
+    return [str(path) for path in Path().rglob(".warrener")]
+"""
 
 
 @pytest.fixture
@@ -238,6 +248,18 @@ def test_server_of_a_new_project_leaves_nothing_if_it_is_not_needed(project: Pat
         server = get_server_pid(project)
     assert not is_running(server)
     assert not (project / ".warrener").exists()
+
+
+@pytest.mark.parametrize("options", [(), ("--quiet",)])
+def test_python_file_in_a_subdirectory_starts_only_the_server_of_its_project(
+    project: Path, options: tuple[str, ...]
+) -> None:
+    (project / "queue.py").unlink()
+    (project / "pyproject.toml").touch()
+    (project / "flows").mkdir()
+    (project / "flows/look.py").write_text(LOOK_FOR_STATE)
+    output = Terminal(project / "flows", dict(os.environ)).check_output("run", "look.py", *options)
+    assert "Returned: ['.warrener']\nTo see it in a browser: warrener ui " in output
 
 
 def test_server_stays_for_later_commands_until_one_differs(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:

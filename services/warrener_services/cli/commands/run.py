@@ -125,11 +125,12 @@ def run(
 ) -> None:
     """Run a YAML or Python workflow to its end.
 
-    No server has to be started. Unless one is configured or running, the state is kept in .warrener/ beside the file.
+    No server has to be started. Unless one is configured or running, the state is kept in .warrener/ beside a YAML
+    file, or in the root of a Python file's project: the nearest directory with a warrener.toml or a pyproject.toml.
 
     A task whose outputs are up to date does not run again. Ctrl-C stops the tasks; the same command resumes the run.
     """
-    from warrener.local.embedded import is_target_remote, start_early
+    from warrener.local.embedded import find_project_directory, is_target_remote, start_early
 
     select_host(on)
     if publish_partial and (detach or in_process):
@@ -150,7 +151,7 @@ def run(
     # dry run would then replace that server.
     path = Path(file)
     if path.is_file() and not (dry_run and path.suffix == ".py"):
-        directory = path.absolute().parent
+        directory = find_project_directory(path)
         starting = ctx.obj or start_early(directory, profile=profile, slots=jobs, target=target, read_only=dry_run)
         ctx.with_resource(starting)
     with pause_collection():

@@ -59,10 +59,10 @@ def _run_here(args: list[str]) -> None:
         if starts_server_first:
             from pathlib import Path
 
-            from warrener.local.embedded import start_early
+            from warrener.local.embedded import find_project_directory, start_early
 
             with warnings.catch_warnings(action="ignore"):  # The command reads the settings again, and shows them.
-                early_start.enter_context(start_early(Path(args[1]).absolute().parent))
+                early_start.enter_context(start_early(find_project_directory(Path(args[1]))))
         from warrener_services.cli.__main__ import main as run_command
 
         run_command(early_start if starts_server_first else None)
