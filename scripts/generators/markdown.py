@@ -40,25 +40,28 @@ def describe_type(schema: Schema, describe_reference: Callable[[str], str]) -> s
         schema: The schema.
         describe_reference: Returns the text for a named schema, usually a link.
     """
+    return " or ".join(_list_alternatives(schema, describe_reference))
+
+
+def _list_alternatives(schema: Schema, describe_reference: Callable[[str], str]) -> list[str]:
+    """Describe each form that a JSON Schema allows, without repetitions."""
     if "$ref" in schema:
-        return describe_reference(get_reference_name(schema["$ref"]))
+        return [describe_reference(get_reference_name(schema["$ref"]))]
     if "enum" in schema or "const" in schema:
-        return ", ".join(_format_value(value) for value in schema.get("enum") or [schema["const"]])
+        return [", ".join(_format_value(value) for value in schema.get("enum") or [schema["const"]])]
     kind = schema.get("type", "any")
     forms = [{**schema, "type": one} for one in kind] if isinstance(kind, list) else None
     if forms := forms or (kind == "any" and (schema.get("anyOf") or schema.get("oneOf"))):
-        described = (describe_type(form, describe_reference) for form in forms if form.get("type") != "null")
-        # A form can have alternatives of its own. Those in parentheses belong to a list or a mapping.
-        choices = (choice for text in described for choice in ([text] if " of (" in text else text.split(" or ")))
-        return " or ".join(dict.fromkeys(choices))
+        described = (_list_alternatives(form, describe_reference) for form in forms if form.get("type") != "null")
+        return list(dict.fromkeys(choice for choices in described for choice in choices))
     name, inner = {
         "array": ("list", schema.get("items")),
         "object": ("mapping", schema.get("additionalProperties")),
     }.get(kind, (kind, None))
     element = describe_type(inner, describe_reference) if isinstance(inner, Mapping) else "any"
     if element == "any":
-        return str(name)
-    return f"{name} of ({element})" if " or " in element else f"{name} of {element}"
+        return [str(name)]
+    return [f"{name} of ({element})" if " or " in element else f"{name} of {element}"]
 
 
 def describe_default(schema: Schema, *, is_required: bool) -> str:

@@ -16,7 +16,7 @@ from warrener.core.errors import InvalidRequestError, NotificationWarning, Warre
 from warrener_services.cli.command_groups import ExtensibleCommandGroup, load_command_app
 from warrener_services.cli.core_commands import CORE_COMMANDS
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
-from warrener_services.cli.options import OnOption, ProfileOption, ProjectOption, select_host, select_profile
+from warrener_services.cli.options import OnOption, ProfileOption, select_host, select_profile
 
 _EPILOG = "Start with `warrener workflows init pipeline`. See also COMMAND --help."
 
@@ -114,7 +114,9 @@ def _top(
         bool, typer.Option("--version", help="Show the version.", callback=_print_version, is_eager=True)
     ] = False,
     profile: ProfileOption = None,
-    project: ProjectOption = None,
+    project: Annotated[
+        str | None, typer.Option(metavar="NAME", help="The project to work in, instead of the setting `project`.")
+    ] = None,
     on: OnOption = None,
 ) -> None:
     del version  # Its callback handles it.

@@ -150,7 +150,7 @@ class TaskDefaultsSpec(SpecModel):
     """The task fields that can also be set in the workflow's `defaults`."""
 
     priority: Priority = DEFAULT_PRIORITY
-    """Tasks with a higher priority start first."""
+    """A number from 0 to 9. Tasks with a higher priority start first."""
     slots: int = Field(default=1, ge=1, le=10_000, strict=True)
     """How many worker slots the task uses."""
     timeout: Annotated[PositiveDuration | None, JsonSchemaTypeHint(PositiveDuration | TemplateText | None)] = None
