@@ -141,6 +141,14 @@ def test_data_sheets_and_results_may_be_on_the_cluster(project: Project) -> None
     assert (data / "results/A.txt").read_text() == "a"
 
 
+def test_login_node_shares_the_cache_although_the_user_has_another_name_there(project: Project) -> None:
+    (project.remote_home / "go").touch()
+    project.run("warrener", "run", "w.yaml", *ON_SLURM, LOGNAME="laptop-user")
+    project.run("cp", "w.yaml", "in.txt", project.remote_directory)
+    output, _ = project.start_on_login_node("login2", "run", "w.yaml", "--target", "slurm").communicate(timeout=100)
+    assert "0 ran, 2 cached" in output
+
+
 def test_debug_opens_a_shell_on_the_cluster_and_the_web_ui_needs_a_login(project: Project) -> None:
     project.write("w.yaml", tasks={"fail": {"inputs": "in.txt", "shell": "false"}})
     project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=1)

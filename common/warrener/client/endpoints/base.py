@@ -37,6 +37,20 @@ class ClientApiBase:
         self._owner = get_default_owner()
         self._run_owner = None if connection.has_api_token else self._owner  # The gateway knows a user's name.
 
+    async def _find_run_owner(self) -> str | None:
+        """Return the owner of a run that names none.
+
+        Cached results belong to an owner. So the user's server on another host gets the user's name on that host, as it
+        does from the commands that are typed there.
+        """
+        remote = self._connection.remote
+        if remote is None:
+            return self._run_owner
+        if remote.attached is None:
+            await self._connection.run_blocking(remote.get_gateway)
+        assert remote.attached is not None
+        return remote.attached.owner
+
     async def _get(self, view: type[V], path: str, /, **query: Any) -> V:
         return await self._send(view, HttpRequest("GET", path, query))
 

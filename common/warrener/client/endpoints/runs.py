@@ -133,7 +133,8 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note,
             force=force, **extra,
         )  # fmt: skip
-        run = await self._submit_run(serialize_definition(workflow), owner or self._run_owner, run_request)
+        owner = owner or await self._find_run_owner()
+        run = await self._submit_run(serialize_definition(workflow), owner, run_request)
         warn_of_undeliverable(run.note.splitlines())
         return self._create_handle(run, is_python=is_python)
 
@@ -164,9 +165,8 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             requests = [*map(validate_run_request, runs)]
             for project in {request.project for request in requests}:
                 workflow = await self._prepare_file(source, [request.params for request in requests], project)
-        response = await self._send(
-            SubmitResponse, build_submission(workflow, owner=owner or self._run_owner, runs=runs)
-        )
+        owner = owner or await self._find_run_owner()
+        response = await self._send(SubmitResponse, build_submission(workflow, owner=owner, runs=runs))
         warn_of_undeliverable(response.runs[0].note.splitlines())
         return RowList(self._create_handle(run, is_python=is_python) for run in response.runs)
 
@@ -194,7 +194,8 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         self._connection.expect_workflow()
         workflow, params = await self._prepare_run(workflow, params, extra.get("project"))
         run_request = build_run_request(params, force=force, **extra)
-        submission = build_submission(workflow, owner=owner or self._run_owner, runs=[run_request])
+        owner = owner or await self._find_run_owner()
+        submission = build_submission(workflow, owner=owner, runs=[run_request])
         if calls:
             body = json.loads(submission.body) | {"calls": [call.model_dump() for call in calls]}
             submission = replace(submission, body=body)

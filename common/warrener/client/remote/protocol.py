@@ -83,11 +83,13 @@ class Attached:
 
     Attributes:
         directory: The absolute path of the request's directory.
+        owner: The user's name on the server's host, which may differ from that on the client's.
         target: The name under which runs can choose the request's target.
         display_names: What messages call the server's targets and workers.
     """
 
     directory: str
+    owner: str
     target: str | None = None
     display_names: dict[str, str] = field(default_factory=dict)
 

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from warrener.client import state_directory as states
+from warrener.client.gateway_address import get_default_owner
 from warrener.client.local_server import LocalServerSession
 from warrener.client.remote.installation import INSTALLATIONS_DIR
 from warrener.client.remote.locations import HOSTED_FILE, read_private_json, write_private_json
@@ -174,7 +175,7 @@ def _use_server(session: LocalServerSession, request: AttachRequest) -> Attached
         session.get_gateway()
     target = None if request.target is None else session.add_target(request.target, request.slots)
     assert session.state_dir is not None
-    return Attached(request.directory, target, read_display_names(session.state_dir))
+    return Attached(request.directory, get_default_owner(), target, read_display_names(session.state_dir))
 
 
 async def _forward_connections(
