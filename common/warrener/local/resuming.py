@@ -46,7 +46,7 @@ from warrener.core.task_queues import LOCAL_TARGET
 from warrener.files.copy_notes import MIN_ANNOUNCED_BYTES
 from warrener.fs.safe_io import close_on_fork
 from warrener.local.published_files import has_published, list_published_files
-from warrener.local.run_progress import RunFollower
+from warrener.local.run_progress import MAX_NAMED_FAILURES, RunFollower
 from warrener.messages.base import MAX_PARALLEL
 from warrener.workflows.sources import estimate_copied_sources, find_publish_url
 
@@ -193,6 +193,8 @@ class RunStarter:
         is_own_state = state_dir.name == STATE_DIR_NAME and workflow.directory.resolve().is_relative_to(project)
         self._locks = FollowerLocks(state_dir / "followers", self._place, is_own_state=is_own_state)
         self._has_started_run = False
+        self._submitted: dict[str, Json] | None = None
+        """The definition of the run that this command has submitted, if it has."""
         self._nonce = secrets.token_hex(8)
         self._run: RunView | Run | None = None
         """The command's run. It is set as soon as it is known, because `start` may be interrupted."""
@@ -244,6 +246,24 @@ class RunStarter:
                 self._locks.remove(key)
                 previous = self._client.get_status(run.id, max_tasks=0)
                 force = False
+
+    def warn_of_failures(self) -> None:
+        """Name the tasks of a new run on another host that are expected to fail, while the user is still there.
+
+        Only that host can tell whether an absolute path exists. A forced dry run finds out without hashing any file.
+        """
+        if not self._host or self._submitted is None or self._workflow.function is not None:
+            return
+        try:
+            view = self._client.dry_run(self._submitted, self._workflow.params, force=True, **self._options)
+        except WarrenerError as error:  # The run has started, and does not depend on this.
+            self._follower.notify(f"warning: the inputs on {self._host} were not checked: {error}")
+            return
+        failing = [task for task in view.tasks if task.action == "fail"]
+        for task in failing[:MAX_NAMED_FAILURES]:
+            self._follower.notify(f"warning: {task.name} will fail: {task.reason}")
+        if others := failing[MAX_NAMED_FAILURES:]:
+            self._follower.notify(f"warning: {len(others):,} more will fail; --dry-run lists them")
 
     def finish(self, run: StartedRun) -> None:
         """Record that the end of a run has been seen, so that the same command starts a new run."""
@@ -438,6 +458,7 @@ class RunStarter:
         run = self._run = self._client.submit(definition, workflow.params, **options)
         if run.new:
             self._has_started_run = True
+            self._submitted = definition
             name = self._workflow.definition.name
             self._follower.notify(
                 f"Started run {run.id} of {name}{self._describe_target(self._options.get('target'))}."

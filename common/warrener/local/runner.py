@@ -123,6 +123,7 @@ def run_to_end(
                     run = follower.retry(start)
                     remember_run(workflow.project or workflow.directory, run.id, connection.location)
                     follower.retry(partial(connection.supply_env, run.id))
+                    starter.warn_of_failures()
                     _notify_of_page(follower, run, None if connection.location else link_stream)
                     # An earlier command may have requested the run's cancellation just before this one took it over.
                     if not is_interrupted(follower.follow(run.id, output_since=None if run.is_new else started_at)):
@@ -166,6 +167,7 @@ def start_detached(
         remember_run(workflow.project or workflow.directory, run.id, connection.location)
         connection.supply_env(run.id)
         connection.keep_running()
+        starter.warn_of_failures()
         _notify_of_page(follower, run, None if connection.location else link_stream)
         return run
 

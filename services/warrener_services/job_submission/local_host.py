@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
+from warrener.core import system
 from warrener.core.ids import DEFAULT_PROJECT, AttemptRef
 from warrener.files.base import AbsoluteInputs, Program
 from warrener.files.digests import DigestCache
@@ -44,7 +45,7 @@ class LocalJobHost:
     async def inspect(self, project: str, inputs: AbsoluteInputs) -> Sequence[Entry]:
         del project  # `LocalAccess` knows the project of the current attempt.
         reader = SourceReader(self._access, self._digests)
-        return await run_in_thread(reader.list_absolute, inputs, "this worker's host")
+        return await run_in_thread(reader.list_absolute, inputs, system.get_host_name())
 
     async def hash_programs(
         self, names: Sequence[str], path: str, setup: Sequence[str], first_dir: str = ""

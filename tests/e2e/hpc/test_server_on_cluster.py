@@ -149,6 +149,13 @@ def test_login_node_shares_the_cache_although_the_user_has_another_name_there(pr
     assert "0 ran, 2 cached" in output
 
 
+def test_detached_run_warns_at_once_of_a_missing_input_and_a_wrong_partition(project: Project) -> None:
+    project.write("w.yaml", tasks={"count": {"inputs": ["in.txt", "/absent/reads.fq"], "shell": "wc {{ inputs }}"}})
+    output = project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach", "--batch-options=--partition=lnog")
+    assert "warning: count will fail: the job's input /absent/reads.fq does not exist" in output
+    assert "warning: Slurm rejects a job with this run's batch options" in output
+
+
 def test_debug_opens_a_shell_on_the_cluster_and_the_web_ui_needs_a_login(project: Project) -> None:
     project.write("w.yaml", tasks={"fail": {"inputs": "in.txt", "shell": "false"}})
     project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=1)

@@ -12,7 +12,9 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shlex
 import sqlite3
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -47,6 +49,7 @@ from warrener_services.cli.launch import other_hosts, server_job
 
 _DEFAULT_VARIABLES = {"WARRENER_IDLE_TIMEOUT": "30s", "WARRENER_UI_LISTEN": "socket"}
 _OTHER_HOST_TIMEOUT_S = 90.0
+_SBATCH_TIMEOUT_S = 5.0
 
 Notify = Callable[[str], None]
 
@@ -73,6 +76,8 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, i
         uses_job = not is_beside_server and os.environ.get(server_job.OPTIONS_VARIABLE, "false") != "false"
         server = await _find_server(request, notify, uses_job=uses_job)
         attached = None if isinstance(server, tuple) else await run_in_thread(_use_server, server, request)
+        if attached is not None and (rejection := await run_in_thread(_find_slurm_rejection, request)):
+            send(note=f"warning: Slurm rejects a job with this run's batch options: {rejection}")
         if uses_job and attached is not None and (request.needs_scheduler or _has_unfinished_runs(state)):
             await run_in_thread(server_job.ensure_job, state)
     except WarrenerError as error:
@@ -176,6 +181,25 @@ def _use_server(session: LocalServerSession, request: AttachRequest) -> Attached
     target = None if request.target is None else session.add_target(request.target, request.slots)
     assert session.state_dir is not None
     return Attached(request.directory, get_default_owner(), target, read_display_names(session.state_dir))
+
+
+def _find_slurm_rejection(request: AttachRequest) -> str:
+    """Return why Slurm would refuse the jobs of the client's new run, or an empty string.
+
+    The user of a detached run would otherwise learn of a wrong partition or a missing account only the next morning.
+    It is no error, because a task's own options may replace the run's.
+    """
+    target = request.target or {}
+    if not request.slots or target.get("target") != "slurm":
+        return ""
+    command = ["sbatch", "--test-only", "--time=1", *shlex.split(target.get("batch_options", "")), "--wrap=true"]
+    try:
+        result = subprocess.run(  # noqa: S603 - the user's own options
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=_SBATCH_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return ""  # The run waits for Slurm, and `warrener why` says so.
+    return "; ".join(result.stderr.strip().splitlines()) if result.returncode else ""
 
 
 async def _forward_connections(
