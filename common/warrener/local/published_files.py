@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir
 from warrener.core.errors import ConflictError, InvalidSettingsError, NotFoundError, TaskFailedError
+from warrener.core.shell_and_paths import is_url
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 
@@ -31,6 +32,7 @@ class PublishedFiles(NamedTuple):
         leftovers: The first few files in the directory that `publish` matches, but that the run did not produce.
         leftover_count: The number of all such files.
         warnings: What the user must know about a delivery by this client.
+        host: The SSH host that has the directory, if the user's own server has published there.
     """
 
     directory: str
@@ -39,6 +41,7 @@ class PublishedFiles(NamedTuple):
     leftovers: list[str]
     leftover_count: int
     warnings: Sequence[str] = ()
+    host: str = ""
 
 
 def has_published(client: Client, run: str) -> bool:
@@ -70,8 +73,10 @@ def list_published_files(
     directory = task.output["directory"]
     paths = [posixpath.join(directory, file["path"]) for file in task.output["files"]]
     leftovers = [posixpath.join(directory, name) for name in task.output.get("leftovers", ())]
+    remote = client._connection.remote  # noqa: SLF001 - this module is part of the client
+    host = "" if remote is None or is_url(directory) else remote.location.host
     return PublishedFiles(
-        directory, paths, task.output.get("omitted", 0), leftovers, task.output.get("leftover_count", 0)
+        directory, paths, task.output.get("omitted", 0), leftovers, task.output.get("leftover_count", 0), host=host
     )
 
 

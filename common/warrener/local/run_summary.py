@@ -18,7 +18,7 @@ from warrener.core.errors import FailureCause, NotFoundError, TaskFailedError
 from warrener.core.redaction import REDACTED, redact_for_sharing, redact_param
 from warrener.core.run_states import RunState
 from warrener.core.shell_and_paths import format_command
-from warrener.core.task_kinds import TaskKind
+from warrener.core.task_kinds import PUBLISH_TASK_NAME, TaskKind
 from warrener.core.task_states import BUILD_ROLES, TaskRole, TaskState
 from warrener.local.published_files import PublishedFiles, list_published_files
 from warrener.local.run_progress import (
@@ -115,6 +115,7 @@ class RunSummary:
         leftovers: The absolute paths of the first few files among the results that the run did not produce.
         leftover_count: The number of all such files.
         pilots: The pilot jobs that ran its tasks.
+        results_host: The SSH host that has the published files, or an empty string.
     """
 
     run: RunDetailView
@@ -125,6 +126,7 @@ class RunSummary:
     leftovers: Sequence[str] = ()
     leftover_count: int = 0
     pilots: Sequence[PilotView] = ()
+    results_host: str = ""
 
     @property
     def has_succeeded(self) -> bool:
@@ -182,15 +184,17 @@ def summarize_run(
     # If not all files are known, their directory stands for them.
     paths = [] if published is None else [published.directory] if published.omitted else published.paths
     may_have_pilots = any(task.job_id or task.items for task in detail.tasks)
+    notes = published.warnings if published else ()
     return RunSummary(
         detail,
         {label: counts[label] for label in _COUNT_ORDER if label != "handled" or counts[label]},
         paths,
         failure,
-        warnings=[*_group_warnings(noted), *map(clean_output_line, published.warnings if published else ())],
+        warnings=[*_group_warnings(noted), *(clean_output_line(f"{PUBLISH_TASK_NAME}: {note}") for note in notes)],
         leftovers=published.leftovers if published else (),
         leftover_count=published.leftover_count if published else 0,
         pilots=client.explain_run(detail.id, max_tasks=0).pilots if may_have_pilots else (),
+        results_host=published.host if published else "",
     )
 
 

@@ -61,6 +61,7 @@ def test_run_finishes_without_the_laptop_and_one_command_delivers_its_results(pr
     wait_until_sync(lambda: not has_server(project), timeout_s=100)
     assert list_started(project) == ["first", "second"]
 
+    assert "To download its results" in project.run("warrener", "status", "last")
     project.run("warrener", "status", "last", "--watch")
     assert project.read_lines("results/out.txt") == ["c"]
     project.run("warrener", "run", "w.yaml", *ON_SLURM)
@@ -137,8 +138,10 @@ def test_data_sheets_and_results_may_be_on_the_cluster(project: Project) -> None
     assert f"{data}/a.txt" in project.run("warrener", "validate", "w.yaml", "--on", "HPC", exit_code=2)
     (data / "a.txt").write_text("a")
     assert "is valid" in project.run("warrener", "validate", "w.yaml", "--on", "HPC")
-    project.run("warrener", "run", "w.yaml", *ON_SLURM)
+    assert "Results on HPC: " in project.run("warrener", "run", "w.yaml", *ON_SLURM)
     assert (data / "results/A.txt").read_text() == "a"
+    (data / "results/A.txt").unlink()  # The test's laptop could otherwise see the file.
+    assert "was made by the task copy[A]" in project.run("warrener", "why", data / "results/A.txt")
 
 
 def test_login_node_shares_the_cache_although_the_user_has_another_name_there(project: Project) -> None:

@@ -14,6 +14,8 @@ from warrener.core.durations import format_elapsed
 from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
 from warrener.core.run_states import RunState, get_display_run_state
 from warrener.core.sizes import format_size
+from warrener.core.task_kinds import PUBLISH_TASK_NAME
+from warrener.core.task_states import TaskRole, TaskState
 from warrener_services.cli.command_groups import command, create_group
 from warrener_services.cli.formatting.terminal import (
     build_table,
@@ -45,8 +47,9 @@ from warrener_services.cli.options import (
 if TYPE_CHECKING:
     from rich.text import Text
 
-    from warrener.api.runs import BulkCommandResult, RunCommandResponse, RunView
+    from warrener.api.runs import BulkCommandResult, RunCommandResponse, RunDetailView, RunView
     from warrener.client.sync_client import Client
+    from warrener_services.cli.run_reader import RunReader
 
 
 _PROGRESS_INTERVAL_S = 5.0
@@ -309,7 +312,18 @@ def status(
         elif as_json:
             print_json(client.get_status(name))
         else:
-            print_run(client.get_status(name, max_tasks=MAX_LISTED_TASKS, progress=True), client.read_display_names())
+            view = client.get_status(name, max_tasks=MAX_LISTED_TASKS, progress=True)
+            print_run(view, client.read_display_names())
+            if _offers_results(client, view):
+                print_line(f"\nTo download its results: warrener status {view.id} --watch")
+
+
+def _offers_results(client: RunReader, run: RunDetailView) -> bool:
+    """Return whether a run has left it to its client to publish the results."""
+    if not any(task.role == TaskRole.PUBLISH and task.state == TaskState.SUCCEEDED for task in run.tasks):
+        return False
+    output = client.get_task(run.id, PUBLISH_TASK_NAME).output
+    return isinstance(output, dict) and "directory" not in output
 
 
 def _watch(run: str, *, as_json: bool) -> int:
@@ -444,6 +458,9 @@ def why(
     from warrener_services.cli.file_explanations import explain_file
 
     with open_client() as client:
+        remote = client._connection.remote  # noqa: SLF001
+        if remote is not None and remote.location.host and run.startswith("/") and not os.path.lexists(run):
+            raise typer.Exit(remote.run_on_host("why", run, *(["--json"] if as_json else [])))
         try:
             found = explain_file(client, run)
         except NotFoundError as error:

@@ -306,7 +306,8 @@ def print_summary(
     if summary.warnings[_MAX_LISTED:]:
         print_line(f"… and {len(summary.warnings) - _MAX_LISTED:,} more warnings; see `warrener tasks list {run.id}`")
     if summary.published:
-        print_line(f"Results: {_format_paths(summary.published, len(summary.published))}")
+        label = f"Results on {summary.results_host}" if summary.results_host else "Results"
+        print_line(f"{label}: {_format_paths(summary.published, len(summary.published))}")
     if summary.leftovers:
         print_line(f"Not from this run: {_format_paths(summary.leftovers, summary.leftover_count)}")
     _print_run_directory(run, directory.model_copy(update={"path": shown_path}))
