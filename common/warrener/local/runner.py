@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any, TextIO
+from typing import Any, NamedTuple, TextIO
 
 from warrener.api.descriptions.pilots import MIN_SHORT_JOBS, format_pilot_hint, is_short_job
 from warrener.api.runs import DryRunView
@@ -23,7 +23,7 @@ from warrener.client.remote.locations import remember_run
 from warrener.client.state_directory import MIN_FREE_BYTES, STATE_DIR_NAME, find_project_state
 from warrener.client.sync_client import Client
 from warrener.client.workflow_files import LoadedWorkflow
-from warrener.config.config_file import load_configuration
+from warrener.config.config_file import list_search_directories, load_configuration
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.ids import RunId
@@ -46,6 +46,8 @@ class FinishedRun:
 
     connection: Connection
     summary: RunSummary
+    command_prefix: str = ""
+    """The result of `_format_command_prefix`."""
 
     @property
     def client(self) -> Client:
@@ -58,18 +60,34 @@ class FinishedRun:
     @property
     def ui_hint(self) -> str:
         """Says how to see the run in a browser if its server stops by itself, and is otherwise empty."""
-        if self.connection.location is not None:
-            return f"To see it in a browser: warrener ui {self.id}"
-        state = self.connection.state_dir
-        if state is None or not self.connection.is_embedded:
+        if self.connection.location is None and not self.connection.is_embedded:
             return ""
+        return f"To see it in a browser: {self.command_prefix}warrener ui {self.id}"
+
+
+class DetachedRun(NamedTuple):
+    """A run that continues without its command, and the result of `_format_command_prefix` for it."""
+
+    run: StartedRun
+    command_prefix: str
+
+
+def _format_command_prefix(connection: Connection, workflow: LoadedWorkflow) -> str:
+    """Return `cd DIRECTORY && ` if commands in the current directory would not find a run, and else an empty string."""
+    state = connection.state_dir
+    if connection.location is not None:
+        project = workflow.project or workflow.directory
+        is_elsewhere = project.resolve() not in list_search_directories(None)
+    elif state is not None and connection.is_embedded:
+        project = state.parent
         is_elsewhere = state.name == STATE_DIR_NAME and state != find_project_state()
-        try:
-            project = os.path.relpath(state.parent)
-        except FileNotFoundError:  # The working directory was deleted.
-            project = str(state.parent)
-        change_directory = f"cd {shlex.quote(project)} && " if is_elsewhere else ""
-        return f"To see it in a browser: {change_directory}warrener ui {self.id}"
+    else:
+        return ""
+    try:
+        path = os.path.relpath(project)
+    except FileNotFoundError:  # The working directory was deleted.
+        path = str(project)
+    return f"cd {shlex.quote(path)} && " if is_elsewhere else ""
 
 
 @contextmanager
@@ -146,7 +164,7 @@ def run_to_end(
             )
         if connection.suggests_pilots and summary.counts["ran"] >= MIN_SHORT_JOBS:
             _suggest_pilots(follower, run.id, is_python=workflow.function is not None)
-        yield FinishedRun(connection, summary)
+        yield FinishedRun(connection, summary, _format_command_prefix(connection, workflow))
 
 
 def start_detached(
@@ -157,7 +175,7 @@ def start_detached(
     on_progress: ProgressCallback | None = None,
     link_stream: TextIO | None = None,
     **options: Any,
-) -> StartedRun:
+) -> DetachedRun:
     """Start or resume a run like `run_to_end`, but return at once. An embedded server stays up for the run."""
     workflow, connect_options = _prepare(workflow, options)
     with connect(workflow.project or workflow.directory, **connect_options, slots=jobs) as connection:
@@ -169,7 +187,7 @@ def start_detached(
         connection.keep_running()
         starter.warn_of_failures()
         _notify_of_page(follower, run, None if connection.location else link_stream)
-        return run
+        return DetachedRun(run, _format_command_prefix(connection, workflow))
 
 
 def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:

@@ -159,6 +159,14 @@ def test_detached_run_warns_at_once_of_a_missing_input_and_a_wrong_partition(pro
     assert "warning: Slurm rejects a job with this run's batch options" in output
 
 
+def test_detached_run_names_the_directory_in_which_commands_find_it(project: Project) -> None:
+    project.run("mkdir", "workflow")
+    project.write("workflow/w.yaml", tasks={"a": {"shell": "true"}})
+    output = project.run("warrener", "run", "workflow/w.yaml", *ON_SLURM, "--detach")
+    assert "To follow it: cd workflow && warrener status" in output
+    project.run("sh", "-c", "cd workflow && python -m warrener_services.cli status last --watch")
+
+
 def test_debug_opens_a_shell_on_the_cluster_and_the_web_ui_needs_a_login(project: Project) -> None:
     project.write("w.yaml", tasks={"fail": {"inputs": "in.txt", "shell": "false"}})
     project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=1)

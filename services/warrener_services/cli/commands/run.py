@@ -187,8 +187,8 @@ def run(
 
         on_progress = None if quiet else ProgressPrinter()
         link_stream = None if quiet or as_json else sys.stderr
-        started = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
-        print_submitted_run(started.id, started.key, is_new=started.is_new, as_json=as_json)
+        started, prefix = start_detached(workflow, on_progress=on_progress, link_stream=link_stream, **options)
+        print_submitted_run(started.id, started.key, is_new=started.is_new, command_prefix=prefix, as_json=as_json)
         return
     if touch:
         from warrener_services.cli.touch import run_touch

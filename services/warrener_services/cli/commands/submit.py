@@ -176,14 +176,16 @@ def print_schedule_hint(workflow: LoadedWorkflow) -> None:
         print_stderr("This is a single run. To activate the workflow's schedule, use `warrener deploy`.")
 
 
-def print_submitted_run(run: str, key: str, *, is_new: bool, note: str = "", as_json: bool) -> None:
-    """Print the ID of a run that the command does not wait for."""
+def print_submitted_run(
+    run: str, key: str, *, is_new: bool, note: str = "", command_prefix: str = "", as_json: bool
+) -> None:
+    """Print the ID of a run that the command does not wait for. `command_prefix` leads to the run's project."""
     if as_json:
         print_json({"id": run, "key": key, "new": is_new, "note": note})
         return
     print_line(f"{run} ({note})" if note and not is_new else run)
-    if sys.stdout.isatty():
-        print_stderr(f"To follow it: warrener status {run} --watch")
+    if sys.stdout.isatty() or command_prefix:
+        print_stderr(f"To follow it: {command_prefix}warrener status {run} --watch")
 
 
 _VALIDATE_EPILOG = """
