@@ -178,6 +178,7 @@ def _connect_through_agent(
     read_only: bool,
 ) -> Iterator[Connection]:
     from warrener.client.gateway_address import build_remote_address
+    from warrener.client.remote.session import AGENT_SETTINGS
     from warrener.client.sync_client import Client
     from warrener.config.settings import Settings
 
@@ -206,8 +207,7 @@ def _connect_through_agent(
     remote.request.slots = 0 if read_only else min(slots or 1, _MAX_SLOTS)
     if not target.is_local:
         values = settings.dump_target_settings()
-        # These say how to start the agent. The server, and with it each job, inherits their effect.
-        for name in ("ssh", "ssh_key", "target_init", "target_python") if location.host else ():
+        for name in AGENT_SETTINGS if location.host else ():
             values.pop(name, None)
         remote.request.target = values
     with Client(address) as client:

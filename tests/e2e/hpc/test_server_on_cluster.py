@@ -167,6 +167,16 @@ def test_detached_run_names_the_directory_in_which_commands_find_it(project: Pro
     project.run("sh", "-c", "cd workflow && python -m warrener_services.cli status last --watch")
 
 
+def test_profile_is_validated_and_checked_on_its_host(project: Project) -> None:
+    profile = '[profiles.hpc]\non = "HPC"\ntarget = "slurm"\nbatch_options = "--partition=lnog"\n'
+    (project.directory / "warrener.toml").write_text(profile)
+    project.write("w.yaml", tasks={"count": {"inputs": ["in.txt", "/absent/reads.fq"], "shell": "wc {{ inputs }}"}})
+    assert "the job's input /absent" in project.run("warrener", "validate", "w.yaml", "--profile", "hpc", exit_code=2)
+    output = project.run("warrener", "admin", "targets", "check", "--profile", "hpc", exit_code=1)
+    assert str(project.remote_home) in output
+    assert "invalid partition" in output
+
+
 def test_debug_opens_a_shell_on_the_cluster_and_the_web_ui_needs_a_login(project: Project) -> None:
     project.write("w.yaml", tasks={"fail": {"inputs": "in.txt", "shell": "false"}})
     project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=1)

@@ -62,6 +62,8 @@ _LOCAL_SETTINGS = frozenset(
     }
 )  # fmt: skip
 """The settings that a server on another host does not get, because they are about this machine or are credentials."""
+AGENT_SETTINGS = ("ssh", "ssh_key", "target_init", "target_python")
+"""The settings that say how to start the agent. The server, and with it each job, inherits their effect."""
 
 
 class RemoteServerSession:
@@ -99,15 +101,19 @@ class RemoteServerSession:
 
     def send_settings(self) -> None:
         """Give a new server the user's settings, which later commands then keep using."""
+        self.request.variables = self._list_settings(of_target=False)
+
+    def _list_settings(self, *, of_target: bool) -> dict[str, str]:
+        """Return the user's settings for the host as environment variables: those of the target, or the others."""
         from warrener.config.settings import Settings, is_target_setting
 
         variables = {}
         for name in Settings.model_fields:
             variable = f"WARRENER_{name.upper()}"
             text = self.configuration.variables.get(variable) or os.environ.get(variable)
-            if text and name not in _LOCAL_SETTINGS and not is_target_setting(name):
+            if text and name not in (*_LOCAL_SETTINGS, *AGENT_SETTINGS) and is_target_setting(name) == of_target:
                 variables[variable] = text
-        self.request.variables = variables
+        return variables
 
     def require_scheduler(self) -> None:
         """From now on, require the scheduler and the workers."""
@@ -166,14 +172,19 @@ class RemoteServerSession:
         self._ui_listener = self._call(asyncio.start_server(forward, "127.0.0.1", 0))
         return int(self._ui_listener.sockets[0].getsockname()[1])
 
-    def run_on_host(self, *arguments: str) -> int:
-        """Run a `warrener` command in the project's directory on the host, on this terminal. Return its exit status."""
+    def run_on_host(self, *arguments: str, with_target: bool = False) -> int:
+        """Run a `warrener` command in the project's directory on the host, on this terminal. Return its exit status.
+
+        With `with_target`, the command gets the user's settings for the target.
+        """
         self.get_gateway()
         assert self.attached is not None
         python = self._get_python()
         program = f"{INSTALLATIONS_DIR}/{get_installation_name()}/bin/python"
         command = shlex.join(["-P", "-m", "warrener_services.cli", *arguments])
-        script = f"{python.init}\ncd {shlex.quote(self.attached.directory)} && exec {program} {command}"
+        variables = self._list_settings(of_target=True) if with_target else {}
+        env = shlex.join(["env", *(f"{name}={text}" for name, text in variables.items())])
+        script = f"{python.init}\ncd {shlex.quote(self.attached.directory)} && exec {env} {program} {command}"
         return self._call(python.hosts.run_interactively(python.host, f"exec bash -l -c {shlex.quote(script)}"))
 
     def close(self) -> None:

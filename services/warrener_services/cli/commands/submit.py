@@ -28,9 +28,11 @@ from warrener_services.cli.options import (
     OnOption,
     ParamOption,
     ParamsFileOption,
+    ProfileOption,
     WatchOption,
     open_client,
     select_host,
+    select_profile,
 )
 from warrener_services.cli.workflow_command import WorkflowCommand
 
@@ -208,6 +210,7 @@ def validate(
     params: ParamsFileOption = None,
     env: EnvOption = None,
     on: OnOption = None,
+    profile: ProfileOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Check a workflow file for errors without submitting it.
@@ -231,6 +234,7 @@ def validate(
 
     gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
     select_host(on)
+    select_profile(profile)
     try:
         definitions = _read_for_validation(file, env, param or [], params or [])
         if _is_on_other_host(definitions[0]) and file != "-" and not has_driver(definitions[0].definition):

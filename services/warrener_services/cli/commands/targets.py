@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from contextlib import closing
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -89,14 +90,25 @@ def check(
     """Test a target with its worker's settings.
 
     This checks the login, directory, batch system, options, programs and access to other sites.
+    With the setting `on`, it does so on that host.
 
     Example: warrener admin targets check --job
     """
+    from warrener.client.remote.locations import find_location
+    from warrener.client.remote.session import RemoteServerSession
+    from warrener.config.config_file import load_configuration
     from warrener_services.cli.doctor.runner import report_findings
     from warrener_services.cli.doctor.targets import check_target
     from warrener_services.cli.launch.target_workers import apply_worker_name
 
     within_s = parse_duration_option("--wait", wait).total_seconds()
+    configuration = load_configuration(None, profile)
+    location = find_location(configuration, None)
+    if location is not None and location.host:
+        given = [argument for argument in (name, job and "--job", as_json and "--json") if argument]
+        with closing(RemoteServerSession(location, configuration)) as remote:
+            remote.send_settings()
+            raise typer.Exit(remote.run_on_host("admin", "targets", "check", "--wait", wait, *given, with_target=True))
     for number in (signal.SIGHUP, signal.SIGTERM):  # Treat these like Ctrl-C, which cancels the test job.
         signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     settings = apply_worker_name(_load_target_settings(name, profile), is_own="://" in (name or ""))
