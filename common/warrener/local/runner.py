@@ -204,6 +204,12 @@ def preview_run(workflow: LoadedWorkflow, **options: Any) -> DryRunView:
             return predict()
         from warrener.local.dry_runs import preview_calls
 
+        if connection.location is not None and connection.location.host:
+            warnings.warn(
+                "a dry run executes the workflow function on this machine, so it misses the calls that depend on "
+                f"files on {connection.location.host}",
+                stacklevel=1,
+            )
         get_state = partial(
             connection.client.get_workflow_state, workflow.definition.name, project=options.get("project")
         )

@@ -106,10 +106,12 @@ def debug_task(client: Client, task: TaskDetailView) -> int:
             f"{task.name} is neither a command nor a call of a @task function in a job, so it cannot be debugged; "
             f"see `warrener status {task.run}/{task.name}`"
         )
-    if "function" not in inputs.spec:
-        remote = client._connection.remote  # noqa: SLF001
-        if remote is not None and remote.location.host:
+    remote = client._connection.remote  # noqa: SLF001
+    if remote is not None and remote.location.host:
+        if "function" not in inputs.spec:
             return remote.run_on_host("debug", task.run, task.name)
+        print_stderr(f"warning: the call is repeated on this machine, without the files on {remote.location.host}")
+    if "function" not in inputs.spec:
         return _debug_command(client, task, inputs)
     # The function runs in the project, so it gets its upstream files there, as a command with these inputs would.
     spec = {name: value for name, value in inputs.spec.items() if name not in ("code", "environment", "secrets")}

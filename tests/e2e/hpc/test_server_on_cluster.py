@@ -177,6 +177,15 @@ def test_profile_is_validated_and_checked_on_its_host(project: Project) -> None:
     assert "invalid partition" in output
 
 
+def test_dry_run_and_debugger_say_that_they_call_functions_on_the_laptop(project: Project) -> None:
+    functions = "@task\ndef a(): 1 / 0\n@workflow\ndef main(): a()\n"
+    (project.directory / "flow.py").write_text(f"from warrener import task, workflow\n{functions}")
+    assert "depend on files on HPC" in project.run("warrener", "run", "flow.py", *ON_SLURM, "--dry-run")
+    project.run("warrener", "run", "flow.py", "--on", "HPC", exit_code=1)
+    output = project.run("sh", "-c", "echo quit | python -m warrener_services.cli debug last", exit_code=1)
+    assert "without the files on HPC" in output
+
+
 def test_debug_opens_a_shell_on_the_cluster_and_the_web_ui_needs_a_login(project: Project) -> None:
     project.write("w.yaml", tasks={"fail": {"inputs": "in.txt", "shell": "false"}})
     project.run("warrener", "run", "w.yaml", *ON_SLURM, exit_code=1)
