@@ -74,6 +74,7 @@ def test_next_command_resumes_the_run_of_a_killed_server(project: Project) -> No
     project.kill_server(project.remote_directory)
     (project.remote_home / "go").touch()
     project.run("warrener", "why", "last")
+    assert project.run("warrener", "down").startswith("The server on HPC exits by itself")
     wait_until_sync(lambda: not has_server(project), timeout_s=100)
     assert (get_status(project)["state"], list_started(project)) == ("succeeded", ["first", "second"])
 

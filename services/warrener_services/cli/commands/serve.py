@@ -107,9 +107,13 @@ def down() -> None:
                     f"a command or a program is running workflows on {record.description} in {state}, and would "
                     "start it again; stop that first"
                 )
+    remote = recall_location()
     hint = "" if own else " To stop a project's server, run this command in that project."
-    print_line(f"Stopped {server[0].description} in {state}." if server else f"No server is running in {state}.{hint}")
-    if remote := recall_location():
+    if server:
+        print_line(f"Stopped {server[0].description} in {state}.")
+    elif not remote:
+        print_line(f"No server is running in {state}.{hint}")
+    if remote:
         print_line(
             f"The server on {remote.host} exits by itself after its last run. To stop a run: warrener cancel RUN"
         )
