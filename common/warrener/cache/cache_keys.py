@@ -263,9 +263,10 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
         body = {**body, field: arguments}
         if not arguments:  # A rendered spec has no such field if there are not even hidden arguments.
             del body[field]
+    has_project_environment = is_project_environment(body.get("environment") or {})
     for name, value in body.items():
-        if name == "environment" and is_project_environment(value):
-            continue  # Its packages count among the inputs of those jobs that use them.
+        if has_project_environment and name in ("environment", "python"):
+            continue  # It replaces the client's Python, and its packages count among the inputs of jobs that use them.
         if name not in _IGNORED_FIELDS:
             part = parts.setdefault(_PART_BY_FIELD.get(name, "command"), {})
             part[name] = _get_relevant_value(name, value)

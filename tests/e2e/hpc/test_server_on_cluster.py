@@ -7,15 +7,27 @@ import signal
 from collections.abc import Iterator
 
 import pytest
+from uv import find_uv_bin
 
 from tests.support.cluster_project import Project, open_project
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
+from tests.support.wheels import write_wheel
 from warrener.client.state_directory import read_record
 
 pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(300)]
 
 ON_SLURM = ("--on", "HPC", "--target", "slurm")
+UV_PROJECT = """
+[project]
+name = "lab"
+version = "1"
+requires-python = ">=3.11"
+dependencies = ["scoring"]
+[tool.uv]
+no-index = true
+find-links = ["{wheels}"]
+"""
 
 
 @pytest.fixture
@@ -146,11 +158,15 @@ def test_data_sheets_and_results_may_be_on_the_cluster(project: Project) -> None
 
 
 def test_login_node_shares_the_cache_although_the_user_has_another_name_there(project: Project) -> None:
-    (project.remote_home / "go").touch()
-    project.run("warrener", "run", "w.yaml", *ON_SLURM, LOGNAME="laptop-user")
-    project.run("cp", "w.yaml", "in.txt", project.remote_directory)
-    output, _ = project.start_on_login_node("login2", "run", "w.yaml", "--target", "slurm").communicate(timeout=100)
-    assert "0 ran, 2 cached" in output
+    write_wheel(project.remote_home, "scoring", 1)
+    (project.directory / "pyproject.toml").write_text(UV_PROJECT.format(wheels=project.remote_home))
+    functions = "@task(cache=True)\ndef a(): import scoring\n@workflow\ndef main(): a()\n"
+    (project.directory / "flow.py").write_text(f"from warrener import task, workflow\n{functions}")
+    project.run(find_uv_bin(), "lock")
+    project.run("warrener", "run", "flow.py", *ON_SLURM, LOGNAME="laptop-user")
+    project.run("cp", "flow.py", "pyproject.toml", "uv.lock", project.remote_directory)
+    output, _ = project.start_on_login_node("login2", "run", "flow.py", "--target", "slurm").communicate(timeout=100)
+    assert "0 ran, 1 cached" in output
 
 
 def test_detached_run_warns_at_once_of_a_missing_input_and_a_wrong_partition(project: Project) -> None:
