@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from warrener.client.remote.locations import find_project
 from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir
 from warrener.core.errors import ConflictError, InvalidSettingsError, NotFoundError, TaskFailedError
 from warrener.core.shell_and_paths import is_url
@@ -164,6 +165,7 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
 def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | None:
     """Return the workflow of a run if this user has uploaded its files from the current directory, or one below it.
 
+    With the user's own server on another host, that may also be the project in which the current directory lies.
     Nobody else may choose a directory that this client reads or writes.
     """
     if client.has_api_token and (client.get_identity().user != run.owner or run.submitted_by):
@@ -171,4 +173,8 @@ def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | 
     view = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
     # A workflow that still has its directory has uploaded only the files of its parameters.
     uploaded = None if (view.definition or {}).get("directory") else view.code.get("directory")
-    return view if uploaded and Path(uploaded).is_relative_to(Path.cwd()) and Path(uploaded).is_dir() else None
+    if not (uploaded and Path(uploaded).is_dir()):
+        return None
+    is_remote = client._connection.remote is not None  # noqa: SLF001 - this module is part of the client
+    is_own_project = is_remote and Path(uploaded) == find_project(None)
+    return view if is_own_project or Path(uploaded).is_relative_to(Path.cwd()) else None

@@ -74,7 +74,7 @@ def test_run_finishes_without_the_laptop_and_one_command_delivers_its_results(pr
     assert list_started(project) == ["first", "second"]
 
     assert "To download its results" in project.run("warrener", "status", "last")
-    project.run("warrener", "status", "last", "--watch")
+    project.run("sh", "-c", "mkdir notes && cd notes && python -m warrener_services.cli status last --watch")
     assert project.read_lines("results/out.txt") == ["c"]
     project.run("warrener", "run", "w.yaml", *ON_SLURM)
     assert list_started(project) == ["first", "second"]

@@ -75,7 +75,7 @@ def find_location(configuration: Configuration, directory: Path | None, on: str 
         )
     if configuration.get("gateway"):
         raise InvalidSettingsError("--on starts a server of your own, so remove the setting `gateway` to use it")
-    project = directory or _find_project(None) or Path.cwd()
+    project = directory or find_project(None) or Path.cwd()
     user = address["user"] or ""
     return ServerLocation(
         address["host"],
@@ -116,7 +116,7 @@ def recall_location(reference: str = "") -> ServerLocation | None:
     Args:
         reference: The ID of a run, or a prefix of it. Any other text stands for the project's latest run.
     """
-    project = _find_project(None)
+    project = find_project(None)
     runs = {} if project is None else _read(project).get("runs", {})
     matching = [location for run, location in runs.items() if reference and run.startswith(reference)]
     latest = (matching or [None, *runs.values()])[-1]
@@ -125,19 +125,20 @@ def recall_location(reference: str = "") -> ServerLocation | None:
 
 def remember_linked_run(run: str, location: ServerLocation | None) -> None:
     """Record where a run is that continues one of the nearest project's runs."""
-    project = _find_project(None)
+    project = find_project(None)
     if project is not None:
         remember_run(project, run, location)
 
 
-def _find_project(directory: Path | None) -> Path | None:
+def find_project(directory: Path | None) -> Path | None:
+    """Return the nearest directory with a state directory, at or above the given or the current one."""
     parents = list_search_directories(directory)
     return next((parent for parent in parents if os.path.isdir(parent / STATE_DIR_NAME)), None)  # noqa: PTH112
 
 
 def _find_hosted_project(directory: Path | None) -> Path | None:
     """Return a workflow's directory, or else the nearest project, if an agent has set up its state directory."""
-    project = directory or _find_project(None)
+    project = directory or find_project(None)
     is_hosted = project is not None and read_private_json(project / STATE_DIR_NAME / HOSTED_FILE)
     return project.absolute() if project is not None and is_hosted else None
 
