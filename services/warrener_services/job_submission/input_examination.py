@@ -695,8 +695,9 @@ class InputExaminer:
         if not packages:
             return {}
         # Each version of a lock file is built in another directory, and a project may be moved with its `.venv`.
-        # An upload has no directory, and stands for the server's own project.
-        name = f"{directory or self._project_root}/lock file" if prefix == software.built else prefix
+        if not (directory or "").startswith(f"{self._project_root}/"):
+            directory = self._project_root  # An upload from the user's laptop stands for the server's own project.
+        name = f"{directory}/lock file" if prefix == software.built else prefix
         if self._project_root.startswith(f"{posixpath.dirname(name)}/"):  # It lies above the state directory.
             name = posixpath.relpath(name, self._project_root)
         name = name.removeprefix(self._project_root)
