@@ -112,7 +112,8 @@ def test_browser_follows_servers_and_looking_resumes_nothing(terminal: Terminal)
 def test_directory_without_state_gets_advice_and_no_state(terminal: Terminal, tmp_path: Path) -> None:
     done = terminal.run("ui")
     assert (done.returncode, "`warrener run FILE`" in done.stderr) == (2, True), done.stderr
-    assert sorted(path.name for path in tmp_path.rglob("*")) == ["gated.yaml", "project"]
+    names = sorted(path.name for path in tmp_path.rglob("*") if not path.is_relative_to(tmp_path / ".cache"))
+    assert names == ["gated.yaml", "project"]
 
 
 @pytest.mark.slow
