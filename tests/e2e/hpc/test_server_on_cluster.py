@@ -150,7 +150,7 @@ def test_data_sheets_and_results_may_be_on_the_cluster(project: Project) -> None
     project.write("w.yaml", tasks={"copy": task}, publish={"to": f"{data}/results", "files": "*.txt"})
     assert f"{data}/a.txt" in project.run("warrener", "validate", "w.yaml", "--on", "HPC", exit_code=2)
     (data / "a.txt").write_text("a")
-    assert "is valid" in project.run("warrener", "validate", "w.yaml", "--on", "HPC")
+    assert "is valid: workflow w, 1 task." in project.run("warrener", "validate", "w.yaml", "--on", "HPC")
     assert "Results on HPC: " in project.run("warrener", "run", "w.yaml", *ON_SLURM)
     assert (data / "results/A.txt").read_text() == "a"
     (data / "results/A.txt").unlink()  # The test's laptop could otherwise see the file.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.task_states import BUILD_ROLES, TaskRole
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import (
     OverloadRetryPrinter,
@@ -250,7 +251,8 @@ def validate(
         for warning in iter_schedule_warnings(definition.definition, load_schedule(rule)) if rule else ():
             print_stderr(f"warning: schedule: {warning}")
         is_python = has_driver(definition.definition)
-        tasks = [] if is_python else definition.task_names
+        added = (TaskRole.PUBLISH, *BUILD_ROLES)
+        tasks = [] if is_python else [task.name for task in definition.task_templates if task.role not in added]
         required = [name for name, declared in flatten_params(definition.params).items() if declared.required]
         summaries.append({"workflow": definition.name, "tasks": tasks, "required": required})
         if not as_json:
