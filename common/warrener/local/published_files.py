@@ -10,8 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from warrener.client.remote.locations import find_project
 from warrener.client.state_directory import STATE_DIR_NAME, create_state_dir
 from warrener.core.errors import ConflictError, InvalidSettingsError, NotFoundError, TaskFailedError
+from warrener.core.shell_and_paths import is_url
 from warrener.core.task_kinds import PUBLISH_TASK_NAME
 from warrener.core.task_states import TaskState
 
@@ -31,6 +33,7 @@ class PublishedFiles(NamedTuple):
         leftovers: The first few files in the directory that `publish` matches, but that the run did not produce.
         leftover_count: The number of all such files.
         warnings: What the user must know about a delivery by this client.
+        host: The SSH host that has the directory, if the user's own server has published there.
     """
 
     directory: str
@@ -39,6 +42,7 @@ class PublishedFiles(NamedTuple):
     leftovers: list[str]
     leftover_count: int
     warnings: Sequence[str] = ()
+    host: str = ""
 
 
 def has_published(client: Client, run: str) -> bool:
@@ -70,8 +74,10 @@ def list_published_files(
     directory = task.output["directory"]
     paths = [posixpath.join(directory, file["path"]) for file in task.output["files"]]
     leftovers = [posixpath.join(directory, name) for name in task.output.get("leftovers", ())]
+    remote = client._connection.remote  # noqa: SLF001 - this module is part of the client
+    host = "" if remote is None or is_url(directory) else remote.location.host
     return PublishedFiles(
-        directory, paths, task.output.get("omitted", 0), leftovers, task.output.get("leftover_count", 0)
+        directory, paths, task.output.get("omitted", 0), leftovers, task.output.get("leftover_count", 0), host=host
     )
 
 
@@ -159,6 +165,7 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
 def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | None:
     """Return the workflow of a run if this user has uploaded its files from the current directory, or one below it.
 
+    With the user's own server on another host, that may also be the project in which the current directory lies.
     Nobody else may choose a directory that this client reads or writes.
     """
     if client.has_api_token and (client.get_identity().user != run.owner or run.submitted_by):
@@ -166,4 +173,8 @@ def find_own_upload(client: Client, run: RunDetailView) -> WorkflowDetailView | 
     view = client.get_workflow(run.workflow, project=run.project, source_run=run.id)
     # A workflow that still has its directory has uploaded only the files of its parameters.
     uploaded = None if (view.definition or {}).get("directory") else view.code.get("directory")
-    return view if uploaded and Path(uploaded).is_relative_to(Path.cwd()) and Path(uploaded).is_dir() else None
+    if not (uploaded and Path(uploaded).is_dir()):
+        return None
+    is_remote = client._connection.remote is not None  # noqa: SLF001 - this module is part of the client
+    is_own_project = is_remote and Path(uploaded) == find_project(None)
+    return view if is_own_project or Path(uploaded).is_relative_to(Path.cwd()) else None

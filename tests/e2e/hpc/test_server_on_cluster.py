@@ -8,16 +8,28 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
+from uv import find_uv_bin
 
 from tests.support.cluster_project import Project, open_project
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
+from tests.support.wheels import write_wheel
 from warrener.client.state_directory import read_record
 from warrener_services.cli.launch.other_hosts import request_handover
 
 pytestmark = [pytest.mark.ssh, pytest.mark.slow, pytest.mark.timeout(300)]
 
 ON_SLURM = ("--on", "HPC", "--target", "slurm")
+UV_PROJECT = """
+[project]
+name = "lab"
+version = "1"
+requires-python = ">=3.11"
+dependencies = ["scoring"]
+[tool.uv]
+no-index = true
+find-links = ["{wheels}"]
+"""
 
 
 @pytest.fixture
@@ -63,7 +75,8 @@ def test_run_finishes_without_the_laptop_and_one_command_delivers_its_results(pr
     wait_until_sync(lambda: not has_server(project), timeout_s=100)
     assert list_started(project) == ["first", "second"]
 
-    project.run("warrener", "status", "last", "--watch")
+    assert "To download its results" in project.run("warrener", "status", "last")
+    project.run("sh", "-c", "mkdir notes && cd notes && python -m warrener_services.cli status last --watch")
     assert project.read_lines("results/out.txt") == ["c"]
     project.run("warrener", "run", "w.yaml", *ON_SLURM)
     assert list_started(project) == ["first", "second"]
@@ -75,6 +88,7 @@ def test_next_command_resumes_the_run_of_a_killed_server(project: Project) -> No
     project.kill_server(project.remote_directory)
     (project.remote_home / "go").touch()
     project.run("warrener", "why", "last")
+    assert project.run("warrener", "down").startswith("The server on HPC exits by itself")
     wait_until_sync(lambda: not has_server(project), timeout_s=100)
     assert (get_status(project)["state"], list_started(project)) == ("succeeded", ["first", "second"])
 
@@ -167,9 +181,57 @@ def test_data_sheets_and_results_may_be_on_the_cluster(project: Project) -> None
     project.write("w.yaml", tasks={"copy": task}, publish={"to": f"{data}/results", "files": "*.txt"})
     assert f"{data}/a.txt" in project.run("warrener", "validate", "w.yaml", "--on", "HPC", exit_code=2)
     (data / "a.txt").write_text("a")
-    assert "is valid" in project.run("warrener", "validate", "w.yaml", "--on", "HPC")
-    project.run("warrener", "run", "w.yaml", *ON_SLURM)
+    assert "is valid: workflow w, 1 task." in project.run("warrener", "validate", "w.yaml", "--on", "HPC")
+    assert "Results on HPC: " in project.run("warrener", "run", "w.yaml", *ON_SLURM)
     assert (data / "results/A.txt").read_text() == "a"
+    (data / "results/A.txt").unlink()  # The test's laptop could otherwise see the file.
+    assert "was made by the task copy[A]" in project.run("warrener", "why", data / "results/A.txt")
+
+
+def test_login_node_shares_the_cache_although_the_user_has_another_name_there(project: Project) -> None:
+    write_wheel(project.remote_home, "scoring", 1)
+    (project.directory / "pyproject.toml").write_text(UV_PROJECT.format(wheels=project.remote_home))
+    functions = "@task(cache=True)\ndef a(): import scoring\n@workflow\ndef main(): a()\n"
+    (project.directory / "flow.py").write_text(f"from warrener import task, workflow\n{functions}")
+    project.run(find_uv_bin(), "lock")
+    project.run("warrener", "run", "flow.py", *ON_SLURM, LOGNAME="laptop-user")
+    project.run("cp", "flow.py", "pyproject.toml", "uv.lock", project.remote_directory)
+    output, _ = project.start_on_login_node("login2", "run", "flow.py", "--target", "slurm").communicate(timeout=100)
+    assert "0 ran, 1 cached" in output
+
+
+def test_detached_run_warns_at_once_of_a_missing_input_and_a_wrong_partition(project: Project) -> None:
+    project.write("w.yaml", tasks={"count": {"inputs": ["in.txt", "/absent/reads.fq"], "shell": "wc {{ inputs }}"}})
+    output = project.run("warrener", "run", "w.yaml", *ON_SLURM, "--detach", "--batch-options=--partition=lnog")
+    assert "warning: count will fail: the job's input /absent/reads.fq does not exist" in output
+    assert "warning: Slurm rejects a job with this run's batch options" in output
+
+
+def test_detached_run_names_the_directory_in_which_commands_find_it(project: Project) -> None:
+    project.run("mkdir", "workflow")
+    project.write("workflow/w.yaml", tasks={"a": {"shell": "true"}})
+    output = project.run("warrener", "run", "workflow/w.yaml", *ON_SLURM, "--detach")
+    assert "To follow it: cd workflow && warrener status" in output
+    project.run("sh", "-c", "cd workflow && python -m warrener_services.cli status last --watch")
+
+
+def test_profile_is_validated_and_checked_on_its_host(project: Project) -> None:
+    profile = '[profiles.hpc]\non = "HPC"\ntarget = "slurm"\nbatch_options = "--partition=lnog"\n'
+    (project.directory / "warrener.toml").write_text(profile)
+    project.write("w.yaml", tasks={"count": {"inputs": ["in.txt", "/absent/reads.fq"], "shell": "wc {{ inputs }}"}})
+    assert "the job's input /absent" in project.run("warrener", "validate", "w.yaml", "--profile", "hpc", exit_code=2)
+    output = project.run("warrener", "admin", "targets", "check", "--profile", "hpc", exit_code=1)
+    assert str(project.remote_home) in output
+    assert "invalid partition" in output
+
+
+def test_dry_run_and_debugger_say_that_they_call_functions_on_the_laptop(project: Project) -> None:
+    functions = "@task\ndef a(): 1 / 0\n@workflow\ndef main(): a()\n"
+    (project.directory / "flow.py").write_text(f"from warrener import task, workflow\n{functions}")
+    assert "depend on files on HPC" in project.run("warrener", "run", "flow.py", *ON_SLURM, "--dry-run")
+    project.run("warrener", "run", "flow.py", "--on", "HPC", exit_code=1)
+    output = project.run("sh", "-c", "echo quit | python -m warrener_services.cli debug last", exit_code=1)
+    assert "without the files on HPC" in output
 
 
 def test_debug_opens_a_shell_on_the_cluster_and_the_web_ui_needs_a_login(project: Project) -> None:

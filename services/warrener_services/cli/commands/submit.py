@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
+from warrener.core.task_states import BUILD_ROLES, TaskRole
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import (
     OverloadRetryPrinter,
@@ -28,9 +29,11 @@ from warrener_services.cli.options import (
     OnOption,
     ParamOption,
     ParamsFileOption,
+    ProfileOption,
     WatchOption,
     open_client,
     select_host,
+    select_profile,
 )
 from warrener_services.cli.workflow_command import WorkflowCommand
 
@@ -176,14 +179,16 @@ def print_schedule_hint(workflow: LoadedWorkflow) -> None:
         print_stderr("This is a single run. To activate the workflow's schedule, use `warrener deploy`.")
 
 
-def print_submitted_run(run: str, key: str, *, is_new: bool, note: str = "", as_json: bool) -> None:
-    """Print the ID of a run that the command does not wait for."""
+def print_submitted_run(
+    run: str, key: str, *, is_new: bool, note: str = "", command_prefix: str = "", as_json: bool
+) -> None:
+    """Print the ID of a run that the command does not wait for. `command_prefix` leads to the run's project."""
     if as_json:
         print_json({"id": run, "key": key, "new": is_new, "note": note})
         return
     print_line(f"{run} ({note})" if note and not is_new else run)
-    if sys.stdout.isatty():
-        print_stderr(f"To follow it: warrener status {run} --watch")
+    if sys.stdout.isatty() or command_prefix:
+        print_stderr(f"To follow it: {command_prefix}warrener status {run} --watch")
 
 
 _VALIDATE_EPILOG = """
@@ -206,6 +211,7 @@ def validate(
     params: ParamsFileOption = None,
     env: EnvOption = None,
     on: OnOption = None,
+    profile: ProfileOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Check a workflow file for errors without submitting it.
@@ -229,6 +235,7 @@ def validate(
 
     gc.disable()  # The process exits soon, and garbage collection is slow for very large workflows.
     select_host(on)
+    select_profile(profile)
     try:
         definitions = _read_for_validation(file, env, param or [], params or [])
         if _is_on_other_host(definitions[0]) and file != "-" and not has_driver(definitions[0].definition):
@@ -244,7 +251,8 @@ def validate(
         for warning in iter_schedule_warnings(definition.definition, load_schedule(rule)) if rule else ():
             print_stderr(f"warning: schedule: {warning}")
         is_python = has_driver(definition.definition)
-        tasks = [] if is_python else definition.task_names
+        added = (TaskRole.PUBLISH, *BUILD_ROLES)
+        tasks = [] if is_python else [task.name for task in definition.task_templates if task.role not in added]
         required = [name for name, declared in flatten_params(definition.params).items() if declared.required]
         summaries.append({"workflow": definition.name, "tasks": tasks, "required": required})
         if not as_json:

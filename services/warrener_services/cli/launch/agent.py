@@ -15,6 +15,7 @@ import os
 import shlex
 import shutil
 import sqlite3
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -25,6 +26,7 @@ from pathlib import Path
 from typing import Any
 
 from warrener.client import state_directory as states
+from warrener.client.gateway_address import get_default_owner
 from warrener.client.local_server import LocalServerSession
 from warrener.client.remote.installation import INSTALLATIONS_DIR
 from warrener.client.remote.locations import HOSTED_FILE, read_private_json, write_private_json
@@ -48,6 +50,7 @@ from warrener_services.cli.launch import other_hosts, server_job
 
 _DEFAULT_VARIABLES = {"WARRENER_IDLE_TIMEOUT": "30s", "WARRENER_UI_LISTEN": "socket"}
 _OTHER_HOST_TIMEOUT_S = 90.0
+_SBATCH_TIMEOUT_S = 5.0
 
 Notify = Callable[[str], None]
 
@@ -83,6 +86,8 @@ async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, *, i
                 send(note=f"warning: the disk that holds {request.directory} is full; runs wait until there is space")
         uses_job = not is_beside_server and os.environ.get(server_job.OPTIONS_VARIABLE, "false") != "false"
         server = await _find_server(request, notify, uses_job=uses_job, is_beside_server=is_beside_server)
+        if isinstance(server, _LocalServer) and (rejection := await run_in_thread(_find_slurm_rejection, request)):
+            send(note=f"warning: Slurm rejects a job with this run's batch options: {rejection}")
         if uses_job and isinstance(server, _LocalServer) and (request.needs_scheduler or _has_unfinished_runs(state)):
             await run_in_thread(server_job.ensure_job, state)
     except states.StateDirectoryWriteError as error:  # The setting `state` does not apply here.
@@ -197,7 +202,26 @@ def _use_server(session: LocalServerSession, request: AttachRequest) -> Attached
         session.get_gateway()
     target = None if request.target is None else session.add_target(request.target, request.slots)
     assert session.state_dir is not None
-    return Attached(request.directory, target, read_display_names(session.state_dir))
+    return Attached(request.directory, get_default_owner(), target, read_display_names(session.state_dir))
+
+
+def _find_slurm_rejection(request: AttachRequest) -> str:
+    """Return why Slurm would refuse the jobs of the client's new run, or an empty string.
+
+    The user of a detached run would otherwise learn of a wrong partition or a missing account only the next morning.
+    It is no error, because a task's own options may replace the run's.
+    """
+    target = request.target or {}
+    if not request.slots or target.get("target") != "slurm":
+        return ""
+    command = ["sbatch", "--test-only", "--time=1", *shlex.split(target.get("batch_options", "")), "--wrap=true"]
+    try:
+        result = subprocess.run(  # noqa: S603 - the user's own options
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=_SBATCH_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return ""  # The run waits for Slurm, and `warrener why` says so.
+    return "; ".join(result.stderr.strip().splitlines()) if result.returncode else ""
 
 
 async def _forward_connections(
