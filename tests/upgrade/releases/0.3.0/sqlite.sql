@@ -1,0 +1,1038 @@
+BEGIN TRANSACTION;
+CREATE TABLE alerts (
+    id INTEGER NOT NULL,
+    message_id TEXT,
+    incident TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    subject TEXT NOT NULL,
+    text TEXT NOT NULL,
+    severity TEXT,
+    site TEXT NOT NULL,
+    owner TEXT NOT NULL,
+    cause TEXT NOT NULL,
+    suggested_command TEXT NOT NULL,
+    excerpt TEXT NOT NULL,
+    resolved BOOLEAN NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    at BIGINT NOT NULL,
+    processed_at BIGINT,
+    repeats INTEGER DEFAULT 0 NOT NULL,
+    resolved_at BIGINT,
+    resolution TEXT,
+    acked_at BIGINT,
+    acked_by TEXT,
+    note TEXT,
+    PRIMARY KEY (id),
+    CONSTRAINT alerts_message UNIQUE (message_id)
+);
+CREATE TABLE api_tokens (
+    id TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    user TEXT NOT NULL,
+    name TEXT NOT NULL,
+    limited_to TEXT,
+    created_at BIGINT NOT NULL,
+    expires_at BIGINT NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE attempts (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    transition TEXT NOT NULL,
+    worker TEXT,
+    dispatched_at BIGINT,
+    started_at BIGINT,
+    ended_at BIGINT NOT NULL,
+    cause TEXT,
+    message TEXT,
+    exit_code INTEGER,
+    was_circuit_open BOOLEAN NOT NULL,
+    ready_at BIGINT,
+    job_id TEXT,
+    node TEXT,
+    in_pilot BOOLEAN,
+    PRIMARY KEY (run, n, attempt)
+);
+INSERT INTO "attempts" VALUES('yka7pcvhr4az2000',0,1,'retry','job-laptop',1767614492751759,1767614492860737,1767614493752029,'exit','the command ended with exit code 1',1,0,1767614492751759,NULL,NULL,NULL);
+CREATE TABLE audit_entries (
+    run TEXT NOT NULL,
+    action TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    actor TEXT,
+    reason TEXT,
+    detail TEXT,
+    problem TEXT,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE audit_events (
+    at BIGINT NOT NULL,
+    user TEXT NOT NULL,
+    token_id TEXT NOT NULL,
+    address TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    method TEXT NOT NULL,
+    path TEXT NOT NULL,
+    status INTEGER NOT NULL,
+    detail TEXT NOT NULL,
+    requests INTEGER NOT NULL,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (id)
+);
+INSERT INTO "audit_events" VALUES(1767614431015274,'local','','','','POST','/api/v1/login-codes',201,'{}',1,1);
+INSERT INTO "audit_events" VALUES(1767614439049549,'local','','','default','POST','/api/v1/deployments',200,'{"dry_run":["true"],"workflow":["nightly"]}',1,2);
+INSERT INTO "audit_events" VALUES(1767614441425141,'local','','','default','POST','/api/v1/deployments',200,'{"workflow":["nightly"]}',1,3);
+INSERT INTO "audit_events" VALUES(1767614445918030,'local','','','default','POST','/api/v1/runs',202,'{"owner":["root"],"runs":["erbxhcvhr3zeh500"]}',1,4);
+INSERT INTO "audit_events" VALUES(1767614468549668,'local','','','default','PUT','/api/v1/uploads/manifests/4d39a842cd80294729e778a0b882463cdc643d3874ea5e6fcb68af65708e12f6',200,'{}',1,5);
+INSERT INTO "audit_events" VALUES(1767614468681912,'local','','','default','POST','/api/v1/runs',202,'{"owner":["root"],"runs":["sfxk3cvhr4549w00"]}',1,6);
+INSERT INTO "audit_events" VALUES(1767614486155439,'local','','','default','POST','/api/v1/runs',202,'{"owner":["root"],"runs":["v0et3cvhr49bpw00"]}',1,7);
+INSERT INTO "audit_events" VALUES(1767614492726820,'local','','','default','POST','/api/v1/runs',202,'{"owner":["root"],"runs":["yka7pcvhr4az2000"]}',1,8);
+CREATE TABLE buckets (
+    name TEXT NOT NULL,
+    tokens DOUBLE NOT NULL,
+    at BIGINT NOT NULL,
+    full_at BIGINT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE circuits (
+    name TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    reason TEXT NOT NULL,
+    faults BIGINT NOT NULL,
+    opened_at BIGINT,
+    next_try_at BIGINT,
+    probes BIGINT NOT NULL,
+    prober BIGINT,
+    PRIMARY KEY (name)
+);
+CREATE TABLE compacted_occurrences (
+    schedule TEXT NOT NULL,
+    day BIGINT NOT NULL,
+    started INTEGER NOT NULL,
+    skipped INTEGER NOT NULL,
+    seconds BLOB NOT NULL,
+    skipped_seconds BLOB NOT NULL,
+    first_clock_at BIGINT,
+    PRIMARY KEY (schedule, day)
+);
+CREATE TABLE configuration (
+    name TEXT NOT NULL,
+    value TEXT,
+    version INTEGER NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (name),
+    CONSTRAINT configuration_version UNIQUE (version)
+);
+CREATE TABLE consumers (
+    name TEXT NOT NULL,
+    type TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    owner TEXT NOT NULL,
+    rule TEXT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    due_at BIGINT,
+    paused_at BIGINT,
+    last_run TEXT,
+    blocked TEXT NOT NULL,
+    counts TEXT NOT NULL,
+    is_stalled BOOLEAN NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE datasets (
+    topic TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    versions BIGINT NOT NULL,
+    newest_at BIGINT,
+    PRIMARY KEY (topic)
+);
+CREATE TABLE dead_letters (
+    id INTEGER NOT NULL,
+    message_id TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    exchange TEXT NOT NULL,
+    routing_key TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    body BLOB NOT NULL,
+    headers TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    PRIMARY KEY (id),
+    CONSTRAINT dead_letters_message UNIQUE (message_id)
+);
+CREATE TABLE deliveries (
+    consumer TEXT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    outcome TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    "key" TEXT,
+    detail TEXT NOT NULL,
+    run TEXT,
+    PRIMARY KEY (consumer, "offset")
+);
+CREATE TABLE deployed (
+    schedule TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    digest TEXT,
+    rule TEXT,
+    since BIGINT NOT NULL,
+    owner TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (schedule, version)
+);
+INSERT INTO "deployed" VALUES('default/nightly',1,'da13a21a5c172ab3839371b781a10d5c97eb64b1d82a35c5863bd951e9b4adca','{"schedule":{"cron":"0 3 * * *","until":"2026-01-07","misfire":"all"}}',1767614440149750,'root','root',1767614440149750);
+CREATE TABLE driver_processes (
+    run TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    worker TEXT NOT NULL,
+    instance_id TEXT NOT NULL,
+    memory_mib BIGINT NOT NULL,
+    PRIMARY KEY (run)
+);
+CREATE TABLE email_addresses (
+    owner TEXT NOT NULL,
+    address TEXT NOT NULL,
+    PRIMARY KEY (owner)
+);
+CREATE TABLE entries (
+    "offset" BIGINT NOT NULL,
+    topic TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    body TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    due_at BIGINT NOT NULL,
+    PRIMARY KEY ("offset")
+);
+CREATE TABLE history (
+    run TEXT NOT NULL,
+    position INTEGER NOT NULL,
+    entry TEXT NOT NULL,
+    PRIMARY KEY (run, position)
+);
+INSERT INTO "history" VALUES('sfxk3cvhr4549w00',0,'{"calls":[["square[0]","eaeb0f0edcc4aecbb11b240c-1","square(n=2)",1],["square[1]","a1a22b62592fb01d6a2b296a-1","square(n=3)",2]],"time":1767614472.716955}');
+INSERT INTO "history" VALUES('sfxk3cvhr4549w00',1,'{"name":"square[0]","state":"succeeded","output":4,"manifest":"","time":1767614476.560142}');
+INSERT INTO "history" VALUES('sfxk3cvhr4549w00',2,'{"name":"square[1]","state":"succeeded","output":9,"manifest":"","time":1767614476.560142}');
+INSERT INTO "history" VALUES('sfxk3cvhr4549w00',3,'{"calls":[["approve","1d7872483c4943cafd540e36-1","approve()",3]],"time":1767614478.392127}');
+CREATE TABLE inbox (
+    message_id TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (message_id)
+);
+CREATE TABLE inbox_items (
+    id INTEGER NOT NULL,
+    type TEXT NOT NULL,
+    subject TEXT NOT NULL,
+    body TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE installation (
+    id SMALLINT NOT NULL,
+    shards SMALLINT NOT NULL,
+    changes BIGINT,
+    secrets_public_key TEXT,
+    PRIMARY KEY (id)
+);
+INSERT INTO "installation" VALUES(1,1,23,'31c047c159701ecb4a45762a33f2e81a0e968f46eaa1f8d5daa10a597e6aaa00');
+CREATE TABLE interests (
+    topic TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    wait TEXT NOT NULL,
+    PRIMARY KEY (topic, "key", wait)
+);
+CREATE TABLE items (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    first INTEGER NOT NULL,
+    items TEXT NOT NULL,
+    PRIMARY KEY (run, n, first)
+);
+INSERT INTO "items" VALUES('erbxhcvhr3zeh500',0,0,'[["a",{"name":"a"},[],["counts/a.txt"],"",{},false],["b",{"name":"b"},[],["counts/b.txt"],"",{},false]]');
+CREATE TABLE journal (
+    id SMALLINT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    PRIMARY KEY (id)
+);
+INSERT INTO "journal" VALUES(1,0);
+CREATE TABLE limit_allocations (
+    name TEXT NOT NULL,
+    scheduler TEXT NOT NULL,
+    size INTEGER NOT NULL,
+    used INTEGER NOT NULL,
+    wanted INTEGER NOT NULL,
+    max_units INTEGER NOT NULL,
+    starved_rounds INTEGER NOT NULL,
+    PRIMARY KEY (name, scheduler)
+);
+CREATE TABLE limits (
+    name TEXT NOT NULL,
+    maximum INTEGER NOT NULL,
+    starts INTEGER,
+    per_s DOUBLE,
+    burst INTEGER,
+    "by" TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE links (
+    name TEXT NOT NULL,
+    role TEXT NOT NULL,
+    topic TEXT NOT NULL,
+    since BIGINT NOT NULL,
+    PRIMARY KEY (name, role, topic)
+);
+CREATE TABLE login_codes (
+    digest TEXT NOT NULL,
+    expires_at BIGINT NOT NULL,
+    user TEXT NOT NULL,
+    token_id TEXT,
+    PRIMARY KEY (digest)
+);
+INSERT INTO "login_codes" VALUES('cd3c12e3ac77cfbe0fad8ac3633dc95d23e34c9cb2f645f17b9bcac424dc2e91',1767700830931141,'local',NULL);
+CREATE TABLE logs (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    stream TEXT NOT NULL,
+    start INTEGER NOT NULL,
+    text TEXT NOT NULL,
+    at INTEGER,
+    received_at BIGINT,
+    PRIMARY KEY (run, n, attempt, stream, start)
+);
+CREATE TABLE maps (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    first INTEGER NOT NULL,
+    size INTEGER NOT NULL,
+    created INTEGER NOT NULL,
+    ended INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    is_open BOOLEAN NOT NULL,
+    succeeded INTEGER NOT NULL,
+    skipped INTEGER NOT NULL,
+    cached INTEGER NOT NULL,
+    PRIMARY KEY (run, n)
+);
+INSERT INTO "maps" VALUES('erbxhcvhr3zeh500',0,0,5,2,2,2,0,0,2,0,0);
+CREATE TABLE needs (
+    run TEXT NOT NULL,
+    upstream INTEGER NOT NULL,
+    n INTEGER NOT NULL,
+    condition TEXT,
+    cases TEXT,
+    PRIMARY KEY (run, upstream, n)
+);
+INSERT INTO "needs" VALUES('erbxhcvhr3zeh500',0,1,NULL,NULL);
+INSERT INTO "needs" VALUES('erbxhcvhr3zeh500',1,2,NULL,NULL);
+INSERT INTO "needs" VALUES('sfxk3cvhr4549w00',2,3,NULL,NULL);
+CREATE TABLE notifications (
+    token TEXT NOT NULL,
+    destination TEXT NOT NULL,
+    "group" TEXT NOT NULL,
+    content TEXT NOT NULL,
+    opened_at BIGINT NOT NULL,
+    due_at BIGINT NOT NULL,
+    next_try_at BIGINT NOT NULL,
+    window_s DOUBLE NOT NULL,
+    tries INTEGER NOT NULL,
+    sealed BOOLEAN NOT NULL,
+    claimed_by TEXT,
+    ended_at BIGINT,
+    outcome TEXT,
+    webhook TEXT,
+    project TEXT DEFAULT 'default' NOT NULL,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (id),
+    CONSTRAINT notifications_token UNIQUE (token)
+);
+CREATE TABLE occurrences (
+    schedule TEXT NOT NULL,
+    logical_time BIGINT NOT NULL,
+    origin TEXT NOT NULL,
+    origin_type TEXT NOT NULL,
+    offset_s INTEGER NOT NULL,
+    tz TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    at BIGINT NOT NULL,
+    state TEXT NOT NULL,
+    reason TEXT,
+    detail TEXT,
+    run TEXT,
+    run_state TEXT,
+    run_finished_at BIGINT,
+    triggered_by TEXT,
+    superseded_by BIGINT,
+    PRIMARY KEY (schedule, logical_time, origin, origin_type)
+);
+CREATE TABLE outbox (
+    message_id TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    exchange TEXT NOT NULL,
+    routing_key TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    body BLOB NOT NULL,
+    priority SMALLINT NOT NULL,
+    mandatory BOOLEAN NOT NULL,
+    correlation_id TEXT,
+    headers TEXT NOT NULL,
+    PRIMARY KEY (message_id)
+);
+CREATE TABLE pending_batches (
+    consumer TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    offsets TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    due_at BIGINT,
+    is_quorum BOOLEAN NOT NULL,
+    PRIMARY KEY (consumer, "key")
+);
+CREATE TABLE pilots (
+    run TEXT NOT NULL,
+    worker TEXT NOT NULL,
+    job_id TEXT NOT NULL,
+    node TEXT NOT NULL,
+    cpus INTEGER NOT NULL,
+    tasks INTEGER NOT NULL,
+    elapsed_s DOUBLE NOT NULL,
+    busy_cpu_s DOUBLE NOT NULL,
+    PRIMARY KEY (run, worker, job_id)
+);
+CREATE TABLE pools (
+    name TEXT NOT NULL,
+    projects TEXT,
+    user_number INTEGER NOT NULL,
+    oldest_user_number INTEGER NOT NULL,
+    requires_containers BOOLEAN NOT NULL,
+    revoked_at BIGINT,
+    PRIMARY KEY (name)
+);
+CREATE TABLE project_members (
+    project TEXT DEFAULT 'default' NOT NULL,
+    kind TEXT NOT NULL,
+    name TEXT NOT NULL,
+    role TEXT NOT NULL,
+    PRIMARY KEY (project, kind, name)
+);
+CREATE TABLE projects (
+    name TEXT NOT NULL,
+    description TEXT NOT NULL,
+    max_priority BIGINT,
+    max_active_runs BIGINT,
+    max_stored_bytes BIGINT,
+    stored_bytes BIGINT NOT NULL, has_auto_quota BOOLEAN,
+    PRIMARY KEY (name)
+);
+CREATE TABLE quarantines (
+    host TEXT NOT NULL,
+    failure_count INTEGER NOT NULL,
+    quarantine_count INTEGER NOT NULL,
+    until BIGINT,
+    reason TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (host)
+);
+CREATE TABLE reads (
+    run TEXT NOT NULL,
+    "offset" BIGINT NOT NULL,
+    since BIGINT NOT NULL,
+    PRIMARY KEY (run, "offset")
+);
+CREATE TABLE resource_suggestions (
+    project TEXT DEFAULT 'default' NOT NULL,
+    workflow TEXT NOT NULL,
+    task TEXT NOT NULL,
+    day BIGINT NOT NULL,
+    memory_bytes BIGINT NOT NULL,
+    time_s BIGINT NOT NULL,
+    PRIMARY KEY (project, workflow, task, day, memory_bytes, time_s)
+);
+INSERT INTO "resource_suggestions" VALUES('default','words','count',1767571200000000,268435456,60);
+INSERT INTO "resource_suggestions" VALUES('default','squares','square',1767571200000000,268435456,60);
+CREATE TABLE restore_points (
+    number INTEGER NOT NULL,
+    last_run TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (number)
+);
+CREATE TABLE results (
+    "key" TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    workflow TEXT NOT NULL,
+    task TEXT NOT NULL,
+    run TEXT NOT NULL,
+    n BIGINT NOT NULL,
+    ticket TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    output TEXT,
+    due_at BIGINT,
+    is_invalidated BOOLEAN NOT NULL,
+    attempt BIGINT NOT NULL,
+    task_id TEXT NOT NULL,
+    used_at BIGINT NOT NULL,
+    parts TEXT NOT NULL,
+    holder_run TEXT,
+    files TEXT, owner TEXT, pool TEXT, work_key TEXT NOT NULL DEFAULT '', trace_id TEXT, trace TEXT,
+    PRIMARY KEY ("key")
+);
+INSERT INTO "results" VALUES('0e3cd4366af49c8131714c02f5e6d8d67d6ef792f3ffea7041ba3d8503170158','default','words','count[b]','erbxhcvhr3zeh500',6,'k9zpvg26g2wffhna',1767614458061983,'{"exit_code":0}',NULL,0,1,'ba944cb17412a141b01e014a51f50654',1767614458061983,'{"command":"dffac05d09ff183b263538acc5059762","declared outputs":"e4bfad7d35f4b4ab7e38797e7f4571d2","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/b.txt":"6da2ec43"}','erbxhcvhr3zeh500','["d4056382d8c3ef988e94fd704e869656a008b2a02e5ec2eb1d3bfb9bc7204eb7","ebb3c7548fe2013bdbcdbc5aae860c3b","d45021fd55040ad816b0003aa11f9ee97aba83c04a6a86a19fe9cb0e42f4cf9d","8efd69e42ab57120c509221a9e5e7c62"]','root','','fac6a838cbdae0778e9f90735c88cbd15e7ccd5a543d691228159ad727cb0b46','3fc516c8a22c18ac8e2af3295c47ac06','["@PROJECT@",2557714,[["type","texts/b.txt"],["type","-w"],["companions","texts/b.txt"]],["texts/b.txt"],[[],[],false],[[],["-w","wc"],"",[],[],"",false,false],["texts/b.txt"],[],"79b23329d9ea284ab09b4e1bf7ffe299","ac3fa0432248ba8406aa9fbf08259d69"]');
+INSERT INTO "results" VALUES('577a2bb1f35e856ac490a2c2c6e40dc3c3800f48655ea08960a3d19bc3961863','default','words','count[a]','erbxhcvhr3zeh500',5,'vae3f1sgpy6gtjjh',1767614458745824,'{"exit_code":0}',NULL,0,1,'4ead6013af580eab797e71f89a0e6535',1767614458745824,'{"command":"1700f8aa11fb792fe7db2257d198315f","declared outputs":"1343b17252287d3953e59a5aebd5d384","cache version":"6b86b273ff34fce19d6b804eff5a3f57","file:the program wc":"55fcb9c5","file:texts/a.txt":"e0ab2ca1"}','erbxhcvhr3zeh500','["e6fae6fc16548e82248d9ef5f86f1d0dc3407d522ba4072659144759bf87096e","f0c5b946edb2ea595fd58755ee391dc2","bb6b5904d602129a49eccaadf0c9b363a37bb8ac9c51e0ba4da40795ff1efda1","8eb25e2e6939e0b6eb18e7e590d8b228"]','root','','018b02d5063d1acf1e4b3e1cc270ede18b3bbc4dec411d92f9d0e300174c3461','272fd720c91abe76db42b74db850b072','["@PROJECT@",2557714,[["type","texts/a.txt"],["type","-w"],["companions","texts/a.txt"]],["texts/a.txt"],[[],[],false],[[],["-w","wc"],"",[],[],"",false,false],["texts/a.txt"],[],"e35b6d441589092148a09851f4a0a025","ac3fa0432248ba8406aa9fbf08259d69"]');
+CREATE TABLE retained_limits (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    name TEXT NOT NULL,
+    units INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (run, n, name)
+);
+CREATE TABLE run_annotations (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    text TEXT NOT NULL,
+    PRIMARY KEY (run, n)
+);
+CREATE TABLE run_commands (
+    id INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    run TEXT NOT NULL,
+    action TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    reason TEXT,
+    detail TEXT,
+    actor TEXT,
+    PRIMARY KEY (id)
+);
+CREATE TABLE run_outcomes (
+    run TEXT NOT NULL,
+    workflow TEXT NOT NULL,
+    time BIGINT NOT NULL,
+    state TEXT,
+    finished_at BIGINT NOT NULL,
+    PRIMARY KEY (run)
+);
+CREATE TABLE run_times (
+    workflow TEXT NOT NULL,
+    task TEXT NOT NULL,
+    mean_s DOUBLE NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (workflow, task)
+);
+INSERT INTO "run_times" VALUES('words','count',1.36704000000027,1767614461327388);
+INSERT INTO "run_times" VALUES('squares','square',2.16199999999935243977e+00,1767614481380365);
+CREATE TABLE runs (
+    id TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    owner TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    workflow TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    params TEXT NOT NULL,
+    priority SMALLINT,
+    logical_time BIGINT,
+    state TEXT NOT NULL,
+    accepted_at BIGINT NOT NULL,
+    tasks INTEGER NOT NULL,
+    unfinished INTEGER NOT NULL,
+    failed INTEGER NOT NULL,
+    cancelled INTEGER NOT NULL,
+    site TEXT,
+    site_directory TEXT,
+    finished_at BIGINT,
+    project TEXT DEFAULT 'default' NOT NULL,
+    paused_at BIGINT,
+    final_task_count INTEGER,
+    on_failure TEXT,
+    halted BOOLEAN,
+    outcome TEXT,
+    groups TEXT,
+    max_parallel INTEGER,
+    task_class TEXT,
+    concurrency TEXT,
+    max_runs INTEGER,
+    when_full TEXT,
+    notify_ended BOOLEAN,
+    notify_failed BOOLEAN,
+    notify_late BOOLEAN,
+    notify_to TEXT,
+    blocked BOOLEAN,
+    origin_type TEXT,
+    origin_id TEXT,
+    deadline_base_at BIGINT,
+    not_before BIGINT,
+    expires_at BIGINT,
+    cancelled_by_operator BOOLEAN,
+    has_files BOOLEAN,
+    hidden_tasks INTEGER,
+    origin_max INTEGER,
+    waits_for TEXT,
+    queue_priority SMALLINT,
+    force BOOLEAN,
+    check_inputs BOOLEAN,
+    trigger_chain TEXT,
+    target TEXT,
+    submitted_by TEXT,
+    continues TEXT,
+    first_run TEXT,
+    first_accepted_at BIGINT,
+    latest_run TEXT,
+    rerun_mode TEXT,
+    selected_tasks TEXT,
+    skip_output TEXT,
+    env_id TEXT,
+    waits_for_env BOOLEAN,
+    is_backfill BOOLEAN,
+    copied_bytes BIGINT,
+    is_application BOOLEAN,
+    results_url TEXT,
+    PRIMARY KEY (id),
+    CONSTRAINT runs_state_check CHECK (state = 'accepted' OR state = 'running' OR state = 'cancelling' OR state = 'succeeded' OR state = 'failed' OR state = 'cancelled'),
+    CONSTRAINT runs_shard_check CHECK (shard BETWEEN 0 AND 1023),
+    CONSTRAINT runs_priority_check CHECK (priority BETWEEN 0 AND 9),
+    CONSTRAINT runs_max_parallel_check CHECK (max_parallel BETWEEN 1 AND 2147483647),
+    CONSTRAINT runs_max_runs_check CHECK (max_runs BETWEEN 1 AND 2147483647),
+    CONSTRAINT runs_tasks_check CHECK (tasks BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_unfinished_check CHECK (unfinished BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_failed_check CHECK (failed BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_cancelled_check CHECK (cancelled BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_final_task_count_check CHECK (final_task_count BETWEEN 0 AND 2147483647),
+    CONSTRAINT runs_project_owner_key UNIQUE (project, owner, "key")
+);
+INSERT INTO "runs" VALUES('erbxhcvhr3zeh500',0,'root','70045496fb859aef1df2','words','c9ed864af3f2e9ed24a2fcc9b05b1cc343e657897b283549c843221c80467bfe','{}',NULL,NULL,'running',1767614445380872,6,2,0,0,'local','bba4',NULL,'default',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,1,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'bf7ab7dd6a5fad40864cbaa595dd9750',NULL,NULL,14,NULL,NULL);
+INSERT INTO "runs" VALUES('sfxk3cvhr4549w00',0,'root','07292d51545a1d9eca75','squares','9d20526b8b3567d315151935a2e96201421caef9bf305676149cc9c43f1058bf','{}',NULL,NULL,'running',1767614468647866,4,2,0,0,'local','bba4',NULL,'default',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,1,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'a39c5a61b2b4396e4757e26511d52b04',NULL,NULL,NULL,NULL,NULL);
+INSERT INTO "runs" VALUES('v0et3cvhr49bpw00',0,'root','6032c877ae2ffe3b7641','approval','db077dc5a7426d05dede710d303b46bafbc17c60d7167f48cab831fe490ba3a9','{}',NULL,NULL,'running',1767614485979956,1,1,0,0,NULL,NULL,NULL,'default',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'60968b3a579b338d629a740ea5f4a426',NULL,NULL,NULL,NULL,NULL);
+INSERT INTO "runs" VALUES('yka7pcvhr4az2000',0,'root','0867ff62333a1148c714','retry','2412779ce44163bd1d6a3724aee3f02e3877d69777ea1fa8c65b2314ce3f5e91','{}',NULL,NULL,'running',1767614492552604,1,1,0,0,'local','bba4',NULL,'default',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'ce8974c85fa451ba3f0827d428049561',NULL,NULL,NULL,NULL,NULL);
+CREATE TABLE schedule_refreshes (
+    id INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    schedule TEXT NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE schedulers (
+    name TEXT NOT NULL,
+    instance_id TEXT NOT NULL,
+    heartbeat BIGINT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE schedules (
+    name TEXT NOT NULL,
+    shard SMALLINT NOT NULL,
+    cursor BIGINT NOT NULL,
+    next_at BIGINT,
+    due_at BIGINT,
+    waiting INTEGER NOT NULL,
+    backfilled_until BIGINT,
+    is_lagging BOOLEAN NOT NULL,
+    paused_at BIGINT,
+    pause_reason TEXT NOT NULL,
+    version INTEGER NOT NULL,
+    PRIMARY KEY (name)
+);
+INSERT INTO "schedules" VALUES('default/nightly',0,1767614440149750,1767668400000000,1767668400000000,0,NULL,0,NULL,'',1);
+CREATE TABLE scheduling (
+    version INTEGER NOT NULL,
+    text TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (version)
+);
+CREATE TABLE schema_version (
+    revision INTEGER NOT NULL,
+    warrener TEXT NOT NULL,
+    PRIMARY KEY (revision)
+);
+INSERT INTO "schema_version" VALUES(2,'0.3.0');
+CREATE TABLE secrets (
+    project TEXT DEFAULT 'default' NOT NULL,
+    name TEXT NOT NULL,
+    sealed TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (project, name)
+);
+CREATE TABLE sent_contents (
+    project TEXT DEFAULT 'default' NOT NULL,
+    sender TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (project, sender, digest)
+);
+CREATE TABLE sessions (
+    digest TEXT NOT NULL,
+    expires_at BIGINT NOT NULL,
+    idle_expires_at BIGINT NOT NULL,
+    user TEXT NOT NULL,
+    token_id TEXT,
+    PRIMARY KEY (digest)
+);
+CREATE TABLE shards (
+    shard SMALLINT NOT NULL,
+    leader TEXT,
+    epoch BIGINT NOT NULL,
+    heartbeat BIGINT NOT NULL,
+    at BIGINT,
+    PRIMARY KEY (shard)
+);
+INSERT INTO "shards" VALUES(0,NULL,1,7,1767614493590626);
+CREATE TABLE share_usage (
+    task_queue TEXT NOT NULL,
+    "key" TEXT NOT NULL,
+    scheduler TEXT NOT NULL,
+    slot_s DOUBLE NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (task_queue, "key", scheduler)
+);
+CREATE TABLE stale_reports (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    worker TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    report TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    id INTEGER NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE subscriptions (
+    name TEXT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    rule TEXT NOT NULL,
+    dropped BIGINT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE suspensions (
+    scope TEXT NOT NULL,
+    name TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    begins_at BIGINT,
+    ends_at BIGINT,
+    PRIMARY KEY (scope, name)
+);
+CREATE TABLE targets (
+    version INTEGER NOT NULL,
+    text TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    PRIMARY KEY (version)
+);
+INSERT INTO "targets" VALUES(0,'{"allow_any_options":true,"local_capacity":{"cpus":2,"memory":25272778752}}','default',1767614417507989);
+CREATE TABLE task_groupings (
+    run TEXT NOT NULL,
+    revision TEXT NOT NULL,
+    grouping TEXT NOT NULL,
+    PRIMARY KEY (run)
+);
+CREATE TABLE tasks (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    name TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    scheduling_key TEXT NOT NULL,
+    workflow TEXT NOT NULL,
+    spec TEXT NOT NULL,
+    templated BOOLEAN NOT NULL,
+    policy TEXT NOT NULL,
+    groups TEXT DEFAULT '[]' NOT NULL,
+    priority SMALLINT NOT NULL,
+    slots INTEGER NOT NULL,
+    deadline_at BIGINT NOT NULL,
+    fanout INTEGER NOT NULL,
+    state TEXT NOT NULL,
+    unmet_needs INTEGER NOT NULL,
+    level SMALLINT NOT NULL,
+    minus_path_s DOUBLE NOT NULL,
+    ready_at BIGINT,
+    queued_at BIGINT,
+    due_at BIGINT,
+    attempt INTEGER NOT NULL,
+    tries INTEGER NOT NULL,
+    requeues INTEGER NOT NULL,
+    worker TEXT,
+    instance_id TEXT,
+    dispatched_at BIGINT,
+    started_at BIGINT,
+    finished_at BIGINT,
+    cause TEXT,
+    message TEXT,
+    exit_code INTEGER,
+    output TEXT,
+    project TEXT DEFAULT 'default' NOT NULL,
+    join_verdicts SMALLINT,
+    excused BOOLEAN,
+    parent INTEGER,
+    flags SMALLINT DEFAULT 0 NOT NULL,
+    wait_type TEXT,
+    wait_state TEXT,
+    files TEXT,
+    cache_miss TEXT,
+    partial_output_dir TEXT,
+    partial_output_host TEXT,
+    job_id TEXT,
+    node TEXT,
+    in_pilot BOOLEAN,
+    auto_memory_bytes BIGINT,
+    named_pool TEXT,
+    changed BIGINT,
+    owner TEXT NOT NULL,
+    role TEXT DEFAULT 'task' NOT NULL,
+    PRIMARY KEY (run, n),
+    CONSTRAINT tasks_state_check CHECK (state = 'waiting' OR state = 'ready' OR state = 'dispatched' OR state = 'queued' OR state = 'running' OR state = 'suspended' OR state = 'unreachable' OR state = 'cancelling' OR state = 'deferred' OR state = 'succeeded' OR state = 'failed' OR state = 'cancelled' OR state = 'expired' OR state = 'skipped' OR state = 'upstream_failed'),
+    CONSTRAINT tasks_kind_check CHECK (kind = 'env' OR kind = 'stage' OR kind = 'job' OR kind = 'call' OR kind = 'switch' OR kind = 'approve' OR kind = 'wait' OR kind = 'driver'),
+    CONSTRAINT tasks_role_check CHECK (role = 'task' OR role = 'item' OR role = 'reader' OR role = 'builder' OR role = 'publish' OR role = 'inputs' OR role = 'merge' OR role = 'delete' OR role = 'recreate' OR role = 'rebuild'),
+    CONSTRAINT tasks_wait_type_check CHECK (wait_type = 'awaits' OR wait_type = 'approval' OR wait_type = 'cache' OR wait_type = 'files' OR wait_type = 'callback' OR wait_type = 'calls' OR wait_type = 'driver'),
+    CONSTRAINT tasks_shard_check CHECK (shard BETWEEN 0 AND 1023),
+    CONSTRAINT tasks_priority_check CHECK (priority BETWEEN 0 AND 9),
+    CONSTRAINT tasks_level_check CHECK (level BETWEEN 0 AND 9),
+    CONSTRAINT tasks_slots_check CHECK (slots BETWEEN 1 AND 2147483647),
+    CONSTRAINT tasks_n_check CHECK (n BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_fanout_check CHECK (fanout BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_unmet_needs_check CHECK (unmet_needs BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_attempt_check CHECK (attempt BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_tries_check CHECK (tries BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_flags_check CHECK (flags BETWEEN 0 AND 2147483647),
+    CONSTRAINT tasks_minus_path_s_check CHECK (minus_path_s <= 0)
+);
+INSERT INTO "tasks" VALUES('erbxhcvhr3zeh500',0,0,'count','job','job','words','{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"item_data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"for_each":{"as":"name","source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt"},"outputs":["counts/{{ name }}.txt"],"keys":["name"]}}',1,'{"uses_events":true}','[]',4,1,253370764800000000,1,'succeeded',0,5,-3.0,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,1767614458745824,NULL,NULL,NULL,NULL,'default',NULL,NULL,NULL,2048,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,9,'root','task');
+INSERT INTO "tasks" VALUES('erbxhcvhr3zeh500',1,0,'total','job','job?slocal~bba4','words','{"argv":["bash","-e","-u","-o","pipefail","-c","[ \"$WARRENER_ATTEMPT\" -gt 1 ] || while [ -d \"$PWD\" ]; do sleep 1; done\nawk ''{n += $1} END {print n}'' ''counts/''*''.txt'' > ''total.txt''\n"],"directory":"@PROJECT@","directory_inode":@INODE@,"inputs":["counts/*.txt"],"produced":["counts/*.txt"],"companion_outputs":["counts/*.txt"],"outputs":["total.txt"]}',0,'{}','[]',4,1,253370764800000000,1,'running',0,5,-2.0,1767614458745824,1767614453334436,1767614494975834,1,0,0,'job-laptop','cvhr3t8s6ytxm6hg',1767614458745824,1767614459975834,NULL,NULL,NULL,NULL,NULL,'default',NULL,NULL,NULL,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,10,'root','task');
+INSERT INTO "tasks" VALUES('erbxhcvhr3zeh500',2,0,'warrener.publish','stage','stage','words','{"directory":"@PROJECT@","directory_inode":@INODE@,"publish":{"files":["total.txt"]}}',0,'{"join":"none_failed"}','[]',0,1,253370764800000000,0,'waiting',1,9,-1.0,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,'default',NULL,NULL,NULL,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,1,'root','publish');
+INSERT INTO "tasks" VALUES('erbxhcvhr3zeh500',3,0,'count[]','stage','stage','words','{"source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt","task_queue":"job"},"max_items":100000,"item_count":2,"item_bytes":8192,"is_complete":true}',0,'{"allow_failure":true}','[]',4,1,253370764800000000,0,'succeeded',0,5,-3.0,1767614447079487,1767614447079487,NULL,1,0,0,'stage-laptop','cvhr3t0ej99xh0wp',1767614447079487,1767614450433210,1767614451712558,NULL,NULL,NULL,'null','default',NULL,NULL,0,0,NULL,NULL,'["","","","9077166d8e2c616653734f856bf25f85"]',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,4,'root','reader');
+INSERT INTO "tasks" VALUES('erbxhcvhr3zeh500',5,0,'count[a]','job','job?slocal~bba4','words','{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"item":{"name":"a"}}',1,'{"allow_failure":true,"uses_events":true}','[]',4,1,253370764800000000,0,'succeeded',0,5,-3.0,1767614453334436,1767614453334436,NULL,1,0,0,'job-laptop','cvhr3t8s6ytxm6hg',1767614453334436,1767614454807559,1767614458745824,NULL,NULL,0,'{"exit_code":0}','default',NULL,NULL,0,0,NULL,'{"cache_key":"577a2bb1f35e856ac490a2c2c6e40dc3c3800f48655ea08960a3d19bc3961863","leader_ticket":"vae3f1sgpy6gtjjh"}','["e6fae6fc16548e82248d9ef5f86f1d0dc3407d522ba4072659144759bf87096e","f0c5b946edb2ea595fd58755ee391dc2","bb6b5904d602129a49eccaadf0c9b363a37bb8ac9c51e0ba4da40795ff1efda1","8eb25e2e6939e0b6eb18e7e590d8b228"]','no earlier result',NULL,NULL,NULL,NULL,NULL,NULL,NULL,9,'root','item');
+INSERT INTO "tasks" VALUES('erbxhcvhr3zeh500',6,0,'count[b]','job','job?slocal~bba4','words','{"template":{"inputs":["texts/{{ name }}.txt"],"outputs":["counts/{{ name }}.txt"],"shell":"wc -w < {{ inputs }} > {{ outputs }}","file_layout":{"inputs":0,"outputs":0},"needs_directory":true,"directory":"@PROJECT@","directory_inode":@INODE@,"results_dir":"results"},"task":"count","kind":"job","task_numbers":{},"known":{"params":{},"run":{}},"attempt":true,"data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}},"item":{"name":"b"}}',1,'{"allow_failure":true,"uses_events":true}','[]',4,1,253370764800000000,0,'succeeded',0,5,-3.0,1767614453334436,1767614453334436,NULL,1,0,0,'job-laptop','cvhr3t8s6ytxm6hg',1767614453334436,1767614454807559,1767614458061983,NULL,NULL,0,'{"exit_code":0}','default',NULL,NULL,0,0,NULL,'{"cache_key":"0e3cd4366af49c8131714c02f5e6d8d67d6ef792f3ffea7041ba3d8503170158","leader_ticket":"k9zpvg26g2wffhna"}','["d4056382d8c3ef988e94fd704e869656a008b2a02e5ec2eb1d3bfb9bc7204eb7","ebb3c7548fe2013bdbcdbc5aae860c3b","d45021fd55040ad816b0003aa11f9ee97aba83c04a6a86a19fe9cb0e42f4cf9d","8efd69e42ab57120c509221a9e5e7c62"]','no earlier result',NULL,NULL,NULL,NULL,NULL,NULL,NULL,8,'root','item');
+INSERT INTO "tasks" VALUES('sfxk3cvhr4549w00',0,0,'workflow','job','job?slocal~bba4;hjob-laptop','squares','{"argv":["squares:squares"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"4d39a842cd80294729e778a0b882463cdc643d3874ea5e6fcb68af65708e12f6","function":"squares:squares","is_workflow_function":true,"python":"@PYTHON@","target":"local"}',0,'{"expected_duration_s":0.1,"retries":{"count":3,"delay":0.0,"on":["exit"]},"is_workflow_function":true}','[]',4,1,253370764800000000,0,'deferred',0,5,-0.1,1767614476560142,1767614468697198,NULL,2,0,0,'job-laptop','cvhr3t8s6ytxm6hg',1767614476560142,1767614477308288,NULL,NULL,NULL,NULL,NULL,'default',NULL,NULL,NULL,4096,'calls','{"driver":{"length":4,"calls":3,"ends":2,"wake_at":3,"delivered":3,"replayed":3,"replay_reason":"released","has_released":true}}',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,17,'root','task');
+INSERT INTO "tasks" VALUES('sfxk3cvhr4549w00',1,0,'square[0]','job','job?slocal~bba4','squares','{"argv":["squares:square"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"4d39a842cd80294729e778a0b882463cdc643d3874ea5e6fcb68af65708e12f6","function":"squares:square","fingerprint":"9480037647cd9157dec1ea35f38ed32765c011918a625866bc0168c54000e2bc","gets_upstream":true,"python":"@PYTHON@","kwargs":{"n":{"$type":"result","value":2}}}',0,'{"allow_failure":true,"is_dynamic":true,"group":"square"}','["square"]',4,1,253370764800000000,0,'succeeded',0,5,-1.0,1767614472716955,1767614468697198,NULL,1,0,0,'job-laptop','cvhr3t8s6ytxm6hg',1767614472716955,1767614473371918,1767614476560142,NULL,NULL,0,'4','default',NULL,NULL,NULL,1024,NULL,'{"call":{"signature":"eaeb0f0edcc4aecbb11b240c-1","may_reuse":true}}','["","","","de102a475418e989e8b21ce53042318f"]',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,15,'root','task');
+INSERT INTO "tasks" VALUES('sfxk3cvhr4549w00',2,0,'square[1]','job','job?slocal~bba4','squares','{"argv":["squares:square"],"directory":"@PROJECT@","directory_inode":@INODE@,"code":"4d39a842cd80294729e778a0b882463cdc643d3874ea5e6fcb68af65708e12f6","function":"squares:square","fingerprint":"9480037647cd9157dec1ea35f38ed32765c011918a625866bc0168c54000e2bc","gets_upstream":true,"python":"@PYTHON@","kwargs":{"n":{"$type":"result","value":3}}}',0,'{"allow_failure":true,"is_dynamic":true,"group":"square"}','["square"]',4,1,253370764800000000,0,'succeeded',0,5,-1.0,1767614472716955,1767614468697198,NULL,1,0,0,'job-laptop','cvhr3t8s6ytxm6hg',1767614472716955,1767614473371918,1767614476560142,NULL,NULL,0,'9','default',NULL,NULL,NULL,1024,NULL,'{"call":{"signature":"a1a22b62592fb01d6a2b296a-1","may_reuse":true}}','["","","","de102a475418e989e8b21ce53042318f"]',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,15,'root','task');
+INSERT INTO "tasks" VALUES('sfxk3cvhr4549w00',3,0,'approve','wait','wait','squares','{"question":"Add them?"}',0,'{"allow_failure":true,"is_dynamic":true,"approve":{}}','[]',4,1,253370764800000000,0,'deferred',0,5,-1.0,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,'Add them?',NULL,NULL,'default',NULL,NULL,NULL,0,'approval','{"call":{"signature":"1d7872483c4943cafd540e36-1"}}',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,18,'root','task');
+INSERT INTO "tasks" VALUES('v0et3cvhr49bpw00',0,0,'ship','job','job','approval','{"argv":["bash","-e","-u","-o","pipefail","-c","echo shipped"],"directory":"@PROJECT@","directory_inode":@INODE@}',0,'{"approve":{}}','[]',4,1,253370764800000000,0,'deferred',0,5,-1.0,NULL,NULL,NULL,0,0,0,NULL,NULL,NULL,NULL,NULL,NULL,'it is waiting for approval: warrener tasks approve',NULL,NULL,'default',NULL,NULL,NULL,0,'approval',NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,20,'root','task');
+INSERT INTO "tasks" VALUES('yka7pcvhr4az2000',0,0,'flaky','job','job','retry','{"argv":["bash","-e","-u","-o","pipefail","-c","test \"$WARRENER_ATTEMPT\" = 2"],"directory":"@PROJECT@","directory_inode":@INODE@}',0,'{"retries":{"count":1,"delay":3600.0}}','[]',4,1,253370764800000000,0,'waiting',0,5,-1.0,1767614492751759,1767614492751759,1767618093752029,1,1,0,NULL,NULL,NULL,NULL,NULL,'exit','the command ended with exit code 1',1,NULL,'default',NULL,NULL,NULL,0,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,NULL,23,'root','task');
+CREATE TABLE uploads (
+    project TEXT DEFAULT 'default' NOT NULL,
+    digest TEXT NOT NULL,
+    key TEXT NOT NULL,
+    used_at BIGINT NOT NULL,
+    PRIMARY KEY (digest, project)
+);
+INSERT INTO "uploads" VALUES('default','4d39a842cd80294729e778a0b882463cdc643d3874ea5e6fcb68af65708e12f6','e1zhy2czq92rt2qy',1767614468480520);
+CREATE TABLE usage (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    usage TEXT,
+    progress TEXT,
+    PRIMARY KEY (run, n, attempt)
+);
+INSERT INTO "usage" VALUES('erbxhcvhr3zeh500',6,1,'{"memory_bytes":9400320,"cpu_s":0.005,"run_s":0.021,"read_bytes":0,"written_bytes":4096}',NULL);
+INSERT INTO "usage" VALUES('erbxhcvhr3zeh500',5,1,'{"memory_bytes":9400320,"cpu_s":0.006,"run_s":0.025,"read_bytes":0,"written_bytes":4096}',NULL);
+INSERT INTO "usage" VALUES('sfxk3cvhr4549w00',1,1,'{"memory_bytes":16281600,"cpu_s":0.01,"run_s":0.039,"read_bytes":0,"written_bytes":8192}',NULL);
+INSERT INTO "usage" VALUES('sfxk3cvhr4549w00',2,1,'{"memory_bytes":16281600,"cpu_s":0.009,"run_s":0.027,"read_bytes":0,"written_bytes":4096}',NULL);
+INSERT INTO "usage" VALUES('yka7pcvhr4az2000',0,1,'{"memory_bytes":9383936,"cpu_s":0.004,"run_s":0.033,"read_bytes":0,"written_bytes":0}',NULL);
+CREATE TABLE users (
+    name TEXT NOT NULL,
+    created_at BIGINT NOT NULL,
+    is_admin BOOLEAN NOT NULL,
+    is_service_account BOOLEAN NOT NULL,
+    can_impersonate BOOLEAN NOT NULL,
+    is_disabled BOOLEAN NOT NULL,
+    oidc_issuer TEXT,
+    oidc_subject TEXT,
+    oidc_groups TEXT NOT NULL,
+    groups_expire_at BIGINT,
+    default_project TEXT,
+    PRIMARY KEY (name)
+);
+CREATE TABLE versions (
+    "offset" BIGINT NOT NULL,
+    topic TEXT NOT NULL,
+    partition TEXT NOT NULL,
+    version BIGINT NOT NULL,
+    digest TEXT NOT NULL,
+    uri TEXT NOT NULL,
+    "by" TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    "key" TEXT,
+    run TEXT,
+    root TEXT,
+    task TEXT,
+    attempt BIGINT,
+    PRIMARY KEY ("offset")
+);
+CREATE TABLE waits (
+    name TEXT NOT NULL,
+    run TEXT NOT NULL,
+    n BIGINT NOT NULL,
+    project TEXT DEFAULT 'default' NOT NULL,
+    ticket TEXT NOT NULL,
+    conditions TEXT NOT NULL,
+    at BIGINT NOT NULL,
+    due_at BIGINT,
+    progress TEXT NOT NULL,
+    interests TEXT NOT NULL,
+    message TEXT NOT NULL,
+    is_open BOOLEAN NOT NULL,
+    is_stuck BOOLEAN NOT NULL,
+    owner TEXT NOT NULL,
+    leader TEXT,
+    followers TEXT NOT NULL,
+    PRIMARY KEY (name)
+);
+CREATE TABLE wakeups (
+    id INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    run TEXT NOT NULL,
+    n BIGINT NOT NULL,
+    ticket TEXT NOT NULL,
+    reason TEXT NOT NULL,
+    message TEXT NOT NULL,
+    value TEXT NOT NULL,
+    followers TEXT NOT NULL,
+    PRIMARY KEY (id)
+);
+CREATE TABLE worker_crashes (
+    run TEXT NOT NULL,
+    n INTEGER NOT NULL,
+    attempt INTEGER NOT NULL,
+    shard SMALLINT NOT NULL,
+    worker TEXT NOT NULL,
+    instance_id TEXT NOT NULL,
+    PRIMARY KEY (run, n, attempt)
+);
+CREATE TABLE workers (
+    name TEXT NOT NULL,
+    instance_id TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    apps TEXT NOT NULL,
+    site TEXT NOT NULL,
+    host TEXT NOT NULL,
+    member TEXT,
+    state TEXT NOT NULL,
+    target_error TEXT NOT NULL,
+    slots INTEGER NOT NULL,
+    free INTEGER NOT NULL,
+    withheld INTEGER NOT NULL,
+    slot_limit INTEGER,
+    attempts INTEGER NOT NULL,
+    load DOUBLE NOT NULL,
+    speed DOUBLE NOT NULL,
+    disk_free_mib BIGINT,
+    detached_jobs BOOLEAN NOT NULL,
+    attributes TEXT,
+    dedicated TEXT NOT NULL,
+    standby_hosts TEXT NOT NULL,
+    cached TEXT NOT NULL,
+    last_heartbeat_at BIGINT NOT NULL,
+    site_dir_id TEXT NOT NULL, gossip_attributes TEXT, gossip_load DOUBLE, drivers INTEGER DEFAULT 0 NOT NULL,
+    PRIMARY KEY (name)
+);
+INSERT INTO "workers" VALUES('env-laptop','cvhr3t0e6kkxtfy8','env','[]','local','laptop',NULL,'up','',4,4,0,NULL,0,8.982666015625,1.0,72538,0,'{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["R","docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":[],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.3.0","build":""}','[]','[]','{}',1767614494705691,'019b8e07a4f1c2bfbba4',NULL,NULL,0);
+INSERT INTO "workers" VALUES('stage-laptop','cvhr3t0ej99xh0wp','stage','[]','local','laptop',NULL,'up','',4,4,0,NULL,0,8.982666015625,1.0,72538,0,'{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["R","docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":[],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.3.0","build":""}','[]','[]','{}',1767614494917566,'019b8e07a4f1c2bfbba4',NULL,NULL,0);
+INSERT INTO "workers" VALUES('job-laptop','cvhr3t8s6ytxm6hg','job','[]','local','laptop',NULL,'up','',4,3,0,NULL,1,8.5478515625,1.0,72546,0,'{"cores":2,"memory_mib":24102,"gpus":0,"platform":"Linux x86_64","python":"3.11.7","software":["R","docker","gcc","git","python3","sbatch","ssh"],"labels":{},"targets":["local"],"gpu_model":"","gpu_memory_mib":0,"disk_mib":258019,"file_roots":["/"],"warrener":"0.3.0","build":""}','[]','[]','{}',1767614486433350,'019b8e07a4f1c2bfbba4',NULL,NULL,0);
+CREATE TABLE workflow_states (
+    project TEXT DEFAULT 'default' NOT NULL,
+    workflow TEXT NOT NULL,
+    holder TEXT NOT NULL,
+    value TEXT NOT NULL,
+    PRIMARY KEY (project, workflow)
+);
+CREATE TABLE workflows (
+    digest TEXT NOT NULL,
+    definition TEXT NOT NULL,
+    package TEXT,
+    "plan" TEXT,
+    is_selection BOOLEAN NOT NULL,
+    PRIMARY KEY (digest)
+);
+INSERT INTO "workflows" VALUES('da13a21a5c172ab3839371b781a10d5c97eb64b1d82a35c5863bd951e9b4adca','{"workflow":"nightly","schedule":{"cron":"0 3 * * *","until":"2026-01-07","misfire":"all"},"tasks":{"report":{"inputs":"texts/a.txt","shell":"grep two {{ inputs }}"}},"directory":"@PROJECT@","directory_inode":@INODE@,"source_paths":["texts/a.txt"]}',NULL,'836515a2b62125ea7e795b76321b5dd5a609ff466ab569f6e878bdff9de8a191 {"name":"nightly","version":"","digest":"da13a21a5c172ab3839371b781a10d5c97eb64b1d82a35c5863bd951e9b4adca","finally_count":null,"on_failure":null,"groups":{},"classes":[],"limits":[],"params":{},"concurrency":null,"tasks":{"shared":[{"kind":"job","role":"task","task_queue":"job","spec":"{\"inputs\":[\"texts/a.txt\"],\"shell\":\"grep two {{ inputs }}\",\"file_layout\":{\"inputs\":0},\"needs_directory\":true,\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"references":{"names":["inputs"]}}],"policies":["{}"],"rows":[{"name":"report"}]}}',0);
+INSERT INTO "workflows" VALUES('c9ed864af3f2e9ed24a2fcc9b05b1cc343e657897b283549c843221c80467bfe','{"workflow":"words","publish":["total.txt"],"tasks":{"count":{"for_each":"texts/{name}.txt","inputs":"texts/{{ name }}.txt","outputs":"counts/{{ name }}.txt","shell":"wc -w < {{ inputs }} > {{ outputs }}"},"total":{"inputs":"counts/*.txt","outputs":"total.txt","shell":"[ \"$WARRENER_ATTEMPT\" -gt 1 ] || while [ -d \"$PWD\" ]; do sleep 1; done\nawk ''{n += $1} END {print n}'' {{ inputs }} > {{ outputs }}\n"}},"directory":"@PROJECT@","directory_inode":@INODE@,"source_paths":["texts/*.txt"]}',NULL,'8bc8b0e52e5ed2f2a33afdc5815bcf3fcd130d16af61437db4f04a06a9bd28d4 {"name":"words","version":"","digest":"c9ed864af3f2e9ed24a2fcc9b05b1cc343e657897b283549c843221c80467bfe","finally_count":null,"on_failure":null,"groups":{},"classes":[],"limits":[],"params":{},"concurrency":null,"tasks":{"shared":[{"kind":"job","role":"task","task_queue":"job","spec":"{\"inputs\":[\"texts/{{ name }}.txt\"],\"outputs\":[\"counts/{{ name }}.txt\"],\"shell\":\"wc -w < {{ inputs }} > {{ outputs }}\",\"file_layout\":{\"inputs\":0,\"outputs\":0},\"needs_directory\":true,\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"results_dir\":\"results\"}","is_unresolved":true,"priority":4,"slots":1,"references":{"names":["inputs","name","outputs"]},"for_each":[{"as":"name","source":{"directory":"@PROJECT@","directory_inode":@INODE@,"needs_directory":true,"pattern":"texts/{name}.txt"},"outputs":["counts/{{ name }}.txt"],"keys":["name"]},{},false],"data":{"item_data":{"cache":{"key":"auto","scope":"task","version":1,"inputs":"digest","is_default":true}}}},{"kind":"job","role":"task","task_queue":"job","spec":"{\"inputs\":[\"counts/*.txt\"],\"outputs\":[\"total.txt\"],\"shell\":\"[ \\\"$WARRENER_ATTEMPT\\\" -gt 1 ] || while [ -d \\\"$PWD\\\" ]; do sleep 1; done\\nawk ''{n += $1} END {print n}'' {{ inputs }} > {{ outputs }}\\n\",\"file_layout\":{\"inputs\":0,\"outputs\":0},\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"results_dir\":\"results\",\"produced\":[\"counts/*.txt\"],\"companion_outputs\":[\"counts/*.txt\"]}","priority":4,"slots":1,"references":{"names":["inputs","outputs"]}},{"kind":"stage","role":"publish","task_queue":"stage","spec":"{\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"publish\":{\"files\":[\"total.txt\"]}}","slots":1,"is_constant":true}],"policies":["{\"uses_events\":true}","{}","{\"join\":\"none_failed\"}"],"rows":[{"name":"count"},{"name":"total","shared":1,"policy":1,"needs":[0],"uncached_reason":"it uses WARRENER_ATTEMPT","file_needs":[0],"inferred_needs":[0]},{"name":"warrener.publish","shared":2,"policy":2,"needs":[1],"file_needs":[1],"inferred_needs":[1]}]}}',0);
+INSERT INTO "workflows" VALUES('9d20526b8b3567d315151935a2e96201421caef9bf305676149cc9c43f1058bf','{"workflow":"squares","code":{"digest":"4d39a842cd80294729e778a0b882463cdc643d3874ea5e6fcb68af65708e12f6","python":"@PYTHON@"},"tasks":{"workflow":{"is_workflow_function":true,"target":"local","cache":false,"expected_duration":0.1,"retries":{"count":3,"delay":0,"on":["exit"]},"function":"squares:squares","kwargs":{}}},"directory":"@PROJECT@","directory_inode":@INODE@}','4d39a842cd80294729e778a0b882463cdc643d3874ea5e6fcb68af65708e12f6','11d35a97db3f97d2eca030594ab2077084ebf3eb6a5106fe44a8835154189e34 {"name":"squares","version":"","digest":"9d20526b8b3567d315151935a2e96201421caef9bf305676149cc9c43f1058bf","finally_count":null,"on_failure":null,"groups":{},"classes":[],"limits":[],"params":{},"concurrency":null,"tasks":{"shared":[{"kind":"job","role":"task","task_queue":"job","spec":"{\"argv\":[\"squares:squares\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@,\"code\":\"4d39a842cd80294729e778a0b882463cdc643d3874ea5e6fcb68af65708e12f6\",\"function\":\"squares:squares\",\"is_workflow_function\":true,\"python\":\"@PYTHON@\",\"target\":\"local\"}","priority":4,"slots":1,"explicit_fields":["retries"],"is_constant":true}],"policies":["{\"expected_duration_s\":0.1,\"retries\":{\"count\":3,\"delay\":0.0,\"on\":[\"exit\"]},\"is_workflow_function\":true}"],"rows":[{"name":"workflow","uncached_reason":"it has cache: false"}]}}',0);
+INSERT INTO "workflows" VALUES('db077dc5a7426d05dede710d303b46bafbc17c60d7167f48cab831fe490ba3a9','{"workflow":"approval","tasks":{"ship":{"approve":{},"shell":"echo shipped"}},"directory":"@PROJECT@","directory_inode":@INODE@}',NULL,'ecf6c6f88b32e843f76dfbb2265dc1fdaf322f4e042908b19b5c2fc7d931f387 {"name":"approval","version":"","digest":"db077dc5a7426d05dede710d303b46bafbc17c60d7167f48cab831fe490ba3a9","finally_count":null,"on_failure":null,"groups":{},"classes":[],"limits":[],"params":{},"concurrency":null,"tasks":{"shared":[{"kind":"job","role":"task","task_queue":"job","spec":"{\"argv\":[\"bash\",\"-e\",\"-u\",\"-o\",\"pipefail\",\"-c\",\"echo shipped\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"is_constant":true}],"policies":["{\"approve\":{}}"],"rows":[{"name":"ship"}]}}',0);
+INSERT INTO "workflows" VALUES('2412779ce44163bd1d6a3724aee3f02e3877d69777ea1fa8c65b2314ce3f5e91','{"workflow":"retry","tasks":{"flaky":{"retries":{"count":1,"delay":"1h"},"shell":"test \"$WARRENER_ATTEMPT\" = 2"}},"directory":"@PROJECT@","directory_inode":@INODE@}',NULL,'4a5ffb7a2db85ce0f6b6f894e8cbc09dc8a0f8a5cdacdc1aa9036d0c7aa81b0e {"name":"retry","version":"","digest":"2412779ce44163bd1d6a3724aee3f02e3877d69777ea1fa8c65b2314ce3f5e91","finally_count":null,"on_failure":null,"groups":{},"classes":[],"limits":[],"params":{},"concurrency":null,"tasks":{"shared":[{"kind":"job","role":"task","task_queue":"job","spec":"{\"argv\":[\"bash\",\"-e\",\"-u\",\"-o\",\"pipefail\",\"-c\",\"test \\\"$WARRENER_ATTEMPT\\\" = 2\"],\"directory\":\"@PROJECT@\",\"directory_inode\":@INODE@}","priority":4,"slots":1,"explicit_fields":["retries"],"is_constant":true}],"policies":["{\"retries\":{\"count\":1,\"delay\":3600.0}}"],"rows":[{"name":"flaky"}]}}',0);
+CREATE INDEX workflows_package ON workflows (package) WHERE package IS NOT NULL;
+CREATE INDEX run_annotations_tag ON run_annotations (text, (substr(run, 6) || substr(run, 1, 5))) WHERE n > 0;
+CREATE INDEX attempts_ended ON attempts (ended_at);
+CREATE INDEX run_times_at ON run_times (at);
+CREATE INDEX resource_suggestions_day ON resource_suggestions (day);
+CREATE UNIQUE INDEX users_oidc ON users (oidc_issuer, oidc_subject);
+CREATE UNIQUE INDEX api_tokens_digest ON api_tokens (digest);
+CREATE INDEX api_tokens_user ON api_tokens (user);
+CREATE INDEX project_members_name ON project_members (kind, name);
+CREATE INDEX login_codes_expires_at ON login_codes (expires_at);
+CREATE INDEX worker_crashes_instance_id ON worker_crashes (instance_id);
+CREATE INDEX worker_crashes_shard ON worker_crashes (shard);
+CREATE INDEX inbox_at ON inbox (at);
+CREATE INDEX run_commands_grants ON run_commands (id) WHERE action = 'admit';
+CREATE INDEX run_commands_run ON run_commands (run, id);
+CREATE INDEX audit_entries_run ON audit_entries (run);
+CREATE INDEX audit_events_at ON audit_events (at);
+CREATE INDEX audit_events_project ON audit_events (project, id);
+CREATE INDEX audit_events_user ON audit_events (user, id);
+CREATE INDEX stale_reports_run ON stale_reports (run, n);
+CREATE INDEX alerts_incident ON alerts (incident, id);
+CREATE INDEX alerts_open ON alerts (id) WHERE resolved_at IS NULL AND acked_at IS NULL;
+CREATE INDEX alerts_unprocessed ON alerts (id) WHERE processed_at IS NULL;
+CREATE INDEX notifications_group ON notifications (destination, "group", id);
+CREATE INDEX notifications_waiting ON notifications (next_try_at) WHERE ended_at IS NULL;
+CREATE INDEX deployed_digest ON deployed (digest);
+CREATE INDEX schedules_due ON schedules (due_at) WHERE due_at IS NOT NULL;
+CREATE INDEX occurrences_at ON occurrences (at);
+CREATE INDEX occurrences_waiting ON occurrences (schedule, logical_time) WHERE state = 'waiting';
+CREATE INDEX run_outcomes_times ON run_outcomes (workflow, time, run);
+CREATE INDEX entries_due_at ON entries (due_at);
+CREATE INDEX entries_key_topic_offset ON entries ("key", topic, "offset");
+CREATE INDEX entries_topic_offset ON entries (topic, "offset");
+CREATE INDEX versions_key ON versions ("key") WHERE "key" IS NOT NULL;
+CREATE INDEX versions_root ON versions (root) WHERE "root" IS NOT NULL;
+CREATE INDEX versions_topic_offset ON versions (topic, "offset");
+CREATE INDEX versions_topic_partition_offset ON versions (topic, partition, "offset");
+CREATE INDEX reads_offset ON reads ("offset");
+CREATE INDEX links_topic_role ON links (topic, role);
+CREATE INDEX consumers_due_at ON consumers (due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX deliveries_consumer_outcome_offset ON deliveries (consumer, outcome, "offset");
+CREATE INDEX deliveries_key ON deliveries ("key") WHERE "key" IS NOT NULL;
+CREATE INDEX deliveries_offset ON deliveries ("offset");
+CREATE INDEX pending_batches_consumer_due_at ON pending_batches (consumer, due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX waits_due_at ON waits (due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX waits_run ON waits (run);
+CREATE INDEX interests_wait ON interests (wait);
+CREATE INDEX results_due_at ON results (due_at) WHERE "due_at" IS NOT NULL;
+CREATE INDEX results_holder_run ON results (holder_run) WHERE "holder_run" IS NOT NULL;
+CREATE INDEX results_task_id_used_at ON results (task_id, used_at);
+CREATE INDEX results_run ON results (run);
+CREATE INDEX results_work_key ON results (work_key);
+CREATE INDEX results_trace_id_used_at ON results (trace_id, used_at);
+CREATE INDEX run_commands_shard ON run_commands (shard, id);
+CREATE INDEX runs_accepted ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE state = 'accepted' AND blocked IS NOT TRUE;
+CREATE INDEX runs_cancelled ON runs (finished_at, id) WHERE state = 'cancelled';
+CREATE INDEX runs_chain ON runs (first_run) WHERE first_run IS NOT NULL;
+CREATE INDEX runs_concurrent ON runs (concurrency, blocked, accepted_at, id) WHERE concurrency IS NOT NULL AND finished_at IS NULL;
+CREATE INDEX runs_continued ON runs (finished_at, state) WHERE latest_run IS NOT NULL;
+CREATE UNIQUE INDEX runs_continues ON runs (continues) WHERE first_run IS NOT NULL;
+CREATE INDEX runs_created ON runs ((substr(id, 6) || substr(id, 1, 5)));
+CREATE INDEX runs_expires_at ON runs (expires_at) WHERE expires_at IS NOT NULL;
+CREATE INDEX runs_failed ON runs (finished_at, id) WHERE state = 'failed';
+CREATE INDEX runs_finished ON runs (shard, finished_at, id) WHERE finished_at IS NOT NULL;
+CREATE INDEX runs_not_before ON runs (not_before) WHERE not_before IS NOT NULL;
+CREATE INDEX runs_open ON runs (accepted_at, id) WHERE finished_at IS NULL;
+CREATE INDEX runs_origin_slots ON runs (project, workflow) WHERE origin_type IS NOT NULL AND finished_at IS NULL;
+CREATE INDEX runs_owner ON runs ((owner || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+CREATE INDEX runs_paused ON runs (shard) WHERE paused_at IS NOT NULL;
+CREATE INDEX runs_project ON runs ((project || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+CREATE INDEX runs_queued ON runs ((substr(id, 6) || substr(id, 1, 5))) WHERE blocked IS TRUE AND finished_at IS NULL AND (first_run IS NOT NULL OR origin_type IS NOT NULL OR is_backfill);
+CREATE INDEX runs_times ON runs (workflow, logical_time, accepted_at);
+CREATE INDEX runs_with_site ON runs (shard) WHERE finished_at IS NULL AND site IS NOT NULL;
+CREATE INDEX runs_workflow ON runs ((workflow || ''), ((substr(id, 6) || substr(id, 1, 5)) || ''));
+CREATE INDEX tasks_ageing ON tasks ((ready_at - CAST(priority + level AS BIGINT) * 600000000)) WHERE state = 'ready' AND level > 0 AND priority + level > 7;
+CREATE INDEX tasks_delayed ON tasks (run, due_at) WHERE (state = 'deferred' OR (state = 'waiting' AND due_at IS NOT NULL));
+CREATE INDEX tasks_due ON tasks (due_at) WHERE due_at IS NOT NULL;
+CREATE INDEX tasks_failed ON tasks (finished_at) WHERE state = 'failed';
+CREATE INDEX tasks_held ON tasks (run, groups, level, deadline_at, minus_path_s, n) WHERE state = 'waiting' AND unmet_needs = 0 AND due_at IS NULL;
+CREATE INDEX tasks_in_flight ON tasks (shard) WHERE state IN ('dispatched', 'queued', 'running', 'suspended', 'unreachable', 'cancelling');
+CREATE INDEX tasks_late ON tasks (deadline_at) WHERE deadline_at < 253370764800000000 AND finished_at IS NULL;
+CREATE INDEX tasks_ready ON tasks (shard, scheduling_key, level, deadline_at, queued_at, minus_path_s, ready_at, (substr(run, 6) || substr(run, 1, 5)), n) WHERE state = 'ready';
+CREATE INDEX tasks_unsuccessful ON tasks (run, state, cause) WHERE finished_at IS NOT NULL AND state <> 'succeeded';
+CREATE INDEX maps_open ON maps (shard) WHERE is_open;
+COMMIT;
