@@ -55,6 +55,7 @@ from warrener.fs.safe_io import (
     open_regular_fd,
     open_regular_file,
     open_resolved_fd,
+    open_resolved_file,
     write_all,
     write_new_file,
 )
@@ -429,7 +430,8 @@ class Workspace:
         placed = record.placed
         values = self._store_exception_values()
         if placed.plan.project_dir:
-            return FailedOutputs(values=values)
+            ends = _read_project_logs(Path(placed.plan.project_dir), tails, record.filled_ns)
+            return FailedOutputs(tails=ends, values=values)
         job_dir = Path(self._get_job_dir(placed.plan))
         kept_dir = self._site.get_failed_dir(self._ref)
         given = {signature.rpartition(" ")[0] for signature in placed.signatures.values()}
@@ -807,8 +809,20 @@ def _link_or_copy(source: Path, target: Path) -> None:
                 shutil.copyfileobj(original, copy)
 
 
+def _read_project_logs(directory: Path, names: Iterable[str], since_ns: int) -> dict[str, str]:
+    """Return the ends of those files inside a directory that were written since a time, and not by an earlier job."""
+    root = Path(os.path.realpath(directory))
+    ends = {}
+    for name in names:
+        path = Path(os.path.realpath(root / name))
+        with suppress(OSError):
+            if path.is_relative_to(root) and (_refresh(path) or path.lstat()).st_mtime_ns >= since_ns:
+                ends[name] = _read_end(path)
+    return ends
+
+
 def _read_end(path: Path) -> str:
-    with suppress(OSError), open_regular_file(path) as file:
+    with suppress(OSError), open_resolved_file(path) as file:
         start = file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
         text = file.read(_TAIL_BYTES).decode("utf-8", "replace")
         return text.partition("\n")[2] if start else text

@@ -167,6 +167,15 @@ def test_log_of_a_failed_script_is_kept_shown_and_explained(terminal: Terminal, 
 
 
 @pytest.mark.slow
+def test_log_of_a_failed_script_in_the_project_is_shown(terminal: Terminal) -> None:
+    task = {"script": "a.py", "outputs": ["out"], "log": "logs/a.log", "workdir": "project"}
+    write_project(terminal, {"a.py": FAILING_SCRIPTS["py"]}, tasks={"a": task})
+    result = terminal.run("run", "w.yaml")
+    assert result.returncode == 1
+    assert "No such file or directory: 'table.csv'" in " ".join((result.stdout + result.stderr).split())
+
+
+@pytest.mark.slow
 def test_traceback_has_only_the_lines_of_the_script(terminal: Terminal) -> None:
     write_project(terminal, {"a.py": "x = 1\nfrom snakemake.utils import validate\n"}, tasks={"a": {"script": "a.py"}})
     assert terminal.run("run", "w.yaml").returncode == 1

@@ -308,6 +308,15 @@ def test_large_files_of_a_failed_job_are_not_kept_on_a_full_disk(jobs: Jobs, mon
     assert bash("ls", Path(workspace.keep_failed().directory)) == "log\n"
 
 
+def test_failed_job_in_the_project_reports_only_its_own_logs(jobs: Jobs, tmp_path: Path) -> None:
+    (project := tmp_path / "project").mkdir()
+    bash("echo earlier > old.log; touch -t 200001010000 old.log", project)
+    workspace, _ = jobs.start(project_dir=str(project))
+    bash("mkdir logs; echo failed > logs/a.log; echo secret > ../other; ln -s .. up", project)
+    failed = workspace.keep_failed(["logs/a.log", "old.log", "missing.log", "../other", "up/other"])
+    assert failed.tails == {"logs/a.log": "failed\n"}
+
+
 def test_purged_directory_is_a_lost_attempt(jobs: Jobs) -> None:
     workspace, _ = jobs.start(outputs=["out"])
     bash(f"rm -r {workspace.directory}", jobs.site.root)
