@@ -155,13 +155,13 @@ def test_remote_store_is_collected_unless_another_project_shares_it(project: Pro
 
 
 @pytest.mark.parametrize(
-    ("server", "expected"),
+    ("server", "places"),
     [
-        pytest.param("remote", ("uploads", "the database"), id="remote"),
-        pytest.param("bucket", ("stored files", "s3:"), id="bucket", marks=[pytest.mark.s3, pytest.mark.rabbitmq]),
+        pytest.param("remote", {""}, id="remote"),
+        pytest.param("bucket", {"", "s3:"}, id="bucket", marks=[pytest.mark.s3, pytest.mark.rabbitmq]),
     ],
 )
-def test_shared_server_deletes_old_uploads_and_contents(server: str, expected: tuple[str, str]) -> None:
+def test_shared_server_deletes_old_uploads_and_contents(server: str, places: set[str]) -> None:
     def warrener(*arguments: str, exit_code: int = 0) -> str:
         (command := installation.start(arguments, root)).wait()
         assert command.exit_code == exit_code, command.output
@@ -179,7 +179,7 @@ def test_shared_server_deletes_old_uploads_and_contents(server: str, expected: t
             (root / "in.txt").write_text(text)
             warrener("run", "w.yaml")
         warrener("clean", "--yes")
-        assert "uploads" not in warrener("clean", "--dry-run")
+        assert "stored files" not in warrener("clean", "--dry-run")
         warrener("runs", "download", "last", "a.txt")
         assert (root / "a.txt").read_text() == "a2"
         assert "0 ran, 2 cached" in warrener("run", "w.yaml")
@@ -187,8 +187,9 @@ def test_shared_server_deletes_old_uploads_and_contents(server: str, expected: t
         assert "2 ran, 0 cached" in warrener("run", "w.yaml")
         assert (root / "results/b.txt").read_text() == "ba1"
         items = json.loads(warrener("clean", "--yes", "--json"))["items"]
-        found = {(item["kind"], item["place"].partition("/")[0]) for item in items}
-        assert {("stored files", ""), expected} <= found
+        assert {item["place"].partition("/")[0] for item in items if item["kind"] == "stored files"} >= places
+        old_upload = hashlib.sha256(b"2").hexdigest()
+        assert [*installation.directory.rglob(old_upload)] == []
         usage = json.loads(warrener("admin", "usage", "--json"))
         assert [(it["jobs"], it["cpu_s"] > 0, it["stored_bytes"] > 0) for it in usage["rows"] if it["owner"]] == [
             (6, True, True)
