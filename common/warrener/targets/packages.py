@@ -95,6 +95,8 @@ def _read_records(directory: Path, _signature: str) -> _Installed:
 def _add_python_package(installed: _Installed, record: Path) -> None:
     module_name, _, version = record.stem.partition("-")
     name = normalize_name(module_name)
+    if name == "warrener":  # Its upgrade must neither repeat a project's jobs nor stop its unfinished runs.
+        return
     installed.versions[name] = version
     with suppress(OSError, ValueError, KeyError):
         origin = json.loads(_read_text(record / "direct_url.json"))  # See PEP 610.

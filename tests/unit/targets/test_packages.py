@@ -49,3 +49,10 @@ def test_system_packages_count_if_they_are_shared(tmp_path: Path, setting: str, 
     config = f"home = {tmp_path}/base/bin\ninclude-system-site-packages = {setting}\n"
     write_files(tmp_path, {"venv/pyvenv.cfg": config, f"base/{PACKAGES_DIR}/numpy-2.dist-info/RECORD": ""})
     assert list_versions(tmp_path) == expected
+
+
+def test_warrener_itself_does_not_count(tmp_path: Path) -> None:
+    write_files(tmp_path, {"venv/pyvenv.cfg": ""})
+    records = {"warrener-0.3.0.dist-info/RECORD": "", "warrener_tools-1.dist-info/RECORD": ""}
+    write_files(tmp_path / "venv" / PACKAGES_DIR, records)
+    assert list_versions(tmp_path) == {"warrener-tools": "1"}
