@@ -49,6 +49,7 @@ _UNFINISHED = {
     "retry.yaml": ("flaky", "waiting", 1),
 }
 """The task, state and attempt at which each workflow is recorded."""
+_PACKAGE_HISTORY = "@PACKAGE_HISTORY@"
 _RECORDED_FILES = ("*.yaml", "*.py", "texts/*", "state/site/site-id", "state/site/store/*/*/*")
 
 
@@ -73,6 +74,8 @@ class Installation:
             "@PYTHON@": f"{get_host_name()}:{sys.executable}",
             ":@INODE@": f":{directory.stat().st_ino}",
         }
+        environment = hashlib.sha256(json.dumps(["default", "", sys.prefix, "True"]).encode())
+        self._package_history = directory / f"state/site/packages/{environment.hexdigest()[:32]}.json"
 
     @contextmanager
     def serve(self) -> Iterator[Client]:
@@ -104,7 +107,8 @@ class Installation:
         for placeholder, value in self._placeholders.items():
             dump = re.sub(rf"{re.escape(value)}\b", placeholder, dump)
         paths = sorted(path for pattern in _RECORDED_FILES for path in self.directory.glob(pattern))
-        files = json.dumps({str(path.relative_to(self.directory)): path.read_text() for path in paths}, indent=1)
+        texts = {str(path.relative_to(self.directory)): path.read_text() for path in paths}
+        files = json.dumps(texts | {_PACKAGE_HISTORY: self._dump_package_history()}, indent=1)
         assert not [path for path in (sys.prefix, str(self.directory.parent)) if path in dump + files]
         (release / f"{self._name}.sql").write_text(dump)
         (release / f"{self._name}-files.json").write_text(files + "\n")
@@ -113,8 +117,9 @@ class Installation:
         """Recreate the database and the files that a release has recorded."""
         (self.directory / "state").mkdir(0o700)
         for name, text in json.loads((release / f"{self._name}-files.json").read_text()).items():
-            (self.directory / name).parent.mkdir(parents=True, exist_ok=True)
-            (self.directory / name).write_text(text)
+            path = self._package_history if name == _PACKAGE_HISTORY else self.directory / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
         dump = (release / f"{self._name}.sql").read_text()
         for placeholder, value in self._placeholders.items():
             dump = dump.replace(placeholder, value)
@@ -125,6 +130,11 @@ class Installation:
         else:
             with closing(sqlite3.connect(self.database)) as connection:
                 connection.executescript(dump)
+
+    def _dump_package_history(self) -> str:
+        """Return the history without its packages, so that they count as added in any later test environment."""
+        generations = json.loads(self._package_history.read_text())
+        return json.dumps([[generation_id, change, {}] for generation_id, change, _ in generations])
 
     def _dump_database(self) -> str:
         if not self._postgresql_url:
