@@ -51,7 +51,7 @@ from warrener_plugins.hpc.remote.store_server import StoreRpcHandler
 
 _FUNCTION_VARIABLE = "WARRENER_CALL_0"
 """Marks a job that calls a Python function. See `warrener.sdk.job`."""
-_JOB_SCRIPTS = (FORK_SERVER_SCRIPT, *NODE_SCRIPTS)
+_JOB_SCRIPTS = (FORK_SERVER_SCRIPT, FORK_SERVER_SCRIPT.with_name("host_limits.py"), *NODE_SCRIPTS)
 """The helper's files that are read again whenever a job starts."""
 
 
