@@ -371,6 +371,7 @@ def test_commands_work_in_a_project_that_was_moved(project: Path, monkeypatch: p
 
 @pytest.mark.slow
 def test_server_stays_for_the_linked_run_that_a_rerun_starts(project: Path) -> None:
+    (project / "queue.py").unlink()  # A Python workflow could import it.
     (project / "flow.py").write_text(
         "from warrener import shell, workflow\n@workflow\ndef flow():\n    shell('cd \"$PROJECT\"; ls fixed')\n"
     )
