@@ -14,6 +14,7 @@ import pytest
 from tests.support.servers.embedded import start_embedded
 from tests.support.waiting import wait_until
 from warrener import AsyncClient, GatewayUnavailableError, task
+from warrener.scheduling import stored_spec
 from warrener.worker.functions.worker import Worker
 
 pytestmark = pytest.mark.slow
@@ -54,6 +55,7 @@ async def count_retained_objects(state: Path) -> Counter[str]:
 
     async def count_after(values: range) -> Counter[str]:
         await asyncio.gather(*(run_rounds(values[n::CONCURRENCY]) for n in range(CONCURRENCY)))
+        stored_spec._parsed_specs.clear()  # This cache is bounded, but thousands of runs fit into it.
         return count_objects()
 
     async with (

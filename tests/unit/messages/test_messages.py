@@ -126,12 +126,12 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     "run-file-request/1": {
         "run": RUN_IDS,
         "project": st.just("default"),
-        "action": st.just("read"),
+        "action": st.just("find"),
         "path": TEXTS,
         "start": COUNTS,
         "token": TOKENS,
     },
-    "run-file/1": {"error": TEXTS, "content": TEXTS, "size_bytes": COUNTS, "next": st.none() | COUNTS},
+    "run-file/1": {"error": TEXTS, "size_bytes": COUNTS, "next": st.none() | COUNTS},
     "duplicate-worker/1": {**SENDER, "host": TEXTS},
     "sensor-checks/1": {
         "instance_id": TOKENS,
