@@ -52,7 +52,8 @@ def test_runner_imports_only_fast_standard_library_modules():
             imported |= {name.name for name in node.names}
         elif isinstance(node, ast.ImportFrom):
             imported.add(node.module)
-    imported -= {"system", "warrener.core", "collections.abc"}  # The last one is only for the type checker.
+    imported -= {"system", "warrener.core"}
+    imported -= {"collections.abc", "warrener.targets"}  # These are only for the type checker.
     assert not hasattr(runner, "subprocess")  # It is imported only at the end of a Slurm job that has steps.
     assert imported - {"__future__", "signal", "subprocess"} == {
         "os",
