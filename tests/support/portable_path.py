@@ -15,7 +15,7 @@ for module, pattern in {
     os: "O_(PATH|TMPFILE|NOATIME|DIRECT)|posix_f.*|fdatasync|sched_[gs]et[aps].*|.*xattr|pipe2|waitid|[gs]etres.id"
     "|pidfd_.*|memfd_.*|eventfd.*|splice|copy_file_range",
     _socket: "SOCK_(SEQPACKET|CLOEXEC|NONBLOCK)|AF_NETLINK|MSG_(CMSG_CLOEXEC|NOSIGNAL)|TCP_KEEPIDLE",
-    socket: "SOCK_(SEQPACKET|CLOEXEC|NONBLOCK)|AF_NETLINK|MSG_(CMSG_CLOEXEC|NOSIGNAL)|TCP_KEEPIDLE|SO_PEERCRED",
+    socket: "SOCK_(SEQPACKET|CLOEXEC|NONBLOCK)|AF_NETLINK|MSG_(CMSG_CLOEXEC|NOSIGNAL)|TCP_KEEPIDLE",
     fcntl: "F_[GS]ET(SIG|PIPE_SZ|LEASE)",
     resource: "prlimit",
     select: "epoll",
@@ -25,4 +25,7 @@ for module, pattern in {
         delattr(module, name)
 sys.modules["uvloop"] = None  # It is installed only on Linux.
 """
-"""A module that every interpreter of an environment has to import at its start."""
+"""A module that every interpreter of an environment has to import at its start.
+
+It keeps `SO_PEERCRED`, because Linux has no `getpeereid`, which `get_peer_user` calls on macOS.
+"""
