@@ -11,7 +11,7 @@ FROM ${BASE} AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_NO_COMPILE=1 PIP_ROOT_USER_ACTION=ignore
 COPY requirements/image.lock /build/requirements/
 RUN python -m venv --without-pip /opt/warrener \
- && python -m pip --python /opt/warrener/bin/python install -q --require-hashes -r /build/requirements/image.lock
+ && python -m pip --python /opt/warrener/bin/python install -q --no-deps --require-hashes -r /build/requirements/image.lock
 COPY LICENSE README.md pyproject.toml /build/
 COPY docs/warrener.1 /build/docs/
 COPY common/ /build/common/
