@@ -114,7 +114,8 @@ class _RecordWriter:
             del attributes["message"], attributes["exceptions"]
         elif pickling.has_own_format(error):
             record["whole"] = self._encode_value(error)
-        if _is_http_error(error) and error.fp is not None:
+        if _is_http_error(error):
+            attributes.pop("_closer", None)  # It belongs to this process's stream.
             with suppress(Exception):
                 record["body"] = self._encode_value(error.fp.read())
         record["args"] = [self._encode_part(argument) for argument in args]
@@ -236,7 +237,7 @@ class _RecordReader:
             elif values and (name in slots or name in ("__cause__", "__context__")):
                 with suppress(AttributeError):  # It is read-only.
                     BaseException.__setattr__(error, name, values[0])
-            elif values and not (_is_http_error(error) and name == "_closer"):
+            elif values:
                 vars(error)[name] = values[0]
 
     def _resolve(self, part: Any) -> list[Any]:

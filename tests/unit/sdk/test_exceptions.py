@@ -106,8 +106,10 @@ def test_group_keeps_its_members_causes_and_notes(send: Send) -> None:
 def test_http_error_of_urllib_keeps_its_code_its_headers_and_its_body(send: Send) -> None:
     headers = Message()
     headers["Retry-After"] = "5"
-    found = send(urllib.error.HTTPError("http://host/a", 429, "Slow down", headers, io.BytesIO(b"body")))
-    assert (found.code, found.url, found.headers["Retry-After"], found.read()) == (429, "http://host/a", "5", b"body")
+    error = urllib.error.HTTPError("http://host/a", 429, "Slow down", headers, io.BytesIO(b"body"))
+    with error, send(error) as found:
+        assert found.read() == b"body"
+    assert (found.code, found.url, found.headers["Retry-After"]) == (429, "http://host/a", "5")
     assert "HTTP Error 429: Slow down\n\nIt was raised by the task f:" in "".join(traceback.format_exception(found))
 
 
