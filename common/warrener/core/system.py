@@ -655,7 +655,7 @@ def _apply_process_setting(name: str, numbers: list[int]) -> None:
         os.umask(numbers[0])
     elif name == "nice":
         os.setpriority(os.PRIO_PROCESS, 0, numbers[0])
-    elif name == "cores":
+    elif not _IS_PORTABLE and name == "cores":
         os.sched_setaffinity(0, numbers)
     else:
         kind = getattr(resource, name)
@@ -851,9 +851,10 @@ def get_peer_user(connection: socket.SocketType) -> int:
         group = ctypes.c_uint32()
         _check_result(_LIBC.getpeereid(connection.fileno(), ctypes.byref(user), ctypes.byref(group)))
         return user.value
-    from socket import SO_PEERCRED, SOL_SOCKET
+    else:  # noqa: RET505 - mypy skips a branch for another platform only if it is explicit
+        from socket import SO_PEERCRED, SOL_SOCKET
 
-    return int.from_bytes(connection.getsockopt(SOL_SOCKET, SO_PEERCRED, 12)[4:8], sys.byteorder)
+        return int.from_bytes(connection.getsockopt(SOL_SOCKET, SO_PEERCRED, 12)[4:8], sys.byteorder)
 
 
 # These constants and structures are described in sock_diag(7).
