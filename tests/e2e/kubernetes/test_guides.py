@@ -153,22 +153,24 @@ def _follow_a_job(guide: Guide) -> None:
 
 @pytest.fixture
 def release(cluster: KubernetesCluster, tmp_path: Path) -> Iterator[Release]:
-    """Provide the page's release before it exists, and a volume of the page's storage class."""
-    (tmp_path / "data").mkdir()
-    os.chown(tmp_path / "data", 10001, 10001)
-    volume = {
-        "storageClassName": "nfs",
-        "accessModes": ["ReadWriteMany"],
-        "capacity": {"storage": "100Gi"},
-        "hostPath": {"path": str(tmp_path / "data")},
-    }
+    """Provide the page's release before it exists, and two volumes of the page's storage class."""
     namespace = Namespace(cluster, "warrener", cluster.kubeconfig)
-    namespace.apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "guide"}, "spec": volume})
+    for name in ("guide-1", "guide-2"):
+        (tmp_path / name).mkdir()
+        os.chown(tmp_path / name, 10001, 10001)
+        volume = {
+            "storageClassName": "nfs",
+            "accessModes": ["ReadWriteMany"],
+            "capacity": {"storage": "100Gi"},
+            "hostPath": {"path": str(tmp_path / name)},
+        }
+        namespace.apply({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": volume})
     with ExitStack() as stack:
         yield Release(namespace, stack)
         logs = namespace.kubectl("logs", "--selector=warrener/service", "--prefix", "--tail=30", "--ignore-errors")
         print(namespace.kubectl("get", "pods"), logs)  # noqa: T201 - pytest shows this if the test has failed.
-    cluster.kubectl("delete", "--ignore-not-found", "namespace/warrener", "namespace/warrener-jobs", "pv/guide")
+    cluster.kubectl("delete", "--ignore-not-found", "namespace/warrener", "namespace/warrener-jobs")
+    cluster.kubectl("delete", "pv/guide-1", "pv/guide-2")
 
 
 @pytest.mark.usefixtures("postgresql")  # Pods reach only the private server, and not one that the user has given.

@@ -166,14 +166,18 @@ def check_lifecycle(release: Release, database_url: str, mail: MailServer, direc
         workers = json.loads(terminal.check_output("workers", "--json"))
         return [item["member"] for item in workers if item["kind"] == "stage" and item.get("gossip") == "alive"]
 
-    [member] = wait_until_sync(list_members, timeout_s=120)
+    def has_email() -> bool:
+        # It names the host's workers and not its member if their missing heartbeats were noticed first.
+        return any("warrener-worker-default-0" in item.get_body(("plain",)).get_content() for item in mail.mails)
+
+    wait_until_sync(list_members, timeout_s=120)
+    assert not has_email()
     [status] = release.get_object("pod/warrener-worker-default-0")["status"]["containerStatuses"]
     container = status["containerID"].removeprefix("containerd://")
     namespace.cluster.ctr("tasks", "pause", container)
     try:
-        wait_until_sync(
-            lambda: any(member in item.get_body(("plain",)).get_content() for item in mail.mails), timeout_s=120
-        )
+        wait_until_sync(has_email, timeout_s=120)
+        wait_until_sync(lambda: not list_members(), timeout_s=60)
     finally:
         namespace.cluster.ctr("tasks", "resume", container)
 
