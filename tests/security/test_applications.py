@@ -167,7 +167,7 @@ async def gateway(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Gat
         gateway = Gateway(server, http, mail, callers, base)
         (await gateway.send("admin", "PUT /secrets/token", {"value": f"{PRIVATE}-secret"})).raise_for_status()
         for name in ("sheet.yaml", "cached.yaml", "offered_flow.py"):
-            await server.client.deploy(base / "app" / name, project="lab")
+            await server.client.deploy(base / "app" / name, project="lab", owner="root")
         alerts = asyncio.create_task(run_gossip(server.settings, ui_url=server.url))
         try:
             yield gateway
@@ -270,7 +270,7 @@ async def test_page_says_that_a_successful_run_has_no_results(gateway: Gateway) 
     workflow = {"workflow": "empty", "application": {"title": "Empty", "params": ["sheet"]}, "publish": "out/"}
     file = gateway.directory / "app" / "empty.json"
     file.write_text(json.dumps(workflow | {"params": {"sheet": {"type": "file"}}, "tasks": {"write": task}}))
-    await gateway.server.client.deploy(file, project="lab")
+    await gateway.server.client.deploy(file, project="lab", owner="root")
     run = await gateway.run("eve", "empty", {"param_files": {"sheet": sheet}})
     page = await gateway.http.get(f"/application-runs/{run['id']}", headers=gateway.callers["eve"])
     assert "This run has no results" in page.text
@@ -511,7 +511,7 @@ async def test_pages_of_reports_show_a_launcher_only_their_own_results(gateway: 
     workflow = {"workflow": "page", "application": {"title": "Page"}, "publish": "report.html", "tasks": tasks}
     file = gateway.directory / "app" / "page.json"
     file.write_text(json.dumps(workflow))
-    await gateway.server.client.deploy(file, project="lab")
+    await gateway.server.client.deploy(file, project="lab", owner="root")
     run = await gateway.run("eve", "page", {})
 
     async def get_status(caller: str, page: str) -> int:
