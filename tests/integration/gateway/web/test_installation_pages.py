@@ -85,7 +85,9 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     await wait_until(lambda: client.get_task(holder.id, "cut"), lambda task: task.state == "running")
     limited = await client.submit({"workflow": "cad", "tasks": {"draw": {"limits": ["licence"], "argv": ["true"]}}})
     await wait_for_run(client, limited.id, "running")
-    overview = await wait_until(lambda: fetch("/"), has("#backlog .wait-cause[href='/limits/licence']"))
+    # The causes of waits come from the periodic reports of several shards, so they appear one by one.
+    causes = [has(f"{part} .wait-cause[href='/limits/licence']") for part in ("#waiting", "#backlog")]
+    overview = await wait_until(lambda: fetch("/"), lambda page: all(has_cause(page) for has_cause in causes))
 
     assert list_texts(overview, ".stat-value")[:3] == ["3", "2", "1"]
     assert get_text(overview, "#failures .badge") == "2 runs"
@@ -103,7 +105,10 @@ async def test_overview_leads_to_failures_hosts_alerts_and_limits(ui_server: UiS
     assert get_link(limit, "#holders [data-row-link]") == build_task_path(holder.id, "cut")
     assert get_link(limit, "#waiters [data-row-link]") == build_task_path(limited.id, "draw")
     assert "cad" in get_text(limit, "#waiters .row-text")
-    assert "licence" in get_text(await click(ui_server, overview, "#backlog [data-row-link]"), ".notice p")
+    await wait_until(
+        lambda: click(ui_server, overview, "#backlog [data-row-link]"),
+        lambda page: "licence" in get_text(page, ".notice p"),
+    )
     assert get_text(await fetch("/queues?search=LICEN"), "#limits .capacity") == "1/1"
 
     hosts = await fetch("/workers?view=failures")
