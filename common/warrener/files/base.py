@@ -17,7 +17,7 @@ from warrener.files.workspace import CollectedOutputs, FailedOutputs, WorkspaceP
 from warrener.fs.site_layout import SiteLayout
 
 MAX_SCRIPT_BYTES = 1024 * 1024
-"""A larger file is not searched for the names of other files."""
+"""A larger script is not kept with its run, and an upload's larger file is a script only if its suffix says so."""
 
 if TYPE_CHECKING:
     from warrener.core.doctor_findings import DoctorFinding

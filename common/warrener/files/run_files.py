@@ -246,15 +246,19 @@ class RunFiles:
             self._site.cached_entries -= len(manifest) + _MANIFEST_WEIGHT
 
     async def load_upload(self, digest: str | None) -> UploadedFiles | None:
-        """Return the source files of a workflow's upload, if there are any. Only the small ones are downloaded."""
+        """Return the source files of a workflow's upload, if there are any. Only possible scripts are downloaded."""
         if digest is None:
             return None
         if digest not in self._loaded_uploads:
             if (known := self._site.uploads.get((self._project, digest))) is None:
                 sources = Manifest(e for e in await self._list_upload(digest) if not is_selected(e.path, FUNCTIONS_DIR))
-                small = [e for e in _list_files(sources) if e.size_bytes <= MAX_SCRIPT_BYTES]
-                await self.fetch(small)
-                known = sources, await run_in_thread(list_scripts, small, self.local)
+                candidates = [
+                    file
+                    for file in _list_files(sources)
+                    if file.size_bytes <= MAX_SCRIPT_BYTES or file.path.endswith((".py", ".sh", ".R", ".r"))
+                ]
+                await self.fetch(candidates)
+                known = sources, await run_in_thread(list_scripts, candidates, self.local)
                 self._site.uploads[self._project, digest] = known
             directory = self._site.site.get_code_dir(self._project, digest).absolute() / ".warrener"
             await self._place(known[1], directory)

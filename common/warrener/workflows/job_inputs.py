@@ -23,7 +23,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
 from functools import lru_cache
-from itertools import filterfalse, islice
+from itertools import filterfalse, islice, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -48,7 +48,7 @@ from warrener.files.manifest import (
 )
 from warrener.files.workspace import iter_project_files
 from warrener.fs.python_imports import find_local_imports
-from warrener.fs.safe_io import open_regular_fd, open_resolved_fd, read_regular_file
+from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
 from warrener.sdk.encoding import drop_hidden_arguments
 from warrener.workflows.command_words import (
     CommandWord,
@@ -652,7 +652,7 @@ class InputResolver:
     def _scan_script(self, script: Entry, base: Path) -> list[CommandWord] | None:
         """Return the possible paths in a shell or R script, nothing for other files, or None for a Python script."""
         path = script.source or _join(base, script.path)
-        if script.kind != "file" or script.size_bytes > MAX_SCRIPT_BYTES:
+        if script.kind != "file":
             return []
         with suppress(OSError):
             with open_regular_fd(path) as file:
@@ -660,13 +660,20 @@ class InputResolver:
             first_line = first_line if first_line.startswith("#!") else ""
             if script.path.endswith((".sh", *R_SUFFIXES)) or first_line.endswith("sh"):
                 self._reader.add_digest(script)  # The job must not get a newer version than the one that is scanned.
-                text = read_regular_file(path, MAX_SCRIPT_BYTES).decode(errors="replace")
+                text = _read_script(path)
                 if script.path.endswith(R_SUFFIXES):
                     return list_sourced_words(text, script.path)
                 return [*dict.fromkeys(list_script_words(text, self._spec.env))]
             if script.path.endswith(".py") or "python" in first_line:
                 return None
         return []
+
+
+def _read_script(path: str) -> str:
+    """Return the text of a script. It ends before any binary data, such as the archive in an installer."""
+    with open_regular_file(path) as file:
+        lines = takewhile(lambda line: b"\0" not in line, file)
+        return b"".join(lines).decode(errors="replace")
 
 
 def _is_code(file: Entry) -> bool:
