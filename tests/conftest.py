@@ -26,7 +26,7 @@ from tests.support.servers.kubernetes import KubernetesCluster, Namespace, get_s
 from tests.support.servers.oidc import GlewlwydServer, VaultServer
 from tests.support.servers.postgresql import PostgreSQLServer
 from tests.support.servers.process import find_free_port
-from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode, TlsListener, build_tls_config
+from tests.support.servers.rabbitmq import RABBITMQ_3, RABBITMQ_4, RabbitMQNode, TlsListener, build_tls_config
 from tests.support.servers.s3 import Bucket, MinioServer
 from tests.support.servers.serf import SerfAgent
 from tests.support.servers.slurm import SlurmServer
@@ -197,8 +197,19 @@ def amqp_url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 @pytest.fixture(scope="session")
+def rabbitmq3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]:
+    """Provide one RabbitMQ 3.13 node for all tests."""
+    node = RabbitMQNode(tmp_path_factory.mktemp("rabbitmq3"), RABBITMQ_3)
+    try:
+        node.start()
+        yield node
+    finally:
+        node.kill()
+
+
+@pytest.fixture(scope="session")
 def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]:
-    """Provide one RabbitMQ 4.0 node for all tests."""
+    """Provide one RabbitMQ 4 node for all tests."""
     node = RabbitMQNode(tmp_path_factory.mktemp("rabbitmq4"), RABBITMQ_4)
     try:
         node.start()
@@ -209,7 +220,7 @@ def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode
 
 @pytest.fixture
 def amqp4_url(rabbitmq4: RabbitMQNode) -> str:
-    """Provide an empty virtual host on RabbitMQ 4.0."""
+    """Provide an empty virtual host on RabbitMQ 4."""
     return rabbitmq4.create_vhost()
 
 

@@ -26,7 +26,7 @@ from tests.support.servers import kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
 from tests.support.servers.oidc import GLEWLWYD, VAULT
 from tests.support.servers.process import ManagedProcess, MissingProgramError
-from tests.support.servers.rabbitmq import RABBITMQ_4
+from tests.support.servers.rabbitmq import RABBITMQ_3, RABBITMQ_4
 from tests.support.servers.s3 import S3_PROGRAMS
 
 MAX_FLAKY_TESTS = 5
@@ -218,6 +218,13 @@ REQUIREMENTS = {
         ("glewlwyd", "vault"),
         _unless_oidc_providers,
         setup=("oidc",),
+    ),
+    "rabbitmq3": Requirement(
+        "needs RabbitMQ 3.13",
+        Tier.ALL,
+        ("rabbitmq3",),
+        skip_reason=cache(RABBITMQ_3.get_skip_reason),
+        setup=("rabbitmq3",),
     ),
     "rabbitmq4": Requirement(
         "needs RabbitMQ 4",

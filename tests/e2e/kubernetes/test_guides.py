@@ -205,8 +205,8 @@ def test_helm_guide(
 
     *preparations, upgrade = guide.list_commands("Installing")
     for command in preparations:
-        if command.startswith("rabbitmqctl "):  # This node sees its directory as /srv.
-            rabbitmq4.ctl(*shlex.split(command.replace("/var/lib/rabbitmq", "/srv"))[1:])
+        if command.startswith("rabbitmqctl "):
+            rabbitmq4.ctl(*shlex.split(command.replace("/var/lib/rabbitmq", str(rabbitmq4.directory)))[1:])
         else:
             guide.run(command)
     notes = guide.run(upgrade)

@@ -1,4 +1,4 @@
-"""RabbitMQ 4.0: an installation on one node, and on a three-node cluster with quorum queues that loses a node."""
+"""RabbitMQ 4: an installation on one node, and on a three-node cluster with quorum queues that loses a node."""
 
 from __future__ import annotations
 

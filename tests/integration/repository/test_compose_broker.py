@@ -18,7 +18,9 @@ from warrener.core.errors import BrokerUnavailableError
 @pytest.mark.slow
 async def test_users_are_restricted_and_dead_letter_queue_has_size_limit(tmp_path: Path) -> None:
     write_secrets(tmp_path / "secrets", {})
-    node = RabbitMQNode(tmp_path, RABBITMQ_4, extra_config=BROKER_CONF.replace("/run/secrets", "/srv/secrets/broker"))
+    node = RabbitMQNode(
+        tmp_path, RABBITMQ_4, extra_config=BROKER_CONF.replace("/run/secrets", f"{tmp_path}/secrets/broker")
+    )
 
     async def declare_as(service: str) -> None:
         url = (

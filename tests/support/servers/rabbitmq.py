@@ -1,8 +1,6 @@
 """Private RabbitMQ nodes and clusters. They have no plugins, their own directories and their own epmd.
 
-A node runs either the system's RabbitMQ release, or a release in a separate root file system that `scripts/setup
-rabbitmq4` creates. In the second case, its processes use chroot in a mount namespace in which the node's directory is
-bind-mounted on `/srv`.
+A node runs either the system's RabbitMQ release, or one from conda-forge that `scripts/setup` has installed.
 """
 
 from __future__ import annotations
@@ -36,33 +34,37 @@ PASSWORD = "rabbits"
 # Debian's wrapper scripts on the PATH insist on a fixed user and directory.
 _SEARCH_DIRS = [Path("/usr/lib/rabbitmq/bin")]
 _PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
-_IN_TREE = Path("/srv")
-_ENTER = """
-mount --rbind /dev "$1/dev" && mount --rbind /proc "$1/proc" && mount --bind "$2" "$1/srv" && cd / || exit 1
-tree=$1; shift 2; exec chroot "$tree" "$@"
-"""
+_INSTALL_DIR = Path(__file__).parents[3] / ".warrener"
 
 
 @dataclass(frozen=True, slots=True)
 class RabbitMQRelease:
-    """A RabbitMQ release. `tree` is its separate Debian root file system, or `None` for the system's release."""
+    """A RabbitMQ release. `component` is its name in `scripts/setup`, or `None` for the system's release."""
 
-    name: str
-    tree: Path | None = None
+    component: str | None = None
 
     def get_skip_reason(self) -> str:
         """Return why this release cannot be used on this machine, or an empty string if it can."""
-        if self.tree is None:
+        if self.component is None or (_INSTALL_DIR / self.component / ".complete").exists():
             return ""
-        if not (self.tree / ".complete").exists():
-            return f"RabbitMQ {self.name} is not there; as root, run: scripts/setup rabbitmq4"
-        if subprocess.run(["unshare", "--mount", "true"], capture_output=True, check=False).returncode:
-            return f"RabbitMQ {self.name} needs root, and mount namespaces, which are not allowed here"
-        return ""
+        return f"this RabbitMQ release is not installed; with micromamba, run: scripts/setup {self.component}"
+
+    def find_program(self, name: str) -> Path:
+        """Return the path of one of this release's scripts."""
+        if self.component is None:
+            return find_program(name, package="rabbitmq-server", search_dirs=_SEARCH_DIRS)
+        return _INSTALL_DIR / self.component / "lib/rabbitmq/sbin" / name
+
+    def build_environment(self) -> dict[str, str]:
+        """Return the variables with which the scripts find the Erlang of this release."""
+        if self.component is None:
+            return {}
+        return {"PATH": f"{_INSTALL_DIR / self.component / 'bin'}{os.pathsep}{os.environ['PATH']}"}
 
 
-INSTALLED = RabbitMQRelease("of this system")
-RABBITMQ_4 = RabbitMQRelease("4.0", Path(__file__).parents[3] / ".warrener/rabbitmq4")
+INSTALLED = RabbitMQRelease()
+RABBITMQ_3 = RabbitMQRelease("rabbitmq3")
+RABBITMQ_4 = RabbitMQRelease("rabbitmq4")
 
 
 class RabbitMQNode:
@@ -83,7 +85,6 @@ class RabbitMQNode:
         self.port = find_free_port()
         self.name = f"warrener{self.port}@localhost"
         self._cluster = cluster
-        self._home = directory if release.tree is None else _IN_TREE  # The path of the directory as the node sees it.
         self._epmd_port = cluster.epmd_port if cluster else find_free_port()
         self._dist_port = find_free_port()
         self._node: ManagedProcess | None = None
@@ -190,7 +191,7 @@ class RabbitMQNode:
     def import_users(self, definitions: str) -> Iterator[None]:
         """Import definitions in JSON. Delete their users on exit, because all virtual hosts share the user names."""
         (self.directory / "definitions.json").write_text(definitions)
-        read = f'{{ok, Text}} = file:read_file("{self._home}/definitions.json")'
+        read = f'{{ok, Text}} = file:read_file("{self.directory}/definitions.json")'
         self.evaluate(f"{read}, ok = rabbit_definitions:import_raw(Text).")  # `import_definitions` may not wait.
         try:
             yield
@@ -209,10 +210,7 @@ class RabbitMQNode:
 
     def _command(self, program: str, *args: str) -> list[str]:
         """Return the command that runs one of the executables of this RabbitMQ release."""
-        if self.release.tree is None:
-            return [str(find_program(program, package="rabbitmq-server", search_dirs=_SEARCH_DIRS)), *args]
-        inside = [f"{_SEARCH_DIRS[0]}/{program}", *args]
-        return ["unshare", "--mount", "sh", "-c", _ENTER, "sh", str(self.release.tree), str(self.directory), *inside]
+        return [str(self.release.find_program(program)), *args]
 
     def _write_configuration(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -230,8 +228,9 @@ class RabbitMQNode:
         )
 
     def _environment(self) -> dict[str, str]:
-        home = self._home
+        home = self.directory
         return {
+            **self.release.build_environment(),
             "HOME": str(home),  # The Erlang cookie is stored here.
             "ERL_EPMD_PORT": str(self._epmd_port),
             "ERL_EPMD_ADDRESS": self.location.address,
