@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar, copy_context
@@ -31,6 +32,25 @@ def raise_if_cancelled() -> None:
     """Raise `asyncio.CancelledError` in a function of `run_in_thread` whose caller has been cancelled."""
     if _cancelled.get():
         raise asyncio.CancelledError
+
+
+def bind_to_loop(callback: Callable[P, None]) -> Callable[P, None]:
+    """Return a function that any thread may call, and that runs `callback` on the current event loop.
+
+    On the loop's own thread, it runs at once. The calls of another thread run in their order, and before a coroutine
+    that awaits that thread's result continues.
+    """
+    loop = asyncio.get_running_loop()
+    loop_thread = threading.get_ident()
+
+    def call(*args: P.args, **kwargs: P.kwargs) -> None:
+        if threading.get_ident() == loop_thread:
+            callback(*args, **kwargs)
+            return
+        with suppress(RuntimeError):  # The thread has outlived the loop.
+            loop.call_soon_threadsafe(partial(callback, *args, **kwargs))
+
+    return call
 
 
 @asynccontextmanager

@@ -48,7 +48,7 @@ S = TypeVar("S", bound=BaseModel)
 
 
 class LogWriter(Protocol):
-    """Receives an attempt's log output. It is called in order on the worker's event loop, and never blocks."""
+    """Receives an attempt's log output. Any thread may call it, and it never blocks."""
 
     def __call__(self, stream: Literal["stdout", "stderr"], text: str, missing_bytes: int = 0, /) -> None:
         """Append text to a stream. `missing_bytes` is the number of bytes of the stream that were dropped before it."""
@@ -58,6 +58,9 @@ class LogWriter(Protocol):
 @dataclass(slots=True, eq=False)
 class AssignedAttempt:
     """An attempt that has been assigned to this worker, as its executor sees it. Only the worker modifies it.
+
+    An executor may use it from any thread. The functions that lead back into the worker, `log` and `request_heartbeat`,
+    are bound to the worker's event loop with `bind_to_loop`, and any further one must be too.
 
     Attributes:
         dispatch: The dispatch message.

@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.asyncio_debug import DEBUG_ENV, list_unsafe_calls
 from tests.support.mail_server import CertificateAuthority, run_mail_server
 from tests.support.sampling import case_count
-from tests.support.servers.installation import LocalInstallation
+from tests.support.servers.installation import SERVICES, LocalInstallation
 from tests.support.waiting import wait_until
 from warrener import AsyncClient
 from warrener.core.errors import UnavailableError
@@ -39,6 +40,7 @@ async def test_killed_worker_loses_no_run_and_causes_alert_email(
             "WARRENER_MAIL_CA": str(authority.file),
             "WARRENER_MAIL_FROM": "warrener@lab.example",
             "WARRENER_MAIL_TO": "admin@lab.example",
+            **DEBUG_ENV,
         }
         # "sqlite" only prevents the installation from starting its own PostgreSQL. WARRENER_STORE selects the database.
         with LocalInstallation(tmp_path / "fleet", database="sqlite", with_serf=True, settings=settings) as fleet:
@@ -74,6 +76,7 @@ async def test_killed_worker_loses_no_run_and_causes_alert_email(
                         await orchestrator.communicate()
             (alert, *_) = await smtp.wait_for_mails(1)
 
+    assert list_unsafe_calls(*map(fleet.read_log, (*SERVICES, "job_submission@2"))) == []
     assert orchestrator.returncode == 0, errors.decode()
     totals = json.loads(output.splitlines()[-1])
     assert (totals["accepted"], totals["lost"], totals["duplicated"]) == (RUNS, 0, 0)

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.asyncio_debug import DEBUG_ENV, list_unsafe_calls
 from tests.support.sampling import case_count
 from tests.support.waiting import wait_until, wait_until_sync
 from warrener import AsyncClient, Client, TaskFailedError
@@ -139,7 +140,7 @@ class UpProcess:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        ours = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}
+        ours = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")} | DEBUG_ENV
         screen = self.directory / "screen"
         with screen.open("wb") as file:
             self._process = subprocess.Popen(
@@ -171,6 +172,7 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[UpProcess]:
     up.start()
     yield up
     up.kill()
+    assert list_unsafe_calls((up.directory / "screen").read_text()) == []
 
 
 @pytest.fixture

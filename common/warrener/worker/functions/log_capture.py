@@ -37,7 +37,7 @@ _BUFFER_WAIT_TIMEOUT_S = 5.0
 
 
 class _LogForwarder:
-    """Forwards output from any thread to the attempt's log, which must be written on the event loop."""
+    """Forwards output to the attempt's log in batches, and slows down a thread that prints faster than that."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()

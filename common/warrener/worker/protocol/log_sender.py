@@ -1,6 +1,6 @@
 """Collects the logs of attempts, limits their size, and sends them to the schedulers ahead of the reports.
 
-An executor passes text to `assignment.log(stream, text)` on the worker's loop, as it is produced. `LogSender.attach`
+An executor passes text to `assignment.log(stream, text)` from any thread, as it is produced. `LogSender.attach`
 installs that function.
 
 Half of the size limit is used for the start of the log (the head), which is sent within a second. The other half holds
@@ -25,6 +25,7 @@ from typing import Literal
 from warrener.core.backoff import Backoff
 from warrener.core.field_types import sanitize_for_storage
 from warrener.core.ids import get_run_shard
+from warrener.fs.threads import bind_to_loop
 from warrener.messages.base import split_into_batches
 from warrener.messages.reports import MAX_LOG_HEAD_CHARS, LogBatch, LogChunk
 from warrener.worker.instance_context import WorkerInstanceContext
@@ -128,7 +129,7 @@ class LogSender:
 
     def attach(self, attempt: ActiveAttempt) -> None:
         """Start collecting an attempt's log, by setting the `log` function through which its executor writes output."""
-        attempt.assignment.log = partial(self._append, attempt)
+        attempt.assignment.log = bind_to_loop(partial(self._append, attempt))
 
     def finish(self, attempt: ActiveAttempt) -> Sequence[LogChunk]:
         """Stop collecting an attempt's log, and return its unsent chunks. Usually there are none.
@@ -195,6 +196,8 @@ class LogSender:
 
     def _append(self, attempt: ActiveAttempt, stream: Stream, text: str, missing: int = 0) -> None:
         """Append text to an attempt's log. `missing` is the number of bytes of the stream that were lost before it."""
+        if attempt.finished:  # A thread has outlived the attempt, and nothing would remove a new buffer.
+            return
         buffer = self._buffers.get(id(attempt))
         if buffer is None:
             buffer = self._buffers[id(attempt)] = _LogBuffer(attempt)

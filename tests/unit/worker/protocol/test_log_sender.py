@@ -1,7 +1,9 @@
-"""Tests for splitting an attempt's output into log chunks, each of which is stored separately."""
+"""Tests for collecting an attempt's output, and for splitting it into log chunks, which are stored separately."""
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -19,15 +21,54 @@ from warrener.worker.protocol.log_sender import LogSender
 UNUSED: Any = None
 
 
-@pytest.mark.parametrize(("turns", "pieces"), [(100, 200), (20_000, 4)])
-def test_heavily_interleaved_streams_are_merged_into_few_chunks(turns: int, pieces: int) -> None:
+def attach_attempt(sender: LogSender) -> ActiveAttempt:
     dispatch = Dispatch(run="0" * 16, n=0, attempt=1, task_name="a", workflow="w", task_kind=TaskKind.JOB, body={})
     assignment = AssignedAttempt(
         dispatch, SiteLayout("s", Path("/nowhere")), "a" * 32, InstanceId("b1"), None, discard_log
     )
     work = ActiveAttempt(assignment, AttemptRef(RunId("0" * 16), 0, 1), 0.0, claimed=True)
-    sender = LogSender(UNUSED)
     sender.attach(work)
+    return work
+
+
+async def test_text_of_a_thread_is_added_on_the_event_loop() -> None:
+    sender = LogSender(UNUSED)
+    work = attach_attempt(sender)
+    thread = threading.Thread(target=work.assignment.log, args=("stdout", "from the thread"))
+    thread.start()
+    thread.join()
+    assert sender.finish(work) == ()
+
+    await asyncio.sleep(0)
+
+    assert [chunk.text for chunk in sender.finish(work)] == ["from the thread"]
+
+
+async def test_text_of_a_thread_arrives_before_its_caller_continues() -> None:
+    sender = LogSender(UNUSED)
+    work = attach_attempt(sender)
+
+    await asyncio.to_thread(work.assignment.log, "stdout", "first ")
+    work.assignment.log("stdout", "second")
+
+    assert [chunk.text for chunk in sender.finish(work)] == ["first second"]
+
+
+async def test_text_of_a_thread_that_has_outlived_its_attempt_is_not_kept() -> None:
+    sender = LogSender(UNUSED)
+    work = attach_attempt(sender)
+    work.finished = True
+
+    await asyncio.to_thread(work.assignment.log, "stdout", "late")
+
+    assert sender.finish(work) == ()
+
+
+@pytest.mark.parametrize(("turns", "pieces"), [(100, 200), (20_000, 4)])
+async def test_heavily_interleaved_streams_are_merged_into_few_chunks(turns: int, pieces: int) -> None:
+    sender = LogSender(UNUSED)
+    work = attach_attempt(sender)
+    assignment = work.assignment
     for _ in range(turns):
         assignment.log("stdout", "o")
         assignment.log("stderr", "e")
