@@ -25,13 +25,14 @@ class FakeResponse:
 
 
 class WebServer:
-    """Serves `pages` by path, and records the `Host` and `Range` of each request, and each POST's path and body."""
+    """Serves `pages` by path, and records the `Host`, `Range` and `Cookie` of requests, and the bodies of POSTs."""
 
     def __init__(self, context: ssl.SSLContext | None = None) -> None:
         self.pages: dict[str, FakeResponse] = {}
         self.requests: list[tuple[str, str]] = []  # The method and the path of each request.
         self.hosts: list[str] = []
         self.ranges: list[str] = []
+        self.cookies: list[str] = []
         self.posts: list[tuple[str, bytes]] = []
         self.request_received = threading.Event()
         self.stopping = threading.Event()
@@ -75,6 +76,7 @@ class WebServer:
                 web.requests.append((self.command, self.path))
                 web.hosts.append(self.headers["Host"])
                 web.ranges.append(self.headers.get("Range", ""))
+                web.cookies.append(self.headers.get("Cookie", ""))
                 web.request_received.set()
                 page = web.pages.get(self.path, FakeResponse(b"nothing here", 404))
                 if page.then is not None:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import ssl
 from http import HTTPStatus
+from http.cookiejar import Cookie, CookieJar, DefaultCookiePolicy
+from urllib.request import Request
 
 import httpx
 
 from warrener.config.proxies import Proxy, find_proxy
 
-DIRECT_EXTENSION = "warrener.direct"
-"""A request with this extension never uses a proxy."""
+ADDRESS_EXTENSION = "warrener.address"
+"""The IP address to which a request is sent, without a proxy. Certificates and cookies still go by its URL's host."""
 
 
 def create_http_client(
@@ -22,7 +24,17 @@ def create_http_client(
 ) -> httpx.AsyncClient:
     """Create a client. `timeout` is in seconds, and `ProxyRouter` describes the other arguments."""
     router = ProxyRouter(tls, socket=socket, has_credentials=has_credentials)
-    return httpx.AsyncClient(transport=router, timeout=timeout, trust_env=False)
+    return httpx.AsyncClient(transport=router, timeout=timeout, trust_env=False, cookies=CookieJar(_CookiePolicy()))
+
+
+class _CookiePolicy(DefaultCookiePolicy):
+    """Follows RFC 6265: a cookie without a domain is not for subdomains. It must be ASCII, or httpx cannot send it."""
+
+    def __init__(self) -> None:
+        super().__init__(strict_domain=True, strict_ns_domain=self.DomainStrictNonDomain)
+
+    def set_ok(self, cookie: Cookie, request: Request) -> bool:
+        return f"{cookie.name}{cookie.value}".isascii() and super().set_ok(cookie, request)
 
 
 class ProxyRouter(httpx.AsyncBaseTransport):
@@ -44,6 +56,8 @@ class ProxyRouter(httpx.AsyncBaseTransport):
         self._by_proxy: dict[str, httpx.AsyncHTTPTransport] = {}
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
+        if ADDRESS_EXTENSION in request.extensions:
+            return await self._direct.handle_async_request(_pin_to_address(request))
         proxy = self._find_proxy(request)
         if proxy is None:
             return await self._direct.handle_async_request(request)
@@ -62,7 +76,7 @@ class ProxyRouter(httpx.AsyncBaseTransport):
             await transport.aclose()
 
     def _find_proxy(self, request: httpx.Request) -> Proxy | None:
-        if self._socket is not None or DIRECT_EXTENSION in request.extensions:
+        if self._socket is not None:
             return None
         has_credentials = self._has_credentials or "Authorization" in request.headers
         try:
@@ -75,3 +89,13 @@ class ProxyRouter(httpx.AsyncBaseTransport):
             settings = httpx.Proxy(proxy.url, headers=proxy.headers)
             self._by_proxy[proxy.variable] = httpx.AsyncHTTPTransport(verify=self._tls, proxy=settings)
         return self._by_proxy[proxy.variable]
+
+
+def _pin_to_address(request: httpx.Request) -> httpx.Request:
+    return httpx.Request(
+        request.method,
+        request.url.copy_with(host=request.extensions[ADDRESS_EXTENSION]),
+        headers=request.headers,
+        stream=request.stream,
+        extensions={**request.extensions, "sni_hostname": request.url.raw_host.decode()},
+    )

@@ -349,6 +349,9 @@ def _validate_bucket_url(text: str) -> str:
     return url
 
 
+DEFAULT_STAGE_MAX_WAIT = timedelta(minutes=10)
+
+
 class SiteSettings(CommonSettings):
     """Settings for a worker's site: its directories and the locations from which it may stage files."""
 
@@ -382,6 +385,8 @@ class SiteSettings(CommonSettings):
 
     The webhooks of workflows may use these hosts too.
     """
+    stage_max_wait: Duration = DEFAULT_STAGE_MAX_WAIT
+    """How long a download waits in total for a web server that answers 429 or 503, before it fails."""
     stage_sftp: CommaList = ()
     """A comma-separated list of directories on SSH hosts that `sftp:` and `scp:` sources and destinations may refer to.
 
@@ -520,7 +525,19 @@ class AlertSettings(CommonSettings):
     relay on this host. That relay is the default for `warrener up` and the embedded server.
     """
     mail_secret: OptionalPath = None
-    """The file that contains the password for the SMTP servers. It must be readable only by its owner."""
+    """The file that contains the password for the SMTP servers, or the client secret for OAuth.
+
+    It must be readable only by its owner.
+    """
+    mail_oauth_url: str = ""
+    """The token endpoint of an OAuth provider. With it, the users in `WARRENER_MAIL_SERVERS` log in with a token.
+
+    For Microsoft 365, it is `https://login.microsoftonline.com/TENANT/oauth2/v2.0/token`.
+    """
+    mail_oauth_client_id: str = ""
+    """The ID of the application that requests the token for the SMTP servers."""
+    mail_oauth_scope: str = "https://outlook.office365.com/.default"
+    """The scope of the token for the SMTP servers. The default is that of Microsoft 365."""
     mail_ca: OptionalPath = None
     """A PEM file of CA certificates for verifying SMTP servers and webhooks. The default is the system's trust store.
     """

@@ -37,6 +37,12 @@ wait_reporter: ContextVar[WaitReporter] = ContextVar("wait_reporter", default=ig
 """Tells users why a store or a host keeps the current asyncio task waiting. `SiteFiles.open` sets it."""
 
 
+class LoggedWait(str):
+    """A message for a `WaitReporter` that also belongs in the attempt's log."""
+
+    __slots__ = ()
+
+
 class TargetOutage(str):
     """A message for a `WaitReporter` that says that the job's own target cannot be reached."""
 

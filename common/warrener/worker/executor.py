@@ -30,7 +30,7 @@ from warrener.core.ids import AttemptRef, InstanceId
 from warrener.core.json_utils import Json
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import format_error_detail
-from warrener.files.base import TargetOutage
+from warrener.files.base import LoggedWait, TargetOutage
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import InputDigests, TaskFiles
@@ -133,10 +133,13 @@ class AssignedAttempt:
         `down` means that its job's target is unreachable.
         """
         down |= isinstance(reason, TargetOutage)
+        is_logged = isinstance(reason, LoggedWait)
         if self.redact is not None:
             reason = self.redact(reason)
         before = self.progress
         message = shorten_reason(reason)
+        if is_logged:
+            self.log("stderr", f"{message}\n")
         self.progress = AttemptProgressSample(
             None, message, time.monotonic(), is_waiting=bool(reason), is_target_down=down
         )

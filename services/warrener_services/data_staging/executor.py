@@ -194,7 +194,11 @@ class StageExecutor:
         self._stores = stores
         self._transfers = transfers
         self._settings = transfers.context.settings
-        self._http = RestrictedHttpClient(self._settings.stage_hosts, is_trusted=uses_own_credentials(self._settings))
+        self._http = RestrictedHttpClient(
+            self._settings.stage_hosts,
+            is_trusted=uses_own_credentials(self._settings),
+            max_wait=self._settings.stage_max_wait,
+        )
         self._download_locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()
 
     async def check_sensor(self, request: SensorCheck) -> SensorResult:
@@ -402,6 +406,7 @@ class StageExecutor:
         point = await writer.find_resume_point(item.to, run.owner)
         if point is None and finished is not None:
             point = ResumePoint(finished.size_bytes, finished.version)
+        reader = reader.for_destination(item.to)
         opened = reader.open(item.source) if point is None else reader.reopen(item.source, point)
         if item.sha256 is None or not item.is_incoming or not reader.is_remote:
             async with opened as source:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import math
 import os
 import time
@@ -410,7 +411,7 @@ def part(data: bytes, start: int, headers: dict[str, str], end: int = len(DATA))
         (ETAG, part(DATA, 4096, ETAG), ["bytes=5000-"]),
         (ETAG, replace(part(DATA, 5000, ETAG, 6000), then=part(DATA, 6000, ETAG)), ["bytes=5000-", "bytes=6000-"]),
         (ETAG, replace(part(DATA, 6000, ETAG), then=FakeResponse(DATA, headers=ETAG)), ["bytes=5000-", ""]),
-        (ETAG, FakeResponse(status=503, then=part(DATA, 5000, ETAG)), ["bytes=5000-", "bytes=5000-"]),
+        (ETAG, FakeResponse(status=502, then=part(DATA, 5000, ETAG)), ["bytes=5000-", "bytes=5000-"]),
     ],
     ids=["etag", "date", "range-ignored", "earlier-range", "shorter-range", "later-range", "restarting"],
 )
@@ -467,9 +468,8 @@ async def test_redirect_with_other_query_is_same_file_only_if_signed(
         {},
         {"ETag": 'W/"one"', **OLD_DATE},
         {"Last-Modified": "Fri, 01 Jan 2100 00:00:00 GMT"},
-        {**ETAG, "Content-Encoding": "gzip"},
     ],
-    ids=["no-validator", "weak-etag", "recent-date", "compressed"],
+    ids=["no-validator", "weak-etag", "recent-date"],
 )
 async def test_dropped_download_without_proof_starts_again(task: Task, web: WebServer, headers: dict[str, str]) -> None:
     web.pages["/big"] = FakeResponse(
@@ -478,6 +478,32 @@ async def test_dropped_download_without_proof_starts_again(task: Task, web: WebS
     await task.start()
     assert (task.archive / "big").read_bytes() == OTHER_DATA
     assert web.ranges == ["", ""]
+
+
+@pytest.mark.parametrize("unannounced", [False, True], ids=["length", "no-length"])
+async def test_dropped_download_of_encoded_body_starts_again(task: Task, web: WebServer, unannounced: bool) -> None:
+    whole = FakeResponse(gzip.compress(DATA), headers={**ETAG, "Content-Encoding": "gzip"}, unannounced=unannounced)
+    web.pages["/big"] = replace(whole, sent_bytes=50_000, then=whole)
+    await task.start()
+    assert (task.archive / "big").read_bytes() == DATA
+    assert web.ranges == ["", ""]
+
+
+async def test_encoded_body_stays_compressed_if_the_destination_says_so(task: Task, web: WebServer) -> None:
+    body = gzip.compress(DATA)
+    web.pages["/big"] = FakeResponse(body, headers={"Content-Encoding": "gzip"})
+    task.items[0]["to"] += ".gz"
+    await task.start()
+    assert (task.archive / "big.gz").read_bytes() == body
+
+
+async def test_download_continues_after_a_busy_server_and_logs_the_wait(task: Task, web: WebServer) -> None:
+    busy = FakeResponse(status=503, headers={"Retry-After": "1"}, then=part(DATA, 5000, ETAG))
+    web.pages["/big"] = FakeResponse(DATA, headers=ETAG, sent_bytes=5000, then=busy)
+    await task.start()
+    assert (task.archive / "big").read_bytes() == DATA
+    assert web.ranges == ["", "bytes=5000-", "bytes=5000-"]
+    assert task.printed[0].startswith("waiting 1 s for 127.0.0.1: the server answered HTTP 503 Service Unavailable")
 
 
 @pytest.mark.parametrize("headers", [ETAG, {}], ids=["range-ignored", "no-validator"])

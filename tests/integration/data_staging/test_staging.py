@@ -317,7 +317,7 @@ async def test_redirects_are_followed_and_each_is_checked(site: SiteLayout, web:
     (site.get_run_dir(RUN) / "x").unlink()
     assert (await expect_failure(http(site, web), site, web.url("/inside"))).cause is FailureCause.REJECTED
     assert (await expect_failure(http(site, web), site, web.url("/file"))).cause is FailureCause.REJECTED
-    assert "more than 5 redirects" in str(await expect_failure(http(site, web), site, web.url("/round")))
+    assert "more than 20 redirects" in str(await expect_failure(http(site, web), site, web.url("/round")))
 
 
 async def test_truncated_body_fails_and_leaves_no_file(site: SiteLayout, web: WebServer) -> None:
@@ -327,19 +327,14 @@ async def test_truncated_body_fails_and_leaves_no_file(site: SiteLayout, web: We
     assert str(failed).endswith("the server closed the connection in the middle of its response")
 
 
-async def test_body_is_stored_without_content_decoding(site: SiteLayout, web: WebServer) -> None:
-    web.pages["/a.gz"] = FakeResponse(b"not really gzip", headers={"Content-Encoding": "gzip"})
-    assert await fetch(http(site, web), site, web.url("/a.gz")) == b"not really gzip"
-
-
 @pytest.mark.slow
 async def test_status_size_timeout_and_connection_errors_have_clear_messages(site: SiteLayout, web: WebServer) -> None:
-    web.pages["/busy?signature=s3cr3t"] = FakeResponse(b"", 503)
+    web.pages["/busy?signature=s3cr3t"] = FakeResponse(b"", 502)
     web.pages["/big"] = FakeResponse(b"x" * 2000)
     web.pages["/endless"] = FakeResponse(b"x" * 2000, unannounced=True)
     web.pages["/slow"] = FakeResponse(b"xy", stalls=True)
     busy = str(await expect_failure(http(site, web), site, web.url("/busy?signature=s3cr3t")))
-    assert "HTTP 503" in busy
+    assert "HTTP 502" in busy
     assert "s3cr3t" not in busy
     for path in ("/big", "/endless"):
         assert "(maximum: 1000)" in str(await expect_failure(http(site, web, limit_bytes=1000), site, web.url(path)))

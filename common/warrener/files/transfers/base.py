@@ -250,6 +250,13 @@ class Transfer(ABC):
         """
         return self.open(location)
 
+    def for_destination(self, location: str) -> Self:  # noqa: ARG002
+        """Return the transfer that opens a file which a stage task stores at a location.
+
+        Override this only if a file's name affects its content, as with HTTP's `Content-Encoding`.
+        """
+        return self
+
     async def find_version(self, location: str) -> tuple[int | None, str] | None:  # noqa: ARG002
         """Return the `size_bytes` and the `version` that a file would have if it were opened, or None if unknown.
 

@@ -3,21 +3,26 @@
 `RestrictedHttpClient` sends single requests for sensors, webhooks and HTTP jobs. The HTTP transfer is built from the
 same functions.
 
-Up to five redirects are followed. The address of each one is checked again, and a redirect from HTTPS to HTTP is
-rejected. A proxy would resolve the name again, without the check. It is therefore used only for the hosts that may have
-any address, and for trusted URLs: those from an administrator, or from the only user of a personal server.
+`follow_redirects` checks the address of each redirect again, and rejects one from HTTPS to HTTP. Cookies belong to the
+httpx client, so each download and each request has its own client.
+
+A proxy would resolve the name again, without the check. It is therefore used only for the hosts that may have any
+address, and for trusted URLs: those from an administrator, or from the only user of a personal server.
 """
 
 from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
-from functools import cached_property
+from datetime import timedelta
+from functools import cached_property, partial
+from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple
 
 from warrener.config.proxies import DEFAULT_PORTS, find_proxy
+from warrener.config.settings import DEFAULT_STAGE_MAX_WAIT
 from warrener.core.errors import (
     FailureCause,
     TargetDownError,
@@ -26,11 +31,13 @@ from warrener.core.errors import (
     explain_connection_error,
 )
 from warrener.files.transfers.address_checks import Resolver, is_allowed_host, resolve_allowed_addresses, resolve_host
+from warrener.files.transfers.busy_servers import BUSY_STATUSES, BusyServerWait
+from warrener.files.transfers.content_encoding import DecodingError, decode_body, list_encodings
 
 if TYPE_CHECKING:
     import httpx
 
-MAX_REDIRECTS = 5
+_MAX_REDIRECTS = 20
 
 
 async def send_checked(
@@ -62,13 +69,11 @@ async def send_checked(
     """
     import httpx
 
-    request_headers = {
-        **(headers or {}),
-        "Host": url.netloc.decode(),
-        "Accept-Encoding": "identity",
-        "User-Agent": "warrener",
-    }
-    request = client.build_request(method, url, content=body, headers=request_headers)
+    request_headers = httpx.Headers({"Accept": "*/*"})
+    request_headers.update(headers)
+    request_headers.update({"Host": url.netloc.decode(), "Accept-Encoding": "identity", "User-Agent": "warrener"})
+    request = httpx.Request(method, url, content=body, headers=request_headers)
+    client.cookies.set_cookie_header(request)  # `build_request` would ignore the policy of the client's cookie jar.
     if _uses_proxy(url, allowed, is_trusted=is_trusted):
         return await client.send(request, stream=True, follow_redirects=False)
     hint = "; the proxy is used only for the hosts in WARRENER_STAGE_HOSTS" if _has_proxy(url) else ""
@@ -89,13 +94,11 @@ async def _send_directly(client: httpx.AsyncClient, request: httpx.Request, addr
     """Send a request to each of its host's addresses until one connects."""
     import httpx
 
-    from warrener.config.http_clients import DIRECT_EXTENSION
+    from warrener.config.http_clients import ADDRESS_EXTENSION
 
-    url = request.url
-    request.extensions.update({"sni_hostname": url.host, DIRECT_EXTENSION: True})
-    last_error: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
+    last_error: httpx.HTTPError = httpx.ConnectError(f"{request.url.host} has no address")
     for address in addresses:
-        request.url = url.copy_with(host=address)
+        request.extensions[ADDRESS_EXTENSION] = address
         try:
             return await client.send(request, stream=True, follow_redirects=False)
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
@@ -147,16 +150,39 @@ def parse_url(text: str) -> httpx.URL:
     return url
 
 
-def get_redirect_url(response: httpx.Response, current_url: httpx.URL, original_url: httpx.URL) -> httpx.URL:
-    """Return the redirect target of a non-200 response. Raises `TaskFailedError` if it has no acceptable one."""
+async def follow_redirects(
+    send: Callable[[httpx.URL], Awaitable[httpx.Response]], url: httpx.URL, wait: BusyServerWait
+) -> httpx.Response:
+    """Return the open response at the end of any redirects and of any waits for a busy server.
+
+    Args:
+        send: Sends the request to a URL with `send_checked`. It must be safe to repeat.
+        url: The first URL.
+        wait: Limits the waiting.
+
+    Raises:
+        ServerBusyError: If a server stays busy.
+        TaskFailedError: If a redirect is not acceptable.
+    """
+    current_url = url
+    redirects = 0
+    while redirects <= _MAX_REDIRECTS:
+        await wait.wait_for_turn(current_url)
+        response = await send(current_url)
+        if response.status_code not in BUSY_STATUSES and not response.has_redirect_location:
+            return response
+        await response.aclose()
+        if response.has_redirect_location:
+            redirects += 1
+            current_url = _get_redirect_url(response, current_url)
+        else:
+            wait.record_refusal(current_url, response)
+    raise TaskFailedError(FailureCause.REJECTED, f"{redact_url(url)} has more than {_MAX_REDIRECTS} redirects")
+
+
+def _get_redirect_url(response: httpx.Response, current_url: httpx.URL) -> httpx.URL:
     import httpx
 
-    if not response.has_redirect_location:
-        status = f"{response.status_code} {response.reason_phrase}".strip()
-        suffix = "" if current_url == original_url else f" (after a redirect to {redact_url(current_url)})"
-        raise TaskFailedError(
-            FailureCause.STAGE, f"cannot stage {redact_url(original_url)}: the server answered HTTP {status}{suffix}"
-        )
     try:
         next_url = current_url.join(response.headers["Location"])
     except httpx.InvalidURL as error:
@@ -194,9 +220,18 @@ class RestrictedHttpClient:
         allowed: The hosts that may have private addresses, in the format of `WARRENER_STAGE_HOSTS`.
         is_trusted: Whether the authors of the URLs may reach everything that a proxy can reach.
         has_credentials: Whether the requests may carry credentials, which a proxy must not see.
+        max_wait: The longest pause that a busy server may impose on the other requests of this process.
     """
 
-    def __init__(self, allowed: Iterable[str] = (), *, is_trusted: bool = False, has_credentials: bool = False) -> None:
+    def __init__(
+        self,
+        allowed: Iterable[str] = (),
+        *,
+        is_trusted: bool = False,
+        has_credentials: bool = False,
+        max_wait: timedelta = DEFAULT_STAGE_MAX_WAIT,
+    ) -> None:
+        self._max_wait_s = max_wait.total_seconds()
         self.allowed = frozenset(host.lower() for host in allowed)
         self._is_trusted = is_trusted
         self._has_credentials = has_credentials
@@ -218,7 +253,8 @@ class RestrictedHttpClient:
     ) -> HttpResponse:
         """Send a request, and read at most `max_bytes` of the response body.
 
-        Redirects are followed only for a GET request without custom headers.
+        Only a GET request without custom headers follows redirects, and observes the pause of a busy server. It does
+        not wait for its end, because the caller tries again later.
 
         Raises:
             TaskFailedError: If the URL is invalid or not allowed. The cause is `REJECTED`.
@@ -228,26 +264,29 @@ class RestrictedHttpClient:
 
         from warrener.config.http_clients import create_http_client
 
-        url = current_url = parse_url(address)
+        url = parse_url(address)
         try:
             async with (
                 asyncio.timeout(REQUEST_TIMEOUT_S),
                 create_http_client(self._tls, REQUEST_TIMEOUT_S, has_credentials=self._has_credentials) as client,
             ):
-                for _ in range(MAX_REDIRECTS + 1):
-                    sending = send_checked(
-                        client,
-                        method,
-                        current_url,
-                        self.allowed,
-                        body=body,
-                        headers=headers,
-                        is_trusted=self._is_trusted,
-                    )
-                    async with aclosing(await sending) as response:
-                        if not response.has_redirect_location or method != "GET" or headers:
-                            return await _read_response(response, max_bytes)
-                        current_url = get_redirect_url(response, current_url, url)
+                send = partial(
+                    send_checked,
+                    client,
+                    method,
+                    allowed=self.allowed,
+                    body=body,
+                    headers=headers,
+                    is_trusted=self._is_trusted,
+                )
+                if method == "GET" and not headers:
+                    response = await follow_redirects(send, url, BusyServerWait(self._max_wait_s, is_patient=False))
+                else:
+                    response = await send(url)
+                async with aclosing(response):
+                    return await _read_response(response, max_bytes)
+        except DecodingError as error:
+            raise TargetDownError(f"the response of {url.host} is unusable: {error}") from error
         except TaskFailedError as error:
             raise error if error.cause is FailureCause.REJECTED else TargetDownError(f"{url.host}: {error}") from None
         except (TimeoutError, httpx.TimeoutException) as error:
@@ -256,7 +295,6 @@ class RestrictedHttpClient:
             raise TargetDownError(
                 f"{url.host} cannot be reached: {explain_connection_error(describe_error(error))}"
             ) from error
-        raise TaskFailedError(FailureCause.REJECTED, f"{redact_url(url)} redirects more than {MAX_REDIRECTS} times")
 
     @cached_property
     def _tls(self) -> ssl.SSLContext:
@@ -271,5 +309,18 @@ def is_temporary_failure(response: httpx.Response) -> bool:
 async def _read_response(response: httpx.Response, max_bytes: int) -> HttpResponse:
     if is_temporary_failure(response):
         raise TargetDownError(f"the server answered HTTP {response.status_code}")
-    body = await anext(response.aiter_raw(max_bytes), b"") if max_bytes else b""
-    return HttpResponse(response.status_code, response.headers, body)
+    body = b""
+    if max_bytes:
+        is_empty = response.headers.get("Content-Length") == "0" or response.status_code == HTTPStatus.NO_CONTENT
+        encodings = [] if is_empty else list_encodings(response.headers.get("Content-Encoding", ""))
+        async with aclosing(decode_body(_iter_raw(response), encodings)) as chunks:
+            async for chunk in chunks:
+                body += chunk
+                if len(body) >= max_bytes:
+                    break
+    return HttpResponse(response.status_code, response.headers, body[:max_bytes])
+
+
+async def _iter_raw(response: httpx.Response) -> AsyncGenerator[bytes]:
+    async for piece in response.aiter_raw():
+        yield piece

@@ -1,6 +1,7 @@
 """Downloads over HTTP and HTTPS, with the address and redirect checks of `warrener.files.transfers.http`.
 
-The body is stored without decoding, so that sizes and checksums match the source.
+A body with a `Content-Encoding` is decoded by the rules of `content_encoding`. Sizes, checksums and limits then apply
+to the decoded file.
 
 A download can be resumed if its response has a strong validator and no content coding (RFC 9110, sections 8.8.1 and
 13.1.5). A validator applies to only one resource, so the file's version also covers the URL to which the redirects have
@@ -11,20 +12,24 @@ with each request. The stores that sign URLs name an object by its path.
 from __future__ import annotations
 
 import asyncio
+import copy
 import hashlib
 import re
 import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Iterable
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from email.message import Message
 from email.utils import parsedate_to_datetime
 from functools import partial
+from pathlib import PurePosixPath
 from typing import Final, Self, TypeVar
 
 import httpx
 
 from warrener.config.http_clients import create_http_client
+from warrener.config.settings import DEFAULT_STAGE_MAX_WAIT
 from warrener.core.errors import FailureCause, TaskFailedError, describe_error, explain_connection_error
 from warrener.files.transfers.address_checks import Resolver, resolve_host
 from warrener.files.transfers.base import (
@@ -37,14 +42,16 @@ from warrener.files.transfers.base import (
     TransferInterruptedError,
     TransferSourceFile,
 )
-from warrener.files.transfers.http import (
-    MAX_REDIRECTS,
-    get_redirect_url,
-    is_temporary_failure,
-    parse_url,
-    redact_url,
-    send_checked,
+from warrener.files.transfers.busy_servers import BusyServerWait, ServerBusyError
+from warrener.files.transfers.content_encoding import (
+    DecodingError,
+    TruncatedBodyError,
+    check_decodable,
+    decode_body,
+    list_encodings,
+    select_encodings_to_remove,
 )
+from warrener.files.transfers.http import follow_redirects, is_temporary_failure, parse_url, redact_url, send_checked
 from warrener.ssh.connections import uses_own_credentials
 
 T = TypeVar("T")
@@ -81,6 +88,7 @@ class HttpTransfer(Transfer):
         timeout: The timeout for connecting, and for each wait for more data.
         chunk_timeout: The timeout for receiving 1 MiB, which stops a server that sends data very slowly. The default
             requires about 1 kB/s, which even slow links reach.
+        max_wait: How long a request waits in total for a busy server.
         resolve: The function that resolves host names.
         is_trusted: Whether the authors of the URLs may reach everything that a proxy can reach.
     """
@@ -92,6 +100,7 @@ class HttpTransfer(Transfer):
         limit_bytes: int = 1 << 40,
         timeout: timedelta = timedelta(seconds=60),
         chunk_timeout: timedelta = timedelta(seconds=1000),
+        max_wait: timedelta = DEFAULT_STAGE_MAX_WAIT,
         resolve: Resolver = resolve_host,
         is_trusted: bool = False,
     ) -> None:
@@ -101,19 +110,30 @@ class HttpTransfer(Transfer):
         self._chunk_timeout_s = chunk_timeout.total_seconds()
         self._resolve = resolve
         self._is_trusted = is_trusted
+        self._max_wait_s = max_wait.total_seconds()
+        self._destination = ""
 
     @classmethod
     def from_context(cls, context: TransferContext) -> Self:
-        return cls(context.settings.stage_hosts, is_trusted=uses_own_credentials(context.settings))
+        settings = context.settings
+        return cls(settings.stage_hosts, max_wait=settings.stage_max_wait, is_trusted=uses_own_credentials(settings))
+
+    def for_destination(self, location: str) -> Self:
+        transfer = copy.copy(self)
+        transfer._destination = location  # noqa: SLF001 - an instance of this class
+        return transfer
 
     def _create_client(self) -> httpx.AsyncClient:
         timeout = httpx.Timeout(self._timeout_s, connect=min(10.0, self._timeout_s))
         return create_http_client(ssl.create_default_context(), timeout)
 
     async def find_version(self, location: str) -> tuple[int | None, str] | None:
-        with suppress(TaskFailedError):  # The server may allow only GET. Opening the file reports any real problem.
+        with suppress(
+            TaskFailedError
+        ):  # The server may allow only GET. Opening the file waits, or reports the problem.
             async with self._create_client() as client:
-                file = _describe_whole_file(*await self._follow_redirects(client, parse_url(location), {}, "HEAD"))
+                response = await self._send(client, parse_url(location), {}, "HEAD", is_patient=False)
+                file = _describe_whole_file(response)
                 await file.response.aclose()
                 return (file.size_bytes, file.version) if file.version else None
         return None
@@ -132,13 +152,47 @@ class HttpTransfer(Transfer):
             async with aclosing(first.response):
                 if first.size_bytes is not None and first.size_bytes > self._limit_bytes:
                     raise self._build_too_large_error(url, first.size_bytes)
-                yield TransferSourceFile(
-                    redact_url(url),
-                    partial(self._read, client, url, first),
-                    first.size_bytes,
-                    seekable=bool(first.version),
-                    version=first.version,
-                )
+                if _list_encodings(first.response.headers) and first.size_bytes != 0:
+                    async with aclosing(self._iter_body(first, url, 0)) as chunks:
+                        yield await self._open_encoded(url, first, chunks)
+                else:
+                    yield TransferSourceFile(
+                        redact_url(url),
+                        partial(self._read, client, url, first),
+                        first.size_bytes,
+                        seekable=bool(first.version),
+                        version=first.version,
+                    )
+
+    async def _open_encoded(
+        self, url: httpx.URL, file: _FileResponse, chunks: AsyncGenerator[bytes]
+    ) -> TransferSourceFile:
+        """Return the file in a response that has a `Content-Encoding`. It cannot be resumed."""
+        head = await anext(chunks, b"")
+        names = _list_file_names(url, self._destination, file.response)
+        encodings = select_encodings_to_remove(_list_encodings(file.response.headers), names, head)
+        with _translate_decoding_errors(url):
+            check_decodable(encodings)
+
+        async def read_raw() -> AsyncGenerator[bytes]:
+            yield head
+            async for chunk in chunks:
+                yield chunk
+
+        async def read(_start: int) -> AsyncGenerator[bytes]:
+            size_bytes = 0
+            with _translate_decoding_errors(url):
+                async with aclosing(decode_body(read_raw(), encodings)) as decoded:
+                    async for chunk in decoded:
+                        size_bytes += len(chunk)
+                        if size_bytes > self._limit_bytes:
+                            raise self._build_too_large_error(url, size_bytes)
+                        yield chunk
+
+        if not encodings:
+            return TransferSourceFile(redact_url(url), read, file.size_bytes, seekable=False)
+        name = f"{redact_url(url)} (decoded from Content-Encoding: {', '.join(encodings)})"
+        return TransferSourceFile(name, read, seekable=False)
 
     async def _request_again_later(
         self, client: httpx.AsyncClient, url: httpx.URL, first: _FileResponse
@@ -146,7 +200,7 @@ class HttpTransfer(Transfer):
         """Replace the response for a file that was just written with one whose ETag can be trusted."""
         await asyncio.sleep(1)
         try:
-            second = await self._request(client, url, 0, "")
+            second = _describe_whole_file(await self._send(client, url, {}, is_patient=False))
         except TaskFailedError:  # A link may be valid for only one request.
             return first
         await first.response.aclose()
@@ -180,46 +234,54 @@ class HttpTransfer(Transfer):
         validator = version.rpartition(" ")[0]
         if start and _VALIDATOR_PATTERN.fullmatch(validator):
             headers = {"Range": f"bytes={start}-", "If-Range": validator}
-            response, final_url = await self._follow_redirects(client, url, headers)
+            response = await self._send(client, url, headers)
             if response.status_code == httpx.codes.OK:
-                return _describe_whole_file(response, final_url)
-            part = _describe_part(response, final_url, validator)
+                return _describe_whole_file(response)
+            part = _describe_part(response, validator)
             if part is not None and part.version == version and part.start <= start:
                 return part
             await response.aclose()
-        return _describe_whole_file(*await self._follow_redirects(client, url, {}))
+        return _describe_whole_file(await self._send(client, url, {}))
 
-    async def _follow_redirects(
-        self, client: httpx.AsyncClient, url: httpx.URL, headers: dict[str, str], method: str = "GET"
-    ) -> tuple[httpx.Response, httpx.URL]:
-        """Return the open response at the end of any redirects, and its URL."""
-        statuses = {httpx.codes.OK}
-        if "Range" in headers:
-            statuses |= {httpx.codes.PARTIAL_CONTENT, httpx.codes.REQUESTED_RANGE_NOT_SATISFIABLE}
-        current_url = url
-        for _ in range(MAX_REDIRECTS + 1):
+    async def _send(
+        self,
+        client: httpx.AsyncClient,
+        url: httpx.URL,
+        headers: dict[str, str],
+        method: str = "GET",
+        *,
+        is_patient: bool = True,
+    ) -> httpx.Response:
+        """Return the open response at the end of any redirects. Unless it `is_patient`, a busy server is an error."""
+
+        async def send(current_url: httpx.URL) -> httpx.Response:
             request = send_checked(
                 client, method, current_url, self._allowed, self._resolve, headers=headers, is_trusted=self._is_trusted
             )
             try:
-                response = await self._await_with_timeout(request, url)
+                return await self._await_with_timeout(request, url)
             except httpx.HTTPError as error:
                 raise TransferInterruptedError(FailureCause.STAGE, self._describe_error(error, url)) from error
             except TaskFailedError as error:
                 if error.cause is FailureCause.REJECTED:
                     raise
                 raise TransferInterruptedError(error.cause, str(error)) from error  # For example, DNS is down.
-            if response.status_code in statuses:
-                return response, current_url
-            await response.aclose()
-            try:
-                current_url = get_redirect_url(response, current_url, url)
-            except TaskFailedError as error:
-                if is_temporary_failure(response):
-                    raise TransferInterruptedError(error.cause, str(error)) from None
-                raise
-        raise TaskFailedError(
-            FailureCause.STAGE, f"cannot stage {redact_url(url)}: more than {MAX_REDIRECTS} redirects"
+
+        try:
+            response = await follow_redirects(send, url, BusyServerWait(self._max_wait_s, is_patient=is_patient))
+        except ServerBusyError as error:
+            raise ServerBusyError(f"cannot stage {redact_url(url)}: {error}") from None
+        statuses = {httpx.codes.OK}
+        if "Range" in headers:
+            statuses |= {httpx.codes.PARTIAL_CONTENT, httpx.codes.REQUESTED_RANGE_NOT_SATISFIABLE}
+        if response.status_code in statuses:
+            return response
+        await response.aclose()
+        status = f"{response.status_code} {response.reason_phrase}".strip()
+        suffix = "" if response.url == url else f" (after a redirect to {redact_url(response.url)})"
+        error_type = TransferInterruptedError if is_temporary_failure(response) else TaskFailedError
+        raise error_type(
+            FailureCause.STAGE, f"cannot stage {redact_url(url)}: the server answered HTTP {status}{suffix}"
         )
 
     async def _iter_body(self, file: _FileResponse, url: httpx.URL, start: int) -> AsyncGenerator[bytes]:
@@ -282,27 +344,49 @@ async def _fill_chunk(chunk: bytearray, pieces: AsyncIterator[bytes]) -> bool:
     return False
 
 
-def _describe_whole_file(response: httpx.Response, url: httpx.URL) -> _FileResponse:
+@contextmanager
+def _translate_decoding_errors(url: httpx.URL) -> Iterator[None]:
+    try:
+        yield
+    except DecodingError as error:
+        # If only the end of the connection ends the body, this is how an interruption appears.
+        error_type = CannotResumeError if isinstance(error, TruncatedBodyError) else TaskFailedError
+        raise error_type(FailureCause.STAGE, f"cannot stage {redact_url(url)}: {error}") from error
+
+
+def _list_file_names(url: httpx.URL, destination: str, response: httpx.Response) -> list[str]:
+    """Return the names that the user has given a file or, if those have no extension, the names from the server."""
+    names = [url.path, destination]
+    if any(PurePosixPath(name).suffix for name in names):
+        return names
+    message = Message()
+    message["Content-Disposition"] = response.headers.get("Content-Disposition", "")
+    return [response.url.path, message.get_filename("")]
+
+
+def _describe_whole_file(response: httpx.Response) -> _FileResponse:
     length = response.headers.get("Content-Length", "")
     size_bytes = int(length) if length.isdecimal() else None
     validator = _get_strong_validator(response.headers)
     has_ranges = response.headers.get("Accept-Ranges", "").lower() != "none"
     # If only the end of the connection ends the body, an interruption cannot be told from the end of the file.
     has_known_end = size_bytes is not None or "Transfer-Encoding" in response.headers
-    if has_ranges and has_known_end and _VALIDATOR_PATTERN.fullmatch(validator) and not _is_encoded(response.headers):
-        return _FileResponse(response, 0, size_bytes, _build_version(validator, url))
+    # A server may compress a body again for each request, with different results.
+    is_repeatable = _VALIDATOR_PATTERN.fullmatch(validator) and not _list_encodings(response.headers)
+    if has_ranges and has_known_end and is_repeatable:
+        return _FileResponse(response, 0, size_bytes, _build_version(validator, response.url))
     return _FileResponse(response, 0, size_bytes, "")
 
 
-def _describe_part(response: httpx.Response, url: httpx.URL, validator: str) -> _FileResponse | None:
+def _describe_part(response: httpx.Response, validator: str) -> _FileResponse | None:
     """Describe the response to a request with `If-Range`, or return None if it is not a usable part of a file."""
     headers = response.headers
     content_range = _CONTENT_RANGE_PATTERN.fullmatch(headers.get("Content-Range", ""))
-    if response.status_code != httpx.codes.PARTIAL_CONTENT or content_range is None or _is_encoded(headers):
+    if response.status_code != httpx.codes.PARTIAL_CONTENT or content_range is None or _list_encodings(headers):
         return None
     # Some servers ignore `If-Range`, so the response's own validator decides. It may omit a date, but not an ETag.
     stated = headers.get("ETag") or headers.get("Last-Modified") or ("" if validator[0] == '"' else validator)
-    return _FileResponse(response, int(content_range[1]), int(content_range[2]), _build_version(stated, url))
+    return _FileResponse(response, int(content_range[1]), int(content_range[2]), _build_version(stated, response.url))
 
 
 def _get_strong_validator(headers: httpx.Headers) -> str:
@@ -324,9 +408,8 @@ def _was_just_written(headers: httpx.Headers) -> bool:
     return "ETag" in headers and "Date" in headers and headers["Date"] == headers.get("Last-Modified")
 
 
-def _is_encoded(headers: httpx.Headers) -> bool:
-    """Return whether a body is compressed. A server may do that again for each request, with different results."""
-    return str(headers.get("Content-Encoding", "identity")).lower() != "identity"
+def _list_encodings(headers: httpx.Headers) -> list[str]:
+    return list_encodings(headers.get("Content-Encoding", ""))
 
 
 def _build_version(validator: str, url: httpx.URL) -> str:
