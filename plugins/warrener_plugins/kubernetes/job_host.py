@@ -136,7 +136,8 @@ class PodHost:
         record = await run_in_thread(self._read_record, ref)
         config = self._config
         access = await self._storage.client.get_access(self._storage.url)
-        access = replace(access, endpoint=config.storage_endpoint.rstrip("/") or access.endpoint)
+        if config.storage_endpoint:  # A cluster's DNS has no names for buckets.
+            access = replace(access, endpoint=config.storage_endpoint.rstrip("/"), is_virtual_hosted=False)
         if config.storage_secret or not config.share_credentials:
             access = replace(access, access_key_id="", secret_access_key="", token=None)
         access = replace(access, uses_workload_identity=not (access.access_key_id or config.storage_secret))

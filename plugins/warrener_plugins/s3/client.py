@@ -1,7 +1,8 @@
 """An asynchronous S3 client with verified uploads, resumed downloads and errors that say what to do.
 
-obstore moves the data. botocore supplies the credentials, region and endpoint that the AWS CLI would use. It also lists
-objects, because obstore reports a directory marker as a file, and fails a whole listing for a single unusual key.
+obstore moves the data. botocore supplies the credentials, region, endpoint and addressing style that the AWS CLI would
+use. It also lists objects, because obstore reports a directory marker as a file, and fails a whole listing for a single
+unusual key.
 
 Every upload request is signed with the SHA-256 digest of its body, which the server verifies. The digest of the whole
 object is stored in its metadata, because an ETag is not a checksum. A download consists of range requests for one ETag,
@@ -16,6 +17,7 @@ import asyncio
 import hashlib
 import os
 import re
+import shlex
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
@@ -25,7 +27,7 @@ from http import HTTPStatus
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.errors import (
@@ -135,6 +137,7 @@ class S3Access:
     Attributes:
         ca_certificates: Additional certificate authorities, in PEM format.
         uses_workload_identity: Whether obstore gets keys from the platform: for a web identity, container or instance.
+        is_virtual_hosted: Whether a bucket's name belongs in front of the endpoint's host name, and not in the path.
     """
 
     endpoint: str
@@ -144,6 +147,7 @@ class S3Access:
     token: str | None = field(default=None, repr=False)
     ca_certificates: str = field(default="", repr=False)
     uses_workload_identity: bool = False
+    is_virtual_hosted: bool = False
 
 
 class _BucketConnection:
@@ -157,11 +161,12 @@ class _BucketConnection:
         self._credentials: Any = None
         self.access = access or self._load_configuration(bucket)
         self.access = access = self.get_access()
+        endpoint = access.endpoint.replace("://", f"://{bucket}.", 1) if access.is_virtual_hosted else access.endpoint
         options: Any = {
-            "endpoint": access.endpoint,
-            "aws_endpoint_url_s3": access.endpoint,
+            "endpoint": endpoint,
+            "aws_endpoint_url_s3": endpoint,
             "region": access.region,
-            "virtual_hosted_style_request": False,
+            "virtual_hosted_style_request": access.is_virtual_hosted,
         }
         if not access.uses_workload_identity:
             options |= {"skip_signature": not access.access_key_id, "credential_provider": self._get_credential}
@@ -199,24 +204,31 @@ class _BucketConnection:
         self._credentials = session.get_credentials()
         region = os.environ.get("AWS_REGION") or session.get_config_variable("region") or "us-east-1"
         self._create_api(session, region)
+        # The addressing style depends on the configuration, the endpoint and the bucket's name, so botocore decides it.
+        urls: list[str] = []
+        self._api.meta.events.register("before-send.s3.HeadBucket", lambda request, **_: urls.append(request.url))
         try:  # obstore follows no redirects, so it needs the bucket's own region. Even a refusal names it.
             response = self._api.head_bucket(Bucket=bucket)
         except botocore.exceptions.ClientError as error:
             response = error.response
         if (actual := response["ResponseMetadata"]["HTTPHeaders"].get("x-amz-bucket-region") or region) != region:
             self._create_api(session, actual)
-        ca_bundle = session.get_config_variable("ca_bundle")
+        ca_bundle = session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE")
         certificates = Path(ca_bundle).read_text() if ca_bundle else ""
-        return S3Access(self._api.meta.endpoint_url.rstrip("/"), actual, ca_certificates=certificates)
+        is_virtual_hosted = not urlsplit(urls[0]).path.rstrip("/").endswith(f"/{bucket}")
+        endpoint = self._api.meta.endpoint_url.rstrip("/")
+        return S3Access(endpoint, actual, ca_certificates=certificates, is_virtual_hosted=is_virtual_hosted)
 
-    def _create_api(self, session: Any, region: str, endpoint: str | None = None) -> None:
+    def _create_api(self, session: Any, region: str, access: S3Access | None = None) -> None:
         from botocore import UNSIGNED
         from botocore.config import Config
 
         self.close()
         signature = None if self._credentials else UNSIGNED
         config = Config(connect_timeout=10, retries={"total_max_attempts": 1}, signature_version=signature)
-        self._api = session.create_client("s3", region, endpoint_url=endpoint, config=config)
+        if access is not None:
+            config = config.merge(Config(s3={"addressing_style": "virtual" if access.is_virtual_hosted else "path"}))
+        self._api = session.create_client("s3", region, endpoint_url=access and access.endpoint, config=config)
 
     def call_api(self, operation: str, **parameters: str) -> Any:
         """Make a request with botocore."""
@@ -228,7 +240,7 @@ class _BucketConnection:
             if access.access_key_id:
                 session.set_credentials(access.access_key_id, access.secret_access_key, access.token)
                 self._credentials = session.get_credentials()
-            self._create_api(session, access.region, access.endpoint)
+            self._create_api(session, access.region, access)
         return getattr(self._api, operation)(**parameters)
 
     def get_access(self) -> S3Access:
@@ -507,7 +519,7 @@ class S3Client(AsyncCloseable):
             except S3Error:
                 raise
             except Exception as error:  # noqa: BLE001 - both libraries also raise built-in exceptions
-                failure = _translate_error(error, f"cannot {verb} {url}", connection)
+                failure = _translate_error(error, verb, url, connection)
             # The original error is not chained, because the server's response can quote a session token.
             is_permanent = type(failure) in (S3AccessError, S3MissingBucketError, S3Error)
             if is_permanent and connection is not None and self._connections.get(bucket) is connection:
@@ -578,7 +590,7 @@ def _parse_error(error: Exception) -> tuple[int | None, str, str]:
     return status, code, f"{code or f'HTTP {status}'}: {fields.get('Message', '')}".rstrip(": .")
 
 
-def _translate_error(error: Exception, action: str, connection: _BucketConnection | None) -> S3Error:
+def _translate_error(error: Exception, verb: str, url: str, connection: _BucketConnection | None) -> S3Error:
     from obstore import exceptions as obstore
 
     status, code, message = _parse_error(error)
@@ -604,6 +616,8 @@ def _translate_error(error: Exception, action: str, connection: _BucketConnectio
     elif code == "NoSuchBucket":
         kind = S3MissingBucketError
         reason = f"{server} has no such bucket ({message}); create it, or check its name and AWS_ENDPOINT_URL"
+    elif code == "InvalidObjectState":  # Its status is 403, as for missing permissions.
+        reason = f"the object is archived ({code}); {_get_restore_advice(url)}"
     elif isinstance(error, obstore.PreconditionError) or code == "InvalidRange":
         kind = S3ConflictError
         reason = f"the object has been written in the meantime ({message}); try again"
@@ -616,7 +630,16 @@ def _translate_error(error: Exception, action: str, connection: _BucketConnectio
         reason = f"{server} refused access ({message}); {advice}"
     else:
         reason = f"{server} rejected the request ({message})"
-    return kind(f"{action}: {reason}")
+    return kind(f"cannot {verb} {url}: {reason}")
+
+
+def _get_restore_advice(url: str) -> str:
+    bucket, key = split_url(url)
+    command = f"aws s3api restore-object --bucket {bucket} --key={shlex.quote(key)} --restore-request Days=7"
+    return (
+        f"restore it with `{command}` (for Intelligent-Tiering, write '{{}}' instead of Days=7), "
+        "and run again once that has finished, which can take hours"
+    )
 
 
 def _get_access_advice(access: S3Access, code: str) -> str:

@@ -77,7 +77,7 @@ class S3Server(ABC):
 
 
 class MinioServer(S3Server):
-    """MinIO with a single drive."""
+    """MinIO with a single drive. It also takes a bucket from a host name such as `BUCKET.s3.invalid`."""
 
     def _launch(self) -> ManagedProcess:
         minio = find_program("minio", package="minio-server", search_dirs=[S3_PROGRAMS])
@@ -87,6 +87,7 @@ class MinioServer(S3Server):
             "MINIO_ROOT_PASSWORD": SECRET_KEY,
             "MINIO_BROWSER": "off",
             "MINIO_UPDATE": "off",
+            "MINIO_DOMAIN": "s3.invalid",
         }
         return ManagedProcess.start("minio", [*command, self.directory / "data"], log=self.directory / "log", env=env)
 
