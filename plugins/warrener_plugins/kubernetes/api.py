@@ -1,7 +1,7 @@
 """Requests to the Kubernetes API within one namespace, with errors that say what to do.
 
-lightkube reads the kubeconfig, and provides TLS and authentication. The requests themselves use its HTTP client
-directly, because its typed methods can neither resume a log at a timestamp nor notice that a watch has gone silent.
+lightkube provides TLS and authentication. The requests themselves use its HTTP client directly, because its typed
+methods can neither resume a log at a timestamp nor notice that a watch has gone silent.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
-from pathlib import Path
 from typing import Any, Final
 
 import httpx2
-import yaml
-from lightkube import ConfigError, KubeConfig, SingleConfig
+from lightkube import ConfigError
 from lightkube.config.client_adapter import ConnectionParams
-from lightkube.config.models import NameValue, User
+from socksio import SOCKSError
 
 from warrener.config.proxies import Proxy, find_proxy
-from warrener.core.errors import UnavailableError, describe_error, explain_connection_error
+from warrener.core.errors import describe_error, explain_connection_error
+from warrener_plugins.kubernetes.errors import KubernetesError
+from warrener_plugins.kubernetes.kubeconfig import list_kubeconfig_files, load_kubeconfig
 from warrener_plugins.kubernetes.manifests import Manifest
 
 _TIMEOUT_S: Final = 30.0
@@ -35,51 +35,6 @@ _LOGIN_ADVICE: Final = "the token may have expired; log in again or renew it in 
 ROLE_ADVICE: Final = "check the namespace, and ask for the Role in docs/how-to/kubernetes.md"
 
 
-class KubernetesError(UnavailableError):
-    """A request has failed. `code` is the HTTP status, or 0 if there was no response."""
-
-    def __init__(self, message: str, code: int = 0) -> None:
-        super().__init__(message)
-        self.code = code
-
-
-def list_kubeconfig_files(paths: str = "") -> list[Path]:
-    """Return the existing files among `paths`, which default to `KUBECONFIG` and then to `~/.kube/config`."""
-    names = (paths or os.environ.get("KUBECONFIG") or "~/.kube/config").split(os.pathsep)
-    return [path for name in names if (path := Path(name).expanduser().absolute()).is_file()]
-
-
-def load_kubeconfig(paths: str = "", context: str = "") -> SingleConfig:
-    """Return a context, by default the current one. Without a kubeconfig, a Pod uses its service account.
-
-    Raises:
-        KubernetesError: If there is no usable configuration.
-    """
-    files = list_kubeconfig_files(paths)
-    if not files and (paths or context or "KUBERNETES_SERVICE_HOST" not in os.environ):
-        where = paths or os.environ.get("KUBECONFIG") or "~/.kube/config"
-        raise KubernetesError(f"there is no kubeconfig at {where}; set KUBECONFIG to the file that kubectl uses")
-    try:
-        configs = [KubeConfig.from_file(file) for file in files] or [KubeConfig.from_service_account()]
-        name = context or next((config.current_context for config in configs if config.current_context), "")
-        found = next((config.get(name) for config in configs if name in config.contexts), None)
-    except (ConfigError, OSError, ValueError, KeyError, TypeError, AttributeError, yaml.YAMLError) as error:
-        # A YAML error quotes the file, which contains credentials.
-        reason = "it is not valid YAML" if isinstance(error, yaml.YAMLError) else describe_error(error)
-        source = ", ".join(map(str, files)) or "this Pod's service account"
-        raise KubernetesError(f"cannot read the Kubernetes configuration from {source}: {reason}") from None
-    if found is None:
-        known = ", ".join(sorted({name for config in configs for name in config.contexts})) or "none"
-        problem = f"no context {name!r}" if name else "no current context"
-        raise KubernetesError(f"the kubeconfig has {problem} (it has: {known}); write kubernetes://CONTEXT/NAMESPACE")
-    if found.user is not None and (command := found.user.exec) is not None:
-        # lightkube rejects v1, whose response has the same form, and does not tell the program which one is wanted.
-        request = {"apiVersion": command.apiVersion, "kind": "ExecCredential", "spec": {"interactive": False}}
-        command.env = [*(command.env or ()), NameValue("KUBERNETES_EXEC_INFO", json.dumps(request))]
-        command.apiVersion = "client.authentication.k8s.io/v1beta1"
-    return found._replace(user=found.user or User())
-
-
 class KubernetesApi:
     """A client for one namespace. Every method raises `KubernetesError` if its request fails.
 
@@ -88,10 +43,10 @@ class KubernetesApi:
     """
 
     def __init__(self, kubeconfig: str = "", context: str = "", namespace: str = "") -> None:
-        self._config = load_kubeconfig(kubeconfig, context)
+        self._loaded = load_kubeconfig(kubeconfig, context)
         self.kubeconfig = os.pathsep.join(map(str, list_kubeconfig_files(kubeconfig)))
-        self.context = self._config.context_name if self.kubeconfig else ""
-        self.namespace = namespace or self._config.namespace
+        self.context = self._loaded.config.context_name if self.kubeconfig else ""
+        self.namespace = namespace or self._loaded.config.namespace
         self._client: httpx2.AsyncClient | None = None
         self._proxy: Proxy | None = None
         self._old_clients: list[httpx2.AsyncClient] = []
@@ -100,7 +55,7 @@ class KubernetesApi:
 
     @property
     def server(self) -> str:
-        return self._config.cluster.server
+        return self._loaded.config.cluster.server
 
     def get_server_time_s(self) -> float:
         """Return the API server's current Unix time, to within about a second. It sends no request."""
@@ -151,9 +106,10 @@ class KubernetesApi:
         url = path if path.startswith("/") else f"/{group}/v1/namespaces/{self.namespace}/{path}"
         headers = {"Content-Type": "application/merge-patch+json"} if method == "PATCH" else {}
         timeout = httpx2.Timeout(_TIMEOUT_S, connect=10.0, read=read_timeout_s)
+        extensions = {"sni_hostname": name} if (name := self._loaded.tls_server_name) else {}
         try:
             async with self._get_client().stream(
-                method, url, params=params, json=body, headers=headers, timeout=timeout
+                method, url, params=params, json=body, headers=headers, timeout=timeout, extensions=extensions
             ) as response:
                 if not response.is_success:
                     await response.aread()
@@ -170,9 +126,13 @@ class KubernetesApi:
         except ConfigError as error:
             self._reload()
             raise KubernetesError(f"cannot get credentials for {self.server}: {error}; {_LOGIN_ADVICE}") from error
-        except (httpx2.HTTPError, OSError, ValueError) as error:
-            self._reload()
+        except (httpx2.HTTPError, SOCKSError, OSError, ValueError) as error:
             reason = self._proxy.explain(error) if self._proxy else explain_connection_error(describe_error(error))
+            if self._loaded.proxy_url:
+                reason += (
+                    f"; the request went to {httpx2.Proxy(self._loaded.proxy_url).url}, the kubeconfig's proxy-url"
+                )
+            self._reload()
             raise KubernetesError(f"the Kubernetes API at {self.server} cannot be reached: {reason}") from error
 
     async def close(self) -> None:
@@ -187,11 +147,13 @@ class KubernetesApi:
         if self._client is None:
             # Each running job has a connection for its log, and these must not make other requests wait.
             limits = httpx2.Limits(max_connections=None, max_keepalive_connections=None)
-            options = ConnectionParams().httpx_params(self._config)
+            loaded = self._loaded
+            options = ConnectionParams().httpx_params(loaded.config)
             options["trust_env"] = False
-            proxy = find_proxy(self.server, has_credentials=True)
-            if proxy is not None:
-                options["proxy"] = httpx2.Proxy(proxy.url, headers=proxy.headers)
+            if loaded.disable_compression:
+                options["headers"] = {"Accept-Encoding": "identity"}
+            proxy = None if loaded.proxy_url else find_proxy(self.server, has_credentials=True)
+            options["proxy"] = httpx2.Proxy(proxy.url, headers=proxy.headers) if proxy else loaded.proxy_url or None
             self._proxy = proxy
             self._client = httpx2.AsyncClient(**options, limits=limits)
         return self._client
@@ -213,10 +175,10 @@ class KubernetesApi:
             return
         self._reloaded_s = time.monotonic()
         try:
-            config = load_kubeconfig(self.kubeconfig, self.context)
+            loaded = load_kubeconfig(self.kubeconfig, self.context)
         except KubernetesError:
             return  # The file may be in the middle of an update.
-        if config != self._config:
+        if loaded != self._loaded:
             self._old_clients += filter(None, [self._client])  # Its open streams remain valid.
-            self._config = config
+            self._loaded = loaded
             self._client = None

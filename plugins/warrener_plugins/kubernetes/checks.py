@@ -14,8 +14,9 @@ from warrener.core.errors import TaskFailedError
 from warrener.core.ids import NO_ATTEMPT
 from warrener.targets.base import Job
 from warrener.targets.provider import HOST_SUBJECT
-from warrener_plugins.kubernetes.api import ROLE_ADVICE, KubernetesApi, KubernetesError
+from warrener_plugins.kubernetes.api import ROLE_ADVICE, KubernetesApi
 from warrener_plugins.kubernetes.config import KubernetesConfig
+from warrener_plugins.kubernetes.errors import KubernetesError
 from warrener_plugins.kubernetes.manifests import Manifest
 from warrener_plugins.kubernetes.target import KubernetesTarget
 

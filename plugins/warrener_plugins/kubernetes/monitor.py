@@ -16,7 +16,8 @@ from warrener.core.backoff import Backoff
 from warrener.core.concurrency import wait_for_event
 from warrener.targets.base import JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
 from warrener_plugins.kubernetes import status
-from warrener_plugins.kubernetes.api import KubernetesApi, KubernetesError
+from warrener_plugins.kubernetes.api import KubernetesApi
+from warrener_plugins.kubernetes.errors import KubernetesError
 from warrener_plugins.kubernetes.logs import PodLog
 from warrener_plugins.kubernetes.manifests import JOB_LABEL, STOP_ANNOTATION, Manifest
 from warrener_plugins.kubernetes.watch import ObjectWatch, WarningEvents

@@ -42,7 +42,7 @@ class KubernetesTargetProvider(TargetProvider):
 
     def __init__(self, settings: Settings, worker: WorkerName) -> None:
         super().__init__(settings, worker)
-        require_extra("kubernetes", "the target kubernetes", "lightkube")
+        require_extra("kubernetes", "the target kubernetes", "lightkube", "socksio")
         address = settings.target_address
         self._namespace = address.directory.removeprefix("/")
         if address.port or not re.fullmatch("[a-z0-9-]{0,63}", self._namespace):

@@ -44,8 +44,9 @@ from warrener.targets.base import (
     TargetUnreachable,
 )
 from warrener_plugins.kubernetes import manifests
-from warrener_plugins.kubernetes.api import KubernetesApi, KubernetesError
+from warrener_plugins.kubernetes.api import KubernetesApi
 from warrener_plugins.kubernetes.config import KubernetesConfig
+from warrener_plugins.kubernetes.errors import KubernetesError
 from warrener_plugins.kubernetes.logs import PodOutputReader
 from warrener_plugins.kubernetes.manifests import JOB_LABEL, OWNER_LABEL, SECRET_ANNOTATION, Manifest
 from warrener_plugins.kubernetes.monitor import JobMonitor, MonitorContext

@@ -13,7 +13,8 @@ from typing import Final
 import structlog
 
 from warrener.core.backoff import Backoff
-from warrener_plugins.kubernetes.api import KubernetesApi, KubernetesError
+from warrener_plugins.kubernetes.api import KubernetesApi
+from warrener_plugins.kubernetes.errors import KubernetesError
 from warrener_plugins.kubernetes.manifests import JOB_LABEL, Manifest
 
 log = structlog.get_logger(__name__)

@@ -36,7 +36,7 @@ from warrener.targets.base import (
     JobStatusUnknown,
     TargetUnreachable,
 )
-from warrener_plugins.kubernetes.api import KubernetesError
+from warrener_plugins.kubernetes.errors import KubernetesError
 from warrener_plugins.kubernetes.protocol import SCRATCH_DIR
 from warrener_plugins.kubernetes.provider import KubernetesTargetProvider
 from warrener_plugins.kubernetes.target import KubernetesTarget
