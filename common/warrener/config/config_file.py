@@ -57,6 +57,7 @@ _CREDENTIALS_BY_ADDRESS = {
     "gossip": ("token", "broker_login", "store_login"),
     "oidc_issuer": ("oidc_client_secret",),
     "mail_servers": ("mail_secret",),
+    "mail_oauth_url": ("mail_secret",),
 }
 """The settings that choose a server, each with the credentials that would be sent to that server."""
 

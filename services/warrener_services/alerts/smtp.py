@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -24,6 +25,7 @@ from warrener.core.errors import InvalidSettingsError
 from warrener.core.field_types import validate_email_address
 from warrener.core.redaction import redact_secrets
 from warrener.scheduling.alerts import to_single_line
+from warrener_services.alerts.smtp_oauth import MailTokenError, MailTokenSource
 
 if TYPE_CHECKING:
     import aiosmtplib
@@ -35,6 +37,11 @@ _QUIT_TIMEOUT_S = 2.0
 _PORTS = {"smtp": 587, "smtps": 465, "plain": 25}
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
 _MAX_ERROR_CHARS = 200
+_OAUTH_ADVICE = "log in with OAuth: set WARRENER_MAIL_OAUTH_URL and WARRENER_MAIL_OAUTH_CLIENT_ID"
+_PASSWORDS_DISABLED_PATTERN = re.compile(
+    r"\b5\.7\.30\b|basic authentication is (disabled|not supported)", re.IGNORECASE
+)
+"""How Microsoft 365 says that it takes no passwords."""
 SendStatus = Literal["sent", "skipped", "retry", "unconfirmed", "rejected"]
 
 
@@ -144,6 +151,8 @@ class SmtpSender:
         self._unconfirmed: dict[str, SmtpServer] = {}
         self._secret = settings.mail_secret
         self._get_tls = prepare_tls_context(settings.mail_ca)
+        uses_oauth = settings.mail_oauth_url or settings.mail_oauth_client_id
+        self._tokens = MailTokenSource(settings, self._get_tls) if uses_oauth else None
         self.sender = settings.mail_from or f"warrener@{settings.host}"
         try:
             validate_email_address(self.sender)
@@ -207,7 +216,7 @@ class SmtpSender:
                 # The server has accepted the email, so a failed QUIT does not matter.
                 await client.quit(timeout=_QUIT_TIMEOUT_S)
             return NotificationSendResult("sent", f"{server}: {detail}")
-        except (aiosmtplib.SMTPException, OSError, ValueError, InvalidSettingsError) as error:
+        except (aiosmtplib.SMTPException, OSError, ValueError, InvalidSettingsError, MailTokenError) as error:
             if progress.status == "rejected" and not _is_permanent(error):
                 progress.status = "retry"
             reason = _describe_error(error, server, progress)
@@ -221,12 +230,30 @@ class SmtpSender:
             progress.step = "STARTTLS"
             await client.starttls(tls_context=self._get_tls(), server_hostname=server.host)
         if server.user:
-            progress.step = "login"
-            assert self._secret is not None
-            password = await asyncio.to_thread(read_secret_file, self._secret, "WARRENER_MAIL_SECRET")
-            await client.login(server.user, password)
+            await self._log_in(client, server, progress)
         progress.step = "sender"
         await client.mail(self.sender)
+
+    async def _log_in(self, client: aiosmtplib.SMTP, server: SmtpServer, progress: _SmtpSessionState) -> None:
+        import aiosmtplib
+
+        progress.step = "login"
+        assert self._secret is not None
+        secret = await asyncio.to_thread(read_secret_file, self._secret, "WARRENER_MAIL_SECRET")
+        if self._tokens is None:
+            await client.ehlo()
+            progress.offers_only_oauth = "xoauth2" in client.server_auth_methods and not client.supported_auth_methods
+            await client.login(server.user, secret)
+            return
+        progress.step = "token"
+        token = await self._tokens.get_token(secret)
+        progress.step = "login"
+        progress.uses_token = True
+        try:
+            await client.auth_xoauth2(server.user, token)
+        except aiosmtplib.SMTPAuthenticationError:
+            self._tokens.discard_token()
+            raise
 
     async def _send_data(
         self, client: aiosmtplib.SMTP, raw: bytes | None, recipient: str, progress: _SmtpSessionState
@@ -256,6 +283,8 @@ class _SmtpSessionState:
 
     step: str = "connection"
     status: SendStatus = "retry"
+    uses_token: bool = False
+    offers_only_oauth: bool = False
 
 
 def _combine_statuses(statuses: Sequence[SendStatus]) -> SendStatus:
@@ -286,8 +315,11 @@ def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpSes
                 f"the TLS handshake failed ({cause.reason or to_single_line(str(cause), _MAX_ERROR_CHARS)}); "
                 f"is {server.scheme}:// the right scheme for this server?"
             )
-    if isinstance(error, aiosmtplib.SMTPAuthenticationError):
-        return f"it refused the login of {server.user}: {_format_server_reply(error)}"
+    if isinstance(error, MailTokenError):
+        return str(error)
+    if isinstance(error, aiosmtplib.SMTPAuthenticationError) or progress.offers_only_oauth:
+        advice = _get_login_advice(str(error), progress)
+        return f"it refused the login of {server.user}: {_format_server_reply(error)}; {advice}"
     if progress.step == "STARTTLS":
         return f"it does not support STARTTLS, and email is never sent without TLS: {_format_server_reply(error)}"
     if progress.step in ("sender", "recipient", "mail") and isinstance(error, aiosmtplib.SMTPResponseException):
@@ -301,6 +333,18 @@ def _describe_error(error: BaseException, server: SmtpServer, progress: _SmtpSes
             f"cannot be reached: {os.strerror(codes[-1]) if codes and codes[-1] > 0 else _format_server_reply(error)}"
         )
     return f"the SMTP session failed at the {progress.step} step: {_format_server_reply(error)}"
+
+
+def _get_login_advice(reply: str, progress: _SmtpSessionState) -> str:
+    if "SmtpClientAuthentication is disabled" in reply:
+        return "an administrator of Microsoft 365 must enable Authenticated SMTP for this mailbox, also for OAuth"
+    if progress.uses_token:
+        return "check that the application may send as this user; Microsoft 365 calls that permission SMTP.SendAsApp"
+    if progress.offers_only_oauth or _PASSWORDS_DISABLED_PATTERN.search(reply):
+        return f"it does not accept passwords, so {_OAUTH_ADVICE}"
+    if "5.7.139" in reply:  # Microsoft 365 has refused a password because of a policy.
+        return f"if the password is right, {_OAUTH_ADVICE}"
+    return "check the user, and the password in the file WARRENER_MAIL_SECRET"
 
 
 def _format_server_reply(error: BaseException) -> str:
