@@ -213,9 +213,10 @@ class OidcProvider:
 def _get_verified_email(claims: Mapping[str, Any]) -> str:
     """Return the claim `email` if it is valid and verified, or else an empty string.
 
-    Many providers let people enter any address, and workflows may send email to every stored one.
+    Many providers let people enter any address, and workflows may send email to every stored one. Entra ID sends no
+    `email_verified`. Its optional claim `xms_edov` says that the owner of the address's domain has been verified.
     """
-    if claims.get("email_verified") is not True or not isinstance(claims.get("email"), str):
+    if claims.get("email_verified", claims.get("xms_edov")) is not True or not isinstance(claims.get("email"), str):
         return ""
     try:
         return validate_email_address(claims["email"])
