@@ -26,7 +26,6 @@ FAST_TIMEOUTS = BatchSystemTimings(
     report_wait_s=1.5,
     confirm_poll_s=0.5,
     resubmit_delay_s=0.5,
-    unschedulable_s=2.0,
     pilot_delay_s=3.0,
     queries_per_minute=1000,
     updates_per_second=50,

@@ -240,6 +240,20 @@ async def test_pilot_that_cannot_start_fails_its_jobs_with_the_reason(cluster, o
     assert len(cluster.list_states()) == job_count  # Slurm also records a request that excluded both nodes.
 
 
+async def test_pilot_above_a_limit_is_explained_and_runs_when_it_is_raised(cluster: Cluster) -> None:
+    cluster.slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
+    try:
+        cluster.restart(cpus=1, time_s=600)
+        job = await cluster.start("echo ran")
+        reason = (await cluster.wait_for_status(job, "PartitionTimeLimit")).reason
+    finally:
+        cluster.slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
+    assert "Waiting is unlikely to help" in reason
+    assert "time=10m`. Check these values" in reason
+    assert await cluster.get_output(job) == "ran"
+    assert len(cluster.list_states()) == 1
+
+
 @pytest.mark.parametrize(
     "script",
     [

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -33,14 +34,15 @@ from warrener.targets.base import (
 )
 from warrener.targets.host_checks import HostCommandResult
 from warrener.worker.targets import create_provider
-from warrener_plugins.hpc.batch.base import BatchSystemCommand
+from warrener_plugins.hpc.batch.base import BatchJobStatus, BatchSystemCommand, JobArray, JobArrayMember
 from warrener_plugins.hpc.batch.command_runner import LocalBatchCommandRunner
+from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
 from warrener_services.cli.doctor.targets import run_test_job
 
 KILLS_ITS_RUNNER = "kill -KILL $PPID"
 WAITS = "touch started; until [ -e go ]; do sleep 0.1; done"
 PRINTS_TIME_LIMIT = "squeue -h -j $SLURM_JOB_ID -o %l"
-TIMEOUTS = FAST_TIMEOUTS._replace(report_wait_s=8.0, unschedulable_s=600)  # Accounting lags by a few seconds.
+TIMEOUTS = FAST_TIMEOUTS._replace(report_wait_s=8.0)  # Accounting lags by a few seconds.
 
 
 class ClusterUser:
@@ -209,6 +211,18 @@ async def test_jobs_may_request_exactly_the_time_limit(user) -> None:
     ]
     assert [await user.get_output(job) for job in jobs] == ["10:00"] * 7 + ["17:00"]
     assert len(list(user.directory.glob("site/batches/*/time-reduced"))) == 3
+
+
+@pytest.mark.parametrize(("partitions", "is_allowed"), [("main,short", True), ("short,tiny", False)])
+async def test_time_limit_is_kept_if_another_partition_allows_it(slurm, partitions: str, is_allowed: bool) -> None:
+    slurm.run("scontrol", "create", "PartitionName=tiny", "Nodes=ALL", "MaxTime=1")
+    batch = JobArray("a", Path("/a"), 1, "true", ["--time=17"], reduced_time_s=600)
+    row = BatchJobStatus(JobArrayMember("a", 0), "7", "7_0", "waiting", "PENDING", "PartitionTimeLimit")
+    try:
+        command = SlurmBatchSystem([f"--partition={partitions}"]).build_partition_check_command(batch, row)
+        assert await LocalBatchCommandRunner(slurm.env).run(command) is is_allowed
+    finally:
+        slurm.run("scontrol", "delete", "PartitionName=tiny")
 
 
 async def test_job_without_extra_time_is_stopped_early_for_its_checkpoint(user) -> None:

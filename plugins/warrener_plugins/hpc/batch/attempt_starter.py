@@ -19,7 +19,7 @@ from warrener.core.shell_and_paths import keep_exported_functions
 from warrener.targets import attempt_dir as disk
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
 from warrener.targets.base import DEFAULT_RESOURCES, Job, JobHandle, JobPostponed
-from warrener_plugins.hpc.batch.base import BatchSubmitRejected, JobArrayMember
+from warrener_plugins.hpc.batch.base import BatchSubmitRejected, JobArray, JobArrayMember
 from warrener_plugins.hpc.batch.command_runner import BatchCommandRunner
 from warrener_plugins.hpc.batch.job_array_files import AttemptToSubmit, JobArrayFileStore, StoredJobArray
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache
@@ -93,8 +93,8 @@ class BatchAttemptStarter:
         """The batch members of each attempt, keyed by the attempt's directory name."""
         self._attempts_by_batch: defaultdict[str, set[str]] = defaultdict(set)
         """The attempts of each batch that have not been cleaned up yet."""
-        self._reduced_times_s: dict[str, float] = {}
-        """The `reduced_time_s` of the batches whose time limit can still be lowered."""
+        self._reducible: dict[str, JobArray] = {}
+        """The batches whose time limit can still be lowered to their `reduced_time_s`."""
         self._unconfirmed: dict[str, StoredJobArray] = {}
         self._confirming: dict[str, asyncio.Task[SubmitOutcome]] = {}
 
@@ -154,14 +154,17 @@ class BatchAttemptStarter:
 
     async def reduce_time_limits(self, runner: BatchCommandRunner) -> None:
         """Remove the time that was added to the timeout from the batches that cannot start because of it."""
-        for batch, time_s in list(self._reduced_times_s.items()):
-            row = next((row for row in self._queue.get_batch_statuses(batch) if row.phase == "unschedulable"), None)
-            command = None if row is None else self._system.build_time_limit_command(row, time_s)
-            if command is not None and not await self.is_fenced():
-                await asyncio.to_thread(self._store.mark_time_reduced, batch)
-                if await runner.run(command):
-                    self._reduced_times_s.pop(batch, None)
-                self._queue.refresh_soon()
+        for name, batch in list(self._reducible.items()):
+            row = next(filter(self._system.blames_time_limit, self._queue.get_batch_statuses(name)), None)
+            if row is None or batch.reduced_time_s is None:
+                continue
+            check = self._system.build_partition_check_command(batch, row)
+            if (check is not None and await runner.run(check)) or await self.is_fenced():
+                continue
+            await asyncio.to_thread(self._store.mark_time_reduced, name)
+            if await runner.run(self._system.build_time_limit_command(row, batch.reduced_time_s)):
+                self._reducible.pop(name, None)
+            self._queue.refresh_soon()
 
     async def is_fenced(self) -> bool:
         """Return whether a standby worker has taken over from this one, which must then not change anything."""
@@ -222,7 +225,7 @@ class BatchAttemptStarter:
             self._attempts_by_batch[batch].discard(ref.file_name)
             if not self._attempts_by_batch[batch]:
                 del self._attempts_by_batch[batch]
-                self._reduced_times_s.pop(batch, None)
+                self._reducible.pop(batch, None)
                 emptied.append(batch)
         return emptied
 
@@ -266,7 +269,7 @@ class BatchAttemptStarter:
         if stored.id is not None:
             self._queue.add_id(stored.batch.name, stored.id)
         if stored.batch.reduced_time_s is not None:
-            self._reduced_times_s[stored.batch.name] = stored.batch.reduced_time_s
+            self._reducible[stored.batch.name] = stored.batch
         self._attempts_by_batch[stored.batch.name].update(attempts)
         for attempt in attempts:
             own_member = JobArrayMember(stored.batch.name, stored.members.index(attempt))

@@ -106,16 +106,16 @@ class JobArrayMember(NamedTuple):
 
 
 TerminationCause = Literal["", "time", "memory", "user", "preempted", "node_failure"]
-BatchJobPhase = Literal["waiting", "held", "unschedulable", "running", "suspended", "ended"]
-PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held", "unschedulable"})
+BatchJobPhase = Literal["waiting", "held", "running", "suspended", "ended"]
+PENDING_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"waiting", "held"})
 STARTED_PHASES: Final[frozenset[BatchJobPhase]] = frozenset({"running", "suspended"})
 
 
 class BatchJobStatus(NamedTuple):
     """The status of one job of a job array, as reported by the batch system.
 
-    `native_state` is the batch system's own name for the state. A job in the phase `held` must be released manually,
-    and a job in the phase `unschedulable` cannot start unless it is changed.
+    `native_state` is the batch system's own name for the state. A job in the phase `held` must be released manually.
+    The `reason` of a waiting job is only a hint, which never proves that the job cannot start.
     """
 
     member: JobArrayMember

@@ -14,7 +14,6 @@ from functools import partial
 from typing import Final
 
 from warrener.targets.attempt_dir import write_stop_reason
-from warrener.targets.base import JobFinished
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
 from warrener_plugins.hpc.batch.base import BatchJobStatus
 from warrener_plugins.hpc.batch.call_batcher import CallBatcher, run_in_one_thread
@@ -60,10 +59,10 @@ class BatchJobCanceller:
             await self.cancel_stopped()
 
     async def cancel_stopped(self) -> None:
-        """Cancel the jobs of rejected attempts, and those of stopped attempts that are not running or are overdue."""
+        """Cancel the jobs of stopped attempts that are not running or are overdue."""
         async with self._lock:
             tracked = self._poller.list_tracked()
-            stopped = [attempt for attempt in tracked if attempt.stop_requested_s is not None or _is_rejected(attempt)]
+            stopped = [attempt for attempt in tracked if attempt.stop_requested_s is not None]
             if not stopped or await self._starter.is_fenced():
                 return
             await self._starter.recover()
@@ -104,10 +103,6 @@ def _record_stop(attempt: TrackedBatchAttempt, reason: str) -> None:
         attempt.is_blocked = True
     else:
         write_stop_reason(attempt.directory, reason)
-
-
-def _is_rejected(attempt: TrackedBatchAttempt) -> bool:
-    return isinstance(attempt.state, JobFinished) and attempt.state.stop_reason == "rejected"
 
 
 def _block_all(attempts: Sequence[TrackedBatchAttempt]) -> None:

@@ -219,11 +219,10 @@ class PilotGroup:
                 pilot.state = state._replace(reason=_replace_advice(state.reason, pilot)) if has_advice else state
             return ""
         reason = await asyncio.to_thread(self._describe_end, pilot.handle, state)
-        is_rejected = isinstance(state, JobFinished) and state.stop_reason == "rejected"
         # A pilot without a node was cancelled by someone while it was pending.
-        has_failed = isinstance(state, JobLost) or is_rejected or bool(state.exit_code and state.node)
+        has_failed = isinstance(state, JobLost) or bool(state.exit_code and state.node)
         if has_failed and not (pilot.has_run_jobs or pilot.is_cancelled):
-            self._record_failure(pilot, reason, is_final=is_rejected)
+            self._record_failure(pilot, reason, is_final=False)
         await self._target.clean_up(pilot.handle)
         del self.pilots[pilot.handle.ref.file_name]
         return reason

@@ -6,6 +6,8 @@ read only if it has a new event, or if its files and the batch system disagree.
 Only the runner's exit report (`exit.json`) is trusted for the result of a command, because batch systems alter exit
 codes and report jobs as completed that never started. If a job (a *member* of a job array) ends without an exit report,
 its final state is inferred from the batch system and saved in the attempt's directory, as its *verdict*.
+
+A job waits for as long as the batch system lists it as pending, whatever reason it gives.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from warrener.core.ids import AttemptRef
 from warrener.targets.base import NEVER_STARTED, JobActive, JobFinished, JobLost, JobStatus, JobStatusUnknown
 from warrener.targets.runner import is_slurm_memory_kill
 from warrener_plugins.hpc.batch.attempt_starter import BatchAttemptStarter
-from warrener_plugins.hpc.batch.base import STARTED_PHASES, BatchJobStatus, JobArrayMember
+from warrener_plugins.hpc.batch.base import PENDING_PHASES, STARTED_PHASES, BatchJobStatus, JobArrayMember
 from warrener_plugins.hpc.batch.job_array_files import JobArrayFileStore
 from warrener_plugins.hpc.batch.job_list_cache import BatchQueueCache, filter_pending
 from warrener_plugins.hpc.batch.slurm import SlurmBatchSystem
@@ -145,8 +147,8 @@ class TrackedBatchAttempt:
     """The runner's last heartbeat. It is tracked while the batch system does not list the job as active."""
     reported_phase: str = ""
     """The phase that was last reported to the worker."""
-    unschedulable_since_s: float | None = None
-    """When the batch system first reported that the job can never start."""
+    end_seen_s: float | None = None
+    """When the exit report was first seen. Only a query that began later can say what has happened to the job."""
 
     @property
     def is_finished(self) -> bool:
@@ -330,6 +332,8 @@ class BatchJobPoller:
                 # The array was submitted twice, and the batch system may requeue this copy after `owner` is deleted.
                 await asyncio.to_thread(self._store.add_recent_id, owner.member.batch, owner.batch_id)
                 self._queue.add_id(owner.member.batch, owner.batch_id)
+            if status_files.has_started and not (attempt.status_files and attempt.status_files.has_started):
+                attempt.missing_since_s = None  # A list from before the start must not count as a sign of a requeue.
             attempt.status_files = status_files
             attempt.events_read = event_count
             # An earlier worker process requested the stop.
@@ -412,9 +416,11 @@ class BatchJobPoller:
         The attempt counts as running until the batch system reports the cause, or until `report_wait_s` has passed.
         """
         now_s = asyncio.get_running_loop().time()
-        since_s = attempt.missing_since_s = now_s if attempt.missing_since_s is None else attempt.missing_since_s
-        rows = self._get_job_statuses(status_files, ())
-        is_known = self._queue.polled_s > since_s and all(row.phase not in STARTED_PHASES for row in rows)
+        since_s = attempt.end_seen_s = now_s if attempt.end_seen_s is None else attempt.end_seen_s
+        is_fresh = self._queue.polled_s > since_s
+        # In an older list, a pending job is one that had not started yet, and not one that was requeued.
+        rows = [row for row in self._get_job_statuses(status_files, ()) if is_fresh or row.phase not in PENDING_PHASES]
+        is_known = is_fresh and all(row.phase not in STARTED_PHASES for row in rows)
         may_wait = now_s - since_s < self._timeouts.report_wait_s
         if not is_known and not was_signalled(end) and (self._queue.error or not may_wait):
             return end
@@ -432,31 +438,16 @@ class BatchJobPoller:
         if (row := _find_active(rows, has_started=status_files.has_started)) is None:
             return await self._evaluate_missing(attempt, status_files, rows, members)
         attempt.missing_since_s = None
-        if row.phase == "suspended" or status_files.has_started:  # The files are more recent than the job list.
-            return self._get_active_status(row, has_started=status_files.has_started)
-        return await self._evaluate_pending(attempt, row)
+        return self._get_active_status(row, has_started=status_files.has_started)
 
     def _get_active_status(self, row: BatchJobStatus | None, *, has_started: bool) -> JobActive:
         if row is not None and row.phase == "suspended":
             return JobActive("suspended", self._system.describe_wait(row))
-        if has_started:
+        if has_started:  # The files are more recent than the job list.
             return JobActive("running")
         if self._queue.error:
             return JobActive("queued", f"submitted, but {self._queue.error}")
         return JobActive("queued", self._system.describe_wait(row) if row else "submitted to Slurm")
-
-    async def _evaluate_pending(self, attempt: TrackedBatchAttempt, row: BatchJobStatus) -> JobStatus:
-        """Return the status of a pending attempt. If it stays unschedulable for too long, it is rejected."""
-        if row.phase != "unschedulable" or self._queue.error:
-            attempt.unschedulable_since_s = None if row.phase != "unschedulable" else attempt.unschedulable_since_s
-            return self._get_active_status(row, has_started=False)
-        reason = self._system.describe_wait(row)
-        attempt.unschedulable_since_s = (
-            self._queue.polled_s if attempt.unschedulable_since_s is None else attempt.unschedulable_since_s
-        )
-        if self._queue.polled_s - attempt.unschedulable_since_s < self._timeouts.unschedulable_s:
-            return JobActive("queued", reason)
-        return await asyncio.to_thread(_close_unstarted, attempt, JobFinished(0, 0.0, "rejected", reason))
 
     def _get_job_statuses(
         self, status_files: AttemptStatusFiles, members: Collection[JobArrayMember]

@@ -4,6 +4,9 @@ Submitting an array costs the controller one request regardless of its size, and
 
 The tables of job states, pending reasons and `sbatch` errors are based on the manual pages of squeue, sacct and sbatch,
 and on the actual output of Slurm 22.05, 24.11 and 26.05.
+
+The reason of a pending job is only a hint. Slurm shows the last one that its scheduler met, in any one of the job's
+partitions and QOS, and administrators change limits. Such a job is therefore explained, but never given up.
 """
 
 from __future__ import annotations
@@ -60,7 +63,7 @@ TERMINATION_CAUSE_BY_STATE: Final[dict[str, TerminationCause]] = {
 }  # fmt: skip
 """The termination cause for each Slurm state. In all other final states, the job ended on its own."""
 
-_UNSCHEDULABLE_REASONS: Final = (
+_LASTING_REASONS: Final = (
     ("partitiontimelimit maxwalldurationperjob",
      "it requests more time than allowed", "lower its `timeout`, or use another partition or QOS"),
     ("partitionnodelimit maxnode*perjob",
@@ -75,13 +78,13 @@ _UNSCHEDULABLE_REASONS: Final = (
      "its account or QOS is not valid", "use another `--account` or `--qos`"),
     ("dependencyneversatisfied", "it depends on a job that has failed", "remove the dependency"),
 )  # fmt: skip
-"""Pending reasons that waiting cannot resolve: substring patterns, a description of the problem, and the fix."""
+"""Pending reasons that waiting is unlikely to cure: substring patterns, a description of the problem, and the fix."""
 
 
-def explain_unschedulable(reason: str) -> tuple[str, str] | None:
-    """If Slurm's reason for a pending job means that it can never start, return the problem and the fix, else None."""
+def explain_lasting_reason(reason: str) -> tuple[str, str] | None:
+    """Return the problem and the fix for a reason that waiting is unlikely to cure, and otherwise `None`."""
     lowered = reason.lower()
-    for reasons, problem, change in _UNSCHEDULABLE_REASONS:
+    for reasons, problem, change in _LASTING_REASONS:
         if any(all(part in lowered for part in pattern.split("*")) for pattern in reasons.split()):
             return problem, change
     return None
@@ -313,10 +316,31 @@ class SlurmBatchSystem:
             rate_class="update",
         )
 
-    def build_time_limit_command(self, row: BatchJobStatus, time_s: float) -> BatchSystemCommand[bool] | None:
-        """Return the command that lowers the time limit of a job's array, if that limit keeps the job pending."""
-        if not _TIME_LIMIT_REASON_PATTERN.search(row.reason):
+    def blames_time_limit(self, row: BatchJobStatus) -> bool:
+        """Return whether Slurm names a job's time limit as the reason why it waits."""
+        return row.phase == "waiting" and _TIME_LIMIT_REASON_PATTERN.search(row.reason) is not None
+
+    def build_partition_check_command(self, batch: JobArray, row: BatchJobStatus) -> BatchSystemCommand[bool] | None:
+        """Return the command that checks whether a job blames its time limit although one of its partitions allows it.
+
+        There is no such command if the job has only one partition, or if Slurm names the limit of a QOS or an account.
+        The command's result is also true if Slurm has not answered.
+        """
+        partitions = _get_option(batch.resource_options, "--partition") or self._get_default("partition")
+        if "," not in partitions or "PartitionTimeLimit" not in row.reason:
             return None
+        time_s = _parse_time_s(_get_option(batch.resource_options, "--time"))
+
+        def parse(result: HostCommandResult) -> bool:
+            found = re.findall(r"^(\S+)\|(\S+)$", result.stdout, re.MULTILINE)
+            limits = [limit for name, limit in found if name in partitions.split(",")]
+            return not limits or any(not 0 < _parse_time_s(limit) < time_s for limit in limits)
+
+        argv = ("sinfo", *_select_cluster(get_cluster(row.batch_id)), "--all", "-h", "-o", "%R|%l")
+        return BatchSystemCommand(argv, parse, unset_env=_CLUSTERS_ENV)
+
+    def build_time_limit_command(self, row: BatchJobStatus, time_s: float) -> BatchSystemCommand[bool]:
+        """Return the command that lowers the time limit of a job's array."""
         argv = ("scontrol", *_select_cluster(get_cluster(row.batch_id)), "update",
                 f"JobId={_get_number(row.batch_id)}", f"TimeLimit={math.ceil(time_s / 60)}")  # fmt: skip
         return BatchSystemCommand(argv, _was_received, rate_class="update", unset_env=_CLUSTERS_ENV)
@@ -385,10 +409,12 @@ class SlurmBatchSystem:
         if row.phase == "held":
             release = shlex.join(["scontrol", *_select_cluster(cluster), "release", row.id])
             return f"job {row.id} is held in Slurm ({reason}); release it with `{release}`"
-        if row.phase == "unschedulable":
-            problem, change = explain_unschedulable(row.reason) or ("", "")
-            return f"job {row.id} will never start in Slurm: {problem} ({row.reason}). To fix this, {change}"
-        return f"queued in Slurm ({reason})" + (f" on the cluster {cluster}" if cluster else "")
+        queued = f"queued in Slurm ({reason})" + (f" on the cluster {cluster}" if cluster else "")
+        if (advice := explain_lasting_reason(row.reason)) is None:
+            return queued
+        problem, change = advice
+        outlook = "Waiting is unlikely to help, unless the job has another partition or QOS that can run it"
+        return f"{queued}: {problem}. {outlook}. To fix this, {change}"
 
 
 def _split_options(options: Sequence[str], *names: str) -> tuple[list[str], list[str]]:
@@ -489,7 +515,7 @@ def _classify_submit_failure(code: int, output: str) -> SubmitResult:
         return BatchSubmitTooLarge(f"Slurm's submission limit is reached: {message}")
     if TEMPORARY_FAILURE_PATTERN.search(cause):
         return BatchSubmitDeferred(f"Slurm is not accepting jobs right now: {message}")
-    advice = explain_unschedulable(cause)
+    advice = explain_lasting_reason(cause)
     return BatchSubmitRejected(f"Slurm rejected the job: {message}" + (f". To fix this, {advice[1]}" if advice else ""))
 
 
@@ -562,11 +588,7 @@ def _parse_status_result(result: HostCommandResult, *, separator: str, clusters:
 @lru_cache
 def _get_phase(state: str, reason: str) -> BatchJobPhase:
     phase = PHASE_BY_STATE.get(state, "running")
-    if phase != "waiting":
-        return phase
-    if HELD_REASON_PATTERN.fullmatch(reason):
-        return "held"
-    return "unschedulable" if explain_unschedulable(reason) else "waiting"
+    return "held" if phase == "waiting" and HELD_REASON_PATTERN.fullmatch(reason) else phase
 
 
 def _summarize_error(text: str) -> str:

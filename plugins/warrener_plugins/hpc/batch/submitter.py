@@ -61,7 +61,6 @@ class BatchSystemTimings(NamedTuple):
         confirm_poll_s: The interval between searches for an unconfirmed batch.
         resubmit_delay_s: The initial delay before a deferred submission is retried.
         stop_grace_s: How long a runner has to obey a stop request before its job is cancelled.
-        unschedulable_s: How long a job may stay unschedulable before it is given up.
         max_batch_window_s: The batching window when many jobs are already pending.
         pilot_delay_s: How long a backlog must last for a further pilot, or be gone before one is cancelled.
         queries_per_minute: The rate limit for status queries.
@@ -76,7 +75,6 @@ class BatchSystemTimings(NamedTuple):
     confirm_poll_s: float = 30.0
     resubmit_delay_s: float = 30.0
     stop_grace_s: float = 45.0
-    unschedulable_s: float = 600.0
     max_batch_window_s: float = 10.0
     pilot_delay_s: float = 10.0
     queries_per_minute: int = 6

@@ -62,9 +62,18 @@ def wait_for_job_server(state: Path, notify: Callable[[str], None]) -> None:
     deadline_s = time.monotonic() + _START_TIMEOUT_S
     while not (has_job_server(state) and states.read_record(state) != previous):
         if time.monotonic() > deadline_s:
-            notify(f"The server runs on the login node until Slurm starts its job {job}.")
+            notify(f"The server runs on the login node until Slurm starts its job {job}{_quote_reason(job)}.")
             return
         time.sleep(_POLL_S / 5)
+
+
+def _quote_reason(job: str) -> str:
+    """Return Slurm's reason why a job is pending, in parentheses, or an empty string."""
+    with suppress(InvalidSettingsError):
+        reason = _run_slurm("squeue", "--noheader", f"--job={job}", "--states=PENDING", "--format=%r").strip()
+        if reason not in ("", "None"):
+            return f" ({reason})"
+    return ""
 
 
 def _list_jobs(state: Path) -> list[str]:
