@@ -191,6 +191,7 @@ class FailureCause(str, Enum):  # noqa: UP042 - workflow functions import this m
     # The worker rejected the task, for example for an unknown function or a path outside its allowed directories.
     REJECTED = "rejected"
     CANCELLED = "cancelled"  # The attempt was stopped on request.
+    EXPIRED = "expired"  # The job was still queued at its target when the task's start timeout had passed.
 
 
 class TaskFailedError(WarrenerError):

@@ -28,7 +28,7 @@ class TaskState(StrEnum):
     SUCCEEDED = "succeeded"
     FAILED = "failed"
     CANCELLED = "cancelled"
-    EXPIRED = "expired"  # No worker started the task before its start timeout.
+    EXPIRED = "expired"  # The task did not start before its start timeout.
     SKIPPED = "skipped"  # The run took another branch.
     UPSTREAM_FAILED = "upstream_failed"  # One of the task's dependencies did not succeed.
 
@@ -220,6 +220,7 @@ TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
     (S.DISPATCHED, M.CANCEL): S.CANCELLING,
     (S.QUEUED, M.START): S.RUNNING,
     (S.QUEUED, M.SUSPEND): S.SUSPENDED,
+    (S.QUEUED, M.EXPIRE): S.EXPIRED,  # The worker has withdrawn the job from its target's queue.
     (S.RUNNING, M.ENQUEUE): S.QUEUED,
     (S.RUNNING, M.SUSPEND): S.SUSPENDED,
     (S.SUSPENDED, M.ENQUEUE): S.QUEUED,
@@ -249,6 +250,7 @@ TRANSITIONS: dict[tuple[TaskState, TaskTransition], TaskState] = {
     (S.UNREACHABLE, M.DEFER): S.DEFERRED,
     (S.UNREACHABLE, M.SUCCEED): S.SUCCEEDED,
     (S.UNREACHABLE, M.FAIL): S.FAILED,
+    (S.UNREACHABLE, M.EXPIRE): S.EXPIRED,
     (S.UNREACHABLE, M.CANCEL): S.CANCELLING,
     (S.DEFERRED, M.RESOLVE): S.SUCCEEDED,
     (S.DEFERRED, M.REPEAT): S.WAITING,

@@ -78,6 +78,8 @@ class Dispatch(AttemptScopedModel):
     timeout_s: Seconds | None = None
     expected_max_s: Seconds | None = None
     """For a job without a timeout, the duration that its earlier runs suggest it will not exceed."""
+    max_queued_s: Seconds | None = None
+    """How long a job may wait at a remote or batch target. This is what remains of its task's start timeout."""
     lease_s: Seconds = 30.0
     slots: int = Field(default=1, ge=1, le=MAX_INT32)
     on_lost: Literal["retry", "hold", "fail"] = "retry"
@@ -128,6 +130,8 @@ class Dispatch(AttemptScopedModel):
     """The worker copies this from the grant too."""
     gpus: list[ShortString] | None = Field(default=None, max_length=1_000)
     """The GPUs that the worker assigned to the attempt, if it has any. Schedulers never set this field."""
+    queued_until_s: float | None = None
+    """When `max_queued_s` ends, as a Unix time on the worker's clock. The worker sets this when it submits the job."""
 
     @property
     def chain_id(self) -> RunId:

@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from warrener.targets.base import JobActive, JobFinished, JobHandle, JobLost, JobOutputChunk, JobOutputReader
+from warrener.core.errors import FailureCause, TaskFailedError
+from warrener.targets.base import (
+    JobActive,
+    JobFinished,
+    JobHandle,
+    JobLost,
+    JobOutputChunk,
+    JobOutputReader,
+    JobStatusUnknown,
+)
 from warrener.targets.redaction import SecretRedactor
 from warrener.worker.executor import AssignedAttempt
 from warrener_services.job_submission.logs import JobLogFollower
@@ -24,6 +34,9 @@ MAX_REMOTE_POLL_INTERVAL_S = 15.0
 _POLL_BACKOFF = 1.25
 FULL_RATE_JOB_COUNT = 66
 """Above this number of running jobs, each one is polled less often, so that the total cost stays constant."""
+_MIN_DEADLINE_CHECK_S = 0.5
+_MAX_DEADLINE_CHECK_S = 60.0
+"""Timers do not count the time during which the machine is suspended, whereas a start timeout does."""
 
 
 class HostAccess(NamedTuple):
@@ -80,19 +93,26 @@ class JobFollower:
     ) -> None:
         self._host = host
         self._reader = reader
+        self._queued_until_s = assignment.dispatch.queued_until_s
         self.log = JobLogFollower(reader, assignment, redactor)
         self.progress = JobProgressTracker(reader, assignment, redactor, host.readers, is_detached=host.is_detached)
 
     async def wait_for_end(self, poller: JobStatusPoller, handle: JobHandle) -> JobFinished | JobLost:
-        """Forward the job's status and output until it ends, and return its final status."""
+        """Forward the job's status and output until it ends, and return its final status.
+
+        Raises:
+            TaskFailedError: If the job is still queued after its start timeout. The caller must then kill it.
+        """
         ending = poller.get_exit_future(handle)
         interval_s = LOG_POLL_INTERVAL_S
         while not ending.done():
             if (status := poller.get_status(handle)) is not None:
                 self.progress.set_status(status)
             if not isinstance(status, JobActive) or status.phase != "running":  # There is no new output to poll.
-                await poller.wait_for_change(handle)
+                timeout_s = self._check_start_timeout(status, poller.polled_at_s)
+                await asyncio.wait([poller.wait_for_change(handle)], timeout=timeout_s)
                 continue
+            self._queued_until_s = None
             # A change of status, such as an outage, must not wait for a slow poll.
             events: set[asyncio.Future[Any]] = {ending}
             if self._host.can_be_unreachable:
@@ -108,6 +128,17 @@ class JobFollower:
                     interval_s = LOG_POLL_INTERVAL_S
         self.progress.set_end(ending.result())
         return ending.result()
+
+    def _check_start_timeout(self, status: JobActive | JobStatusUnknown | None, polled_at_s: float) -> float | None:
+        """Raise `TaskFailedError` if the job has missed its start timeout, and otherwise return when to check again.
+
+        Only a poll that began after the deadline proves this. The job may have started since an earlier one.
+        """
+        if self._queued_until_s is None or not isinstance(status, JobActive) or status.phase != "queued":
+            return None
+        if polled_at_s > self._queued_until_s:
+            raise TaskFailedError(FailureCause.EXPIRED, status.reason)
+        return min(max(self._queued_until_s - time.time(), _MIN_DEADLINE_CHECK_S), _MAX_DEADLINE_CHECK_S)
 
     async def read_rest(self, ended: JobFinished | JobLost, then: Callable[[JobOutputReader], T]) -> T:
         """Forward the rest of an ended job's output, and return what `then` makes of its reader, which may block."""

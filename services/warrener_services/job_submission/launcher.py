@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import time
 from collections.abc import Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
@@ -16,7 +17,7 @@ from typing import Literal
 
 import structlog
 
-from warrener.core.errors import TaskFailedError
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import AttemptRef, InstanceId, WorkerName
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
@@ -67,6 +68,9 @@ class JobLauncher:
 
     async def start(self, assignment: AssignedAttempt, job: Job) -> JobHandle:
         """Start a job as soon as the target accepts it. If it exists by then, it is returned despite a stop request."""
+        dispatch = assignment.dispatch
+        if dispatch.max_queued_s is not None and not isinstance(self._target, LeaseEnforcingTarget):
+            assignment.dispatch = dispatch.model_copy(update={"queued_until_s": time.time() + dispatch.max_queued_s})
         return await self._submit(assignment, job, self._start_semaphore)
 
     async def resume(self, assignment: AssignedAttempt, job: Job) -> None:
@@ -83,6 +87,9 @@ class JobLauncher:
                     result = await self._try_start(assignment, job)
                 if not isinstance(result, JobPostponed):
                     break
+                # A job may already exist at a target that is unreachable, or after a restart of the worker.
+                if not isinstance(result, TargetUnreachable) and assignment.ref not in self._handles:
+                    _raise_if_overdue(assignment, result.reason)
                 log.info("job is waiting for its target", attempt=str(assignment.ref), reason=result.reason)
                 assignment.report_wait(result.reason, down=isinstance(result, TargetUnreachable))
                 await asyncio.sleep(result.retry_after_s)
@@ -170,6 +177,12 @@ class JobLauncher:
         )
         self._handles[handle.ref] = handle
         return assignment
+
+
+def _raise_if_overdue(assignment: AssignedAttempt, reason: str) -> None:
+    until_s = assignment.dispatch.queued_until_s
+    if until_s is not None and time.time() > until_s:
+        raise TaskFailedError(FailureCause.EXPIRED, reason)
 
 
 def _report_slow_start(assignment: AssignedAttempt) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Mapping
 from typing import Final
 
@@ -39,6 +40,8 @@ class JobStatusPoller:
         self._statuses: dict[AttemptRef, JobActive | JobStatusUnknown] = {}
         self._paused_count = 0
         self._changes: dict[AttemptRef, asyncio.Future[None]] = {}
+        self.polled_at_s = 0.0
+        """When the poll began that `get_status` is based on, as a Unix time."""
 
     def get_status(self, job: JobHandle) -> JobActive | JobStatusUnknown | None:
         """Return an unfinished job's status as of the last poll, or `None` if no poll has included it.
@@ -83,7 +86,9 @@ class JobStatusPoller:
             self._is_polling = False
             await asyncio.sleep(COALESCE_WINDOW_S if len(self._jobs) > MAX_UNCOALESCED_JOBS else 0)
             self._is_polling = True
+            started_s = time.time()
             states = await self._poll_all()
+            self.polled_at_s = started_s
             before = self._statuses
             self._statuses = {
                 ref: state for ref, state in states.items() if isinstance(state, (JobActive, JobStatusUnknown))

@@ -9,7 +9,6 @@ import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -19,6 +18,7 @@ import pytest
 
 from tests.contract.suites.targets import ENV, REF, is_running, read_output, shell, start_job, wait_for_end
 from tests.support.attempts import is_alive, python, read_text_or_empty
+from tests.support.job_executor_harness import JobExecutorHarness
 from tests.support.servers.slurm import SlurmServer
 from tests.support.slurm import FAST_TIMEOUTS, get_shared_slurm, make_batch_target
 from tests.support.waiting import wait_until
@@ -175,7 +175,7 @@ async def test_foreign_jobs_cannot_forge_our_state_and_are_not_cancelled(slurm, 
         submit(f"--chdir=/x{line}|/y", f"--job-name={line}")
     same_name = submit("--array=0", f"--job-name={stored.batch.job_name}", f"--chdir={stored.batch.directory}")
     rows = await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
-    assert not [row for row in rows if row.phase == "unschedulable"]
+    assert not [row for row in rows if row.reason == "PartitionTimeLimit"]
     await target.kill(started, "cancelled")
     await wait_for_end(target, started)
     await target.clean_up(started)
@@ -413,24 +413,48 @@ async def test_preempted_attempt_is_lost(job, tmp_path) -> None:
         assert "was terminated by the cluster on node n1 (PREEMPTED)" in str(await wait_for_end(target, started))
 
 
-async def test_attempt_that_can_never_start_is_cancelled_with_advice(slurm, make_target, job) -> None:
+@contextmanager
+def limit_time_to_a_minute(slurm: SlurmServer) -> Iterator[None]:
     slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
     try:
-        target = make_target()
-        started = await start_job(target, job("true", timeout_s=3600))
-        end = await wait_for_end(target, started)
-        assert isinstance(end, JobFinished)
-        assert end.stop_reason == "rejected"
-        assert "it requests more time than allowed (PartitionTimeLimit)" in str(end.error)
-        assert "lower its `timeout`" in str(end.error)
-        await target.clean_up(started)
-        assert not [
-            row
-            for row in await LocalBatchCommandRunner(slurm.env).run(SlurmBatchSystem().build_status_command())
-            if row.phase == "unschedulable"
-        ]
+        yield
     finally:
         slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
+
+
+async def test_jobs_above_a_limit_are_explained_and_run_when_it_is_raised(slurm, make_target, job) -> None:
+    with limit_time_to_a_minute(slurm):
+        target = make_target()
+        jobs = await asyncio.gather(*(start_job(target, job("true", timeout_s=3600), ref) for ref in refs(2)))
+        seen = await wait_until(lambda: target.poll(jobs, 0), lambda seen: repr(seen).count("PartitionTimeLimit") == 2)
+    (reason,) = {status.reason for status in seen.values()}
+    assert reason == (
+        "queued in Slurm (PartitionTimeLimit): it requests more time than allowed. Waiting is unlikely to help, unless "
+        "the job has another partition or QOS that can run it. To fix this, lower its `timeout`, or use another "
+        "partition or QOS"
+    )
+    assert [(await wait_for_end(target, started)).exit_code for started in jobs] == [0, 0]
+
+
+async def test_start_timeout_withdraws_a_queued_job_with_the_reason(slurm, make_target, tmp_path) -> None:
+    worker = JobExecutorHarness(tmp_path, target=make_target(options=["--hold"]))
+    assignment = worker.make_assignment()
+    assignment.dispatch = assignment.dispatch.model_copy(update={"max_queued_s": 1})
+
+    error = await worker.expect_failure(assignment)
+
+    assert (error.cause, assignment.job.phase) == ("expired", "queued")
+    assert "is held in Slurm" in str(error)
+    assert assignment.job.job_id not in slurm.run("squeue", "-h", "-r", "-o", "%i").split()
+
+
+async def test_job_that_is_requeued_while_it_runs_is_lost(slurm, make_target, job, tmp_path) -> None:
+    target = make_target(timeouts=FAST_TIMEOUTS._replace(report_wait_s=60))
+    started = await start_job(target, job(*shell(WAIT_FOR_GO_SCRIPT)))
+    await wait_until((tmp_path / "run" / "count").exists)
+    await wait_until_running(target, started)
+    slurm.run("scontrol", "requeuehold", (await target.poll([started], 0))[started.ref].job_id)
+    assert "was interrupted in the batch system, and requeued" in (await wait_for_end(target, started)).reason
 
 
 async def test_next_attempt_excludes_failed_node_unless_it_is_the_only_one(slurm, make_target, job) -> None:
@@ -551,22 +575,6 @@ async def test_externally_cancelled_attempt_stays_cancelled_after_worker_restart
     result = await wait_for_end(first, started)
     assert "was cancelled in the batch system" in result.error
     assert await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started) == result
-
-
-async def test_refused_attempt_stays_refused_after_worker_restart(slurm, make_target, job, tmp_path) -> None:
-    slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
-    try:
-        first = make_target()
-        started = await start_job(first, job("touch", "ran", timeout_s=3600))
-        result = await wait_for_end(first, started)
-    finally:
-        slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
-    assert result.stop_reason == "rejected"
-    # Without the limit, Slurm gives the job a node unless it has been cancelled already. Its command must not run.
-    await wait_until(lambda: not slurm.run("squeue", "-h"))
-    again = await wait_for_end(make_target(runner=StaleControllerRunner(slurm.env)), started)
-    assert replace(again, node="") == result
-    assert not (tmp_path / "run" / "ran").exists()
 
 
 async def test_attempt_killed_before_start_stays_lost_after_worker_restart(slurm, make_target, job) -> None:

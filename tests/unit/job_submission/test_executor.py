@@ -16,10 +16,12 @@ from warrener.targets.base import (
     JobFinished,
     JobHandle,
     JobLost,
+    JobPostponed,
     JobStatusUnknown,
     PilotUsage,
 )
-from warrener_services.job_submission import cancellation, launcher
+from warrener.worker.executor import AssignedAttempt
+from warrener_services.job_submission import cancellation, follower, launcher, poller
 from warrener_services.job_submission.progress import report_job
 
 
@@ -150,3 +152,44 @@ async def test_cancel_does_not_wait_for_the_unreachable_files_of_a_finished_job(
         await wait_until(task.cancelled)
     finally:
         outage.set()
+
+
+def limit_queue_time(worker: JobExecutorHarness, max_queued_s: float) -> AssignedAttempt:
+    assignment = worker.make_assignment()
+    assignment.dispatch = assignment.dispatch.model_copy(update={"max_queued_s": max_queued_s})
+    return assignment
+
+
+async def test_job_that_is_still_queued_after_its_start_timeout_is_killed(tmp_path: Path) -> None:
+    queue = QueueingTarget()
+    queue.takes.set()
+    worker = JobExecutorHarness(tmp_path, target=queue)
+    assignment = limit_queue_time(worker, 0)
+    error = await worker.expect_failure(assignment)
+    assert (error.cause, str(error), queue.states) == ("expired", "held", {assignment.ref: NEVER_STARTED})
+
+
+async def test_job_that_its_target_does_not_accept_expires(tmp_path: Path) -> None:
+    queue = QueueingTarget()
+    queue.start = AsyncMock(return_value=JobPostponed("too many jobs", 0))
+    worker = JobExecutorHarness(tmp_path, target=queue)
+    error = await worker.expect_failure(limit_queue_time(worker, 0))
+    assert (error.cause, str(error)) == ("expired", "too many jobs")
+
+
+async def test_status_from_before_the_start_timeout_does_not_expire_a_job(tmp_path: Path, monkeypatch) -> None:
+    """The job starts while the worker's machine is asleep."""
+    queue = QueueingTarget()
+    queue.takes.set()
+    now_s = [1000.0]
+    for module in (follower, launcher, poller):
+        monkeypatch.setattr(module, "time", Mock(time=lambda: now_s[0]))
+
+    async def poll(jobs, timeout_s):
+        status = JobActive("queued", "held") if now_s[0] == 1000 else JobFinished(3, 1.0)
+        now_s[0] += 3600
+        return {job.ref: status for job in jobs}
+
+    queue.poll = poll
+    worker = JobExecutorHarness(tmp_path, target=queue)
+    assert (await worker.expect_failure(limit_queue_time(worker, 60))).exit_code == 3

@@ -40,6 +40,7 @@ from warrener_services.scheduler.lifecycle.attempts import (
     build_attempt_policy,
     build_attempt_spec,
     get_start_deadline,
+    get_max_queued_s,
     has_attempt_spec,
 )
 from warrener_services.scheduler.lifecycle.files import list_layers
@@ -253,7 +254,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += ',"check_inputs":true' if tick.runs.read_many({row.run})[row.run].check_inputs else ""
         own_fields += ',"has_auto_memory":true' if policy.auto_memory else ""
         own_fields += _serialize_quota_error(tick, row)
-        own_fields += _serialize_expected_max(tick, row)
+        own_fields += _serialize_expected_max(tick, row) + _serialize_max_queued(tick, row)
         if (is_sampled := tick.config.is_run_sampled) is not None:
             own_fields += f',"traceparent":"{format_traceparent(row.attempt_ref, is_sampled=is_sampled(row.run))}"'
     return f'{{{own_fields},{shared_fields},"body":{spec}}}'
@@ -264,6 +265,11 @@ def _serialize_expected_max(tick: Tick, row: TaskRow) -> str:
         return ""
     seconds = get_max_duration_s(tick.state.history, row)
     return "" if math.isinf(seconds) else f',"expected_max_s":{math.ceil(min(seconds, MAX_DURATION_S))}'
+
+
+def _serialize_max_queued(tick: Tick, row: TaskRow) -> str:
+    seconds = get_max_queued_s(tick, row)
+    return "" if seconds is None else f',"max_queued_s":{math.ceil(min(seconds, MAX_DURATION_S))}'
 
 
 def _serialize_quota_error(tick: Tick, row: TaskRow) -> str:

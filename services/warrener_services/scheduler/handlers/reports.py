@@ -38,6 +38,7 @@ from warrener_services.scheduler.handlers.worker_failures import fail_as_poison,
 from warrener_services.scheduler.lifecycle.attempts import (
     check_growth_limit,
     count_memory_retries,
+    expire_queued,
     grow_auto_memory,
     record_suggestion,
     requeue,
@@ -184,8 +185,11 @@ def apply_report(tick: Tick, row: TaskRow, report: AttemptReport, reporter: str)
 def _handle_uncounted_attempt(tick: Tick, row: TaskRow, report: AttemptReport) -> bool:
     """Handle the report of an attempt that does not count against the task's retries, and return whether it was one.
 
-    Such an attempt found its target down, outputs of upstream tasks missing, or inputs that have a cached result.
+    Such an attempt found its target down, outputs of upstream tasks missing, or inputs that have a cached result, or
+    it was queued for too long.
     """
+    if report.cause is FailureCause.EXPIRED and expire_queued(tick, row, report.message):
+        return True
     if report.cause is FailureCause.TARGET_DOWN and report.outcome is AttemptOutcome.FAILED:
         return handle_target_down(tick, row, report.message)
     if report.cause is FailureCause.MISSING and handle_missing_files(tick, row, report):

@@ -14,7 +14,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.sizes import format_binary_size
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_queues import get_job_queue
-from warrener.core.task_states import HELPER_ROLES, TaskState, TaskTransition
+from warrener.core.task_states import HELPER_ROLES, TaskState, TaskTransition, can_transition
 from warrener.db.rows.tasks import ResourceSuggestionRow, TaskRow, list_failed_tries
 from warrener.messages.heartbeats import get_worker_resources
 from warrener.messages.usage_and_progress import ResourceUsage
@@ -297,11 +297,15 @@ def load_environment_task(tick: Tick, row: TaskRow) -> TaskRow | None:
 
 # ── Start deadlines ─────────────────────────────────────────────────────────────────────────────────────────
 # Enforces `start_timeout`: a task that has not started by its start deadline expires, in any state.
+#
+# While a job is queued at its target, its worker decides, because a heartbeat may be older than the job's start.
 
 
 _RECHECK_PAUSED = timedelta(seconds=5)
 _TIME_TO_CLAIM = timedelta(seconds=1)
 """The minimum time for which a ready task can be claimed. Without it, `start_timeout: 0` could never run."""
+_MIN_QUEUED_S = 30.0
+"""The minimum time that a target gets to start a job. Even an idle cluster needs several seconds."""
 
 
 def get_start_deadline(tick: Tick, row: TaskRow) -> datetime | None:
@@ -335,6 +339,21 @@ def expire_if_late(tick: Tick, row: TaskRow, need: str | None = None) -> bool:
         message=f"{reason} its start timeout of {row.policy.start_timeout_s:g} s",
         worker=None,
     )
+    return True
+
+
+def get_max_queued_s(tick: Tick, row: TaskRow) -> float | None:
+    """Return how long a dispatched job may wait at its target, or None if no start timeout applies."""
+    deadline = get_start_deadline(tick, row)
+    return None if deadline is None else max((deadline - tick.now).total_seconds(), _MIN_QUEUED_S)
+
+
+def expire_queued(tick: Tick, row: TaskRow, reason: str) -> bool:
+    """Expire a task whose worker has withdrawn its job after `get_max_queued_s`, and return whether it expired."""
+    if row.policy.start_timeout_s is None or not can_transition(row.state, TaskTransition.EXPIRE):
+        return False
+    message = f"its target did not start it within its start timeout of {row.policy.start_timeout_s:g} s: {reason}"
+    tick.transition(row, TaskTransition.EXPIRE, message=message)
     return True
 
 

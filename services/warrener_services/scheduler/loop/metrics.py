@@ -78,7 +78,7 @@ TICK_FAILURES = Metric(
 
 _WORK_BOUNDS_S = (0.01, 0.05, 0.25, 1, 5, 15, 60, 300, 900, 3_600, 4 * 3_600, 12 * 3_600, 48 * 3_600)
 _TICK_BOUNDS_S = (0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10)
-_FAILURE_CAUSES = tuple(cause for cause in FailureCause if cause is not FailureCause.CANCELLED)
+_FAILURE_CAUSES = tuple(cause for cause in FailureCause if cause not in (FailureCause.CANCELLED, FailureCause.EXPIRED))
 _FAILED_ENDINGS = frozenset({AttemptEnding.FAILED, AttemptEnding.LOST})
 
 

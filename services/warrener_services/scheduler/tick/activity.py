@@ -79,7 +79,9 @@ class TickActivity:
 def _classify_ending(transition: TaskTransition, cause: str | None, *, was_taken: bool) -> AttemptEnding:
     if transition is TaskTransition.CONFIRM_CANCEL:
         return AttemptEnding.CANCELLED
-    if transition is TaskTransition.EXPIRE or cause == FailureCause.LOST:
+    if transition is TaskTransition.EXPIRE:
+        return AttemptEnding.UNCLAIMED
+    if cause == FailureCause.LOST:
         return AttemptEnding.LOST if was_taken else AttemptEnding.UNCLAIMED
     return AttemptEnding.FAILED if cause or transition is TaskTransition.FAIL else AttemptEnding.SUCCEEDED
 

@@ -72,7 +72,7 @@ def _build_failure_alert(kind: AlertKind, row: TaskRow, run: RunRow) -> Alert:
     if kind is AlertKind.START_TIMEOUT:
         cause = (
             "All workers were busy or unavailable until the task's start timeout (`start_timeout`) passed, "
-            "or its dependencies took too long."
+            "its job waited in a cluster's queue, or its dependencies took too long."
         )
     else:
         cause = CAUSE_EXPLANATIONS.get(row.cause or "", "")

@@ -29,7 +29,8 @@ class Cluster:
         self.run = self.harness.submit({"a": job(**fields)})
         self.harness.settle()
         self.harness.deliver(self.worker.heartbeat(detached_jobs=True))
-        self.grant = self.harness.grant(self.worker, self.harness.last_dispatch())
+        self.dispatch = self.harness.last_dispatch()
+        self.grant = self.harness.grant(self.worker, self.dispatch)
 
     def beat(self, phase: str, reason: str = "", **fields) -> None:
         heartbeat = self.worker.heartbeat(self.grant, detached_jobs=True)
@@ -67,7 +68,7 @@ def test_all_views_follow_any_change_of_phase(loses_contact: bool) -> None:
 
 
 @pytest.mark.slow
-def test_no_timeout_ends_a_queued_job_and_its_wait_is_not_run_time() -> None:
+def test_scheduler_never_ends_a_queued_job_itself_and_its_wait_is_not_run_time() -> None:
     cluster = Cluster(timeout="1m", start_timeout="1m")
     for beat in range(100):
         cluster.harness.advance(seconds=20)
@@ -79,6 +80,24 @@ def test_no_timeout_ends_a_queued_job_and_its_wait_is_not_run_time() -> None:
     task = cluster.task
     assert (task.node, (task.finished_at - task.started_at).total_seconds()) == ("n1", 3)
     assert cluster.harness.engine.state.history.get_expected_s("w", "a") == 3
+
+
+@pytest.mark.parametrize(("start_timeout", "max_queued_s"), [(None, None), ("1h", 3600), (0.5, 30)])
+def test_worker_is_told_how_long_a_job_may_be_queued(start_timeout, max_queued_s: int | None) -> None:
+    cluster = Cluster(start_timeout=start_timeout)
+    assert cluster.dispatch.max_queued_s == max_queued_s
+
+
+@pytest.mark.parametrize("loses_contact", [False, True])
+def test_job_that_its_worker_has_withdrawn_expires_without_a_retry(loses_contact: bool) -> None:
+    cluster = Cluster(start_timeout="1m", retries=3)
+    for _ in range(6 * loses_contact):
+        cluster.harness.advance(seconds=30)
+    cluster.end("failed", "queued", cause="expired", message="queued in Slurm (Priority)")
+    assert (cluster.task.state, cluster.task.attempt, cluster.task.job_id) == ("expired", 1, "7_0")
+    assert cluster.client.get_status(cluster.run).state == "failed"
+    explanation = cluster.client.explain_task(cluster.run, "a").explanation
+    assert "its target did not start it within its start timeout of 60 s: queued in Slurm (Priority)" in explanation
 
 
 def test_map_is_queued_while_its_items_are(capsys: pytest.CaptureFixture[str]) -> None:
