@@ -48,6 +48,9 @@ A worker can lift the lease of a running job that only waits for it, by making i
 A job that runs on another host than its worker has no lease. Instead, its runner periodically checks that a
 worker is still responsible for it (see `OrphanedJobDetector`).
 
+**Shutdowns.** A host that shuts down signals its processes in no particular order. If a command ends as such a signal
+would end it, the runner therefore waits a moment for its own signal, before it reports a failure of the command.
+
 **Purges.** A job may wait in a queue for days, so it starts only if all the paths in its `input_list` still exist.
 
 **Batch systems.** On a compute node the runner takes the place of a batch script (see `JobRunner.run_as_batch_job`),
@@ -93,6 +96,9 @@ MAX_SUSPENDING_S = 3.0  # The scheduler requeues the task soon after its lease e
 LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it has read.
 BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
 TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
+SHUTDOWN_EXIT_CODES = tuple(code for number in (signal.SIGTERM, signal.SIGHUP) for code in (-number, 128 + number))
+"""How a process ends in a shutdown of its host: by the signal itself, or with the code that a shell makes of it."""
+SHUTDOWN_WAIT_S = 2.0  # The longest expected time between the first and the last process that a shutdown signals.
 PREEMPTION_QUERY_TIMEOUT_S = 30.0
 MIN_POLLED_GRACE_S = 60
 POLLS_PER_GRACE = 4  # Polling for a shorter grace time would burden the controller.
@@ -685,6 +691,27 @@ class JobRunner:
             None if at is None else at + pause_s for at in (self._end_at, self._kill_at, self._checkpoint_at)
         )
 
+    def _wait_for_shutdown_signal(self) -> bool:
+        """Return whether this process has been signalled too. It waits only if the command's end suggests that."""
+        is_suspect = self._get_exit_code() in SHUTDOWN_EXIT_CODES
+        signals = (signal.SIGTERM, signal.SIGHUP) if is_suspect else (signal.SIGTERM,)
+        until = time.monotonic() + SHUTDOWN_WAIT_S
+        while is_suspect and RECEIVED_SIGNALS.isdisjoint(signals) and time.monotonic() < until:
+            time.sleep(MIN_SAMPLE_INTERVAL_S)
+        return not RECEIVED_SIGNALS.isdisjoint(signals)
+
+    def _detect_outside_stop(self, earlier_memory_kills: int) -> None:
+        """Find out whether a command that this runner has not stopped was ended by its host or its batch system."""
+        is_signalled = self._wait_for_shutdown_signal()
+        if self._is_batch_job:
+            self._detect_termination()
+            self._check_killed_steps(earlier_memory_kills)
+        elif is_signalled and not (reason := read_text("stop")):
+            self._stop_reason = ""
+            self._error = EXTERNAL_STOP_MESSAGE
+        elif is_signalled and self._get_exit_code() in SHUTDOWN_EXIT_CODES:  # The worker was the first to react.
+            self._stop_reason = reason
+
     def _detect_termination(self) -> None:
         """Find out whether the command has exited because the batch system is terminating the job.
 
@@ -745,9 +772,8 @@ class JobRunner:
             self._close()
             if self._pilot_usage and self._preemption and self._preemption.may_have_steps():
                 kill_pilot_leftovers(self._env[b"WARRENER_OUTPUT"])
-            if self._is_batch_job and self._stop_reason is None:
-                self._detect_termination()
-                self._check_killed_steps(earlier_memory_kills)
+            if self._stop_reason is None:
+                self._detect_outside_stop(earlier_memory_kills)
             self._blame_pilot_end()
             self._part_results.append(f'["{part}", {self._get_exit_code()}, {self._format_error_json()}]')
         return self._get_exit_code()

@@ -19,6 +19,7 @@ from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome
 from warrener.messages.turns import MAX_TURN_BYTES
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
+from warrener.targets.runner import SHUTDOWN_EXIT_CODES, SHUTDOWN_WAIT_S
 from warrener.worker import results
 from warrener.worker.executor import AssignedAttempt, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report
@@ -29,6 +30,7 @@ LINGERING_THREAD_NOTE = (
 )
 
 _JOB_MARGIN_S = 60.0
+_SHUTDOWN_POLL_S = 0.1
 
 
 class AttemptRunner:
@@ -88,7 +90,11 @@ class AttemptRunner:
                 from warrener.workflows.spec.confinement import check_dispatch
 
                 check_dispatch(attempt.dispatch)
-            output = await self._executor.execute(attempt.assignment)
+            try:
+                output = await self._executor.execute(attempt.assignment)
+            except TaskFailedError as failure:
+                await self._raise_if_shutting_down(failure)
+                raise
         except BaseException as error:
             # An error ends the attempt, not the worker. Only a discarded coroutine or a shutdown is re-raised.
             if isinstance(error, GeneratorExit) and not _is_current_task(attempt):
@@ -101,6 +107,18 @@ class AttemptRunner:
                 raise
             return self._build_result(attempt, None, error)
         return self._build_result(attempt, output, None)
+
+    async def _raise_if_shutting_down(self, failure: TaskFailedError) -> None:
+        """Declare an attempt lost if its process has ended with a signal that reaches this worker a moment later.
+
+        A job's runner decides this for the job, because it is on the job's host and outlives the worker.
+        """
+        if failure.exit_code not in SHUTDOWN_EXIT_CODES or self._executor.kind is TaskKind.JOB:
+            return
+        for _ in range(round(SHUTDOWN_WAIT_S / _SHUTDOWN_POLL_S)):
+            await asyncio.sleep(_SHUTDOWN_POLL_S)
+            if self._is_stopping():
+                raise TaskFailedError(FailureCause.LOST, "its process was stopped together with its worker")
 
     def _build_result(
         self, attempt: ActiveAttempt, output: Any, error: BaseException | None

@@ -72,7 +72,8 @@ class EnvironmentTaskExecutor:
         try:
             built = await self._build_when_reachable(assignment, spec)
         except TaskFailedError as error:
-            raise TaskFailedError(error.cause, shorten_reason(f"{problem}: {error}\n{advice}")) from error
+            message = shorten_reason(f"{problem}: {error}\n{advice}")
+            raise TaskFailedError(error.cause, message, exit_code=error.exit_code) from error
         if built.digest != spec.pinned_digest:
             found = ", ".join(sorted({*built.packages} - {*spec.pinned}) or built.modules) or "fewer packages"
             raise TaskFailedError(FailureCause.ENV, shorten_reason(f"{problem}: the target now has {found}. {advice}"))

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.worker_harness import run_in_virtual_time
-from warrener.core.errors import FailureCause
+from tests.support.worker_harness import run_in_virtual_time, virtual_time
+from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import InstanceId
 from warrener.core.task_kinds import TaskKind
 from warrener.fs.site_layout import SiteLayout
@@ -160,3 +160,15 @@ async def test_worker_shutdown_leaves_attempt_unfinished():
     with pytest.raises(asyncio.CancelledError):
         await task
     assert not work.finished
+
+
+@pytest.mark.parametrize(
+    ("exit_code", "stops_after_s", "cause", "waited_s"),
+    [(143, 0.45, "lost", 0.5), (-1, 0.45, "lost", 0.5), (143, 60, "exit", 2), (1, 0.45, "exit", 0)],
+)
+@virtual_time
+async def test_process_that_is_terminated_just_before_its_worker_is_lost(exit_code, stops_after_s, cause, waited_s):
+    loop, work = asyncio.get_running_loop(), make_attempt(recovered=False)
+    executor = RaisingExecutor(TaskFailedError(FailureCause.EXIT, "it died", exit_code=exit_code))
+    await AttemptRunner(executor, lambda: loop.time() > work.started_s + stops_after_s).execute(work)
+    assert (work.result.cause, loop.time() - work.started_s) == (cause, pytest.approx(waited_s))

@@ -13,6 +13,7 @@ from typing import Any, Literal, NamedTuple, Self
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import DEFAULT_PROJECT, RunId
 from warrener.core.redaction import redact_urls
+from warrener.targets.runner import SHUTDOWN_EXIT_CODES
 
 BuildLogCallback = Callable[[Literal["stdout", "stderr"], str], None]
 """Receives the build output line by line. It must be fast and must never block."""
@@ -139,7 +140,9 @@ class EnvironmentHost:
             ended = f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
             advice = "Check whether the host limits the memory or CPU time of processes." if code < 0 else advice
             quoted = self._redact(output["stderr"] or output["stdout"])
-            raise build_failure(f"{tool or Path(argv[0]).name} {ended}", quoted, advice)
+            failure = build_failure(f"{tool or Path(argv[0]).name} {ended}", quoted, advice)
+            failure.exit_code = code if code in SHUTDOWN_EXIT_CODES else None  # The worker checks for a shutdown.
+            raise failure
         return EnvironmentCommandResult(code, **output)
 
     def _redact(self, text: str) -> str:
