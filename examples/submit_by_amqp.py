@@ -24,7 +24,7 @@ async def main(secret: bytes) -> None:
         replies = await channel.declare_queue(f"replies.{uuid.uuid4().hex}", exclusive=True)
         events = await channel.declare_queue(f"events.{uuid.uuid4().hex}", exclusive=True)
         await events.bind("warrener.events", "runs")  # Bind before submitting, so that no event is missed.
-        submissions = await channel.get_exchange("warrener.reports")
+        submissions = await channel.get_exchange("warrener.reports", ensure=False)  # A client may not declare it.
         message = aio_pika.Message(
             body, type="submit/1", message_id=uuid.uuid4().hex, reply_to=replies.name, correlation_id=key,
             headers={"signature": signature}, delivery_mode=aio_pika.DeliveryMode.PERSISTENT,

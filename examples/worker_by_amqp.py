@@ -135,17 +135,19 @@ async def main(key: Ed25519PublicKey) -> None:
     async with await aio_pika.connect(os.environ["WARRENER_BROKER"]) as connection:
         channel = await connection.channel()
         await channel.set_qos(prefetch_count=SLOTS)
-        worker = Worker(await channel.get_exchange(f"warrener.up.{POOL}"), key)
+        worker = Worker(await channel.get_exchange(f"warrener.up.{POOL}", ensure=False), key)  # Pools declare nothing.
         inbox = None
         while not worker.has_queues.is_set():
             await worker.publish("requests", "queue-request/1", task_kind="call", apps=[APP])
             await asyncio.sleep(0.5)
             if inbox is None:
                 with suppress(aio_pika.exceptions.ChannelNotFoundEntity):  # This error closes the channel.
-                    inbox = await (await connection.channel()).get_queue(f"inbox.{NAME}.{ME['instance_id']}{SUFFIX}")
-                    await inbox.consume(worker.handle_inbox)
+                    name = f"inbox.{NAME}.{ME['instance_id']}{SUFFIX}"
+                    queue = await (await connection.channel()).get_queue(name, ensure=False)
+                    inbox = await queue.consume(worker.handle_inbox)
         for task_queue in TASK_QUEUES:
-            await (await channel.get_queue(f"dispatches.{task_queue}")).consume(worker.handle_dispatches)
+            queue = await channel.get_queue(f"dispatches.{task_queue}", ensure=False)
+            await queue.consume(worker.handle_dispatches)
         while True:
             worker.heartbeat_requested.clear()
             await worker.send_heartbeat()

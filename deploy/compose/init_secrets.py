@@ -27,7 +27,7 @@ from cryptography.x509.oid import NameOID
 
 from warrener.api.installation import PoolHostsDefinition, ServerDefinition
 from warrener.api.users import ProjectSections
-from warrener.broker.permissions import BrokerPermissions, BrokerUser
+from warrener.broker.permissions import CLIENT_PERMISSIONS, UNRESTRICTED, BrokerUser
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.messages.signing import create_keys
@@ -81,12 +81,6 @@ The memory watermark is below the container's limit, so that RabbitMQ blocks pub
 disk limit is far below the reserve that workers keep free, so that a job is stopped before publishers are blocked. The
 definitions, with the virtual host and its users, are imported at every start.
 """
-_ORCHESTRATOR_QUEUES = r"submissions|(replies|events)\..*"
-_ORCHESTRATOR_PERMISSIONS = BrokerPermissions(
-    configure=f"^({_ORCHESTRATOR_QUEUES})$",
-    write=rf"^({_ORCHESTRATOR_QUEUES}|warrener\.reports)$",
-    read=r"^((replies|events)\..*|warrener\.(events|reports))$",
-)
 
 
 def write_secrets(root: Path, environ: Mapping[str, str], installation: str = "{}") -> None:
@@ -160,8 +154,8 @@ def _parse_installation(text: str, default_url: str) -> tuple[ServerDefinition, 
 def _make_broker_files(originals: Path) -> dict[str, str]:
     """Return RabbitMQ's configuration, the URL of each user, and the login for its management page, by file name."""
     users = generate_broker_users()
-    users["orchestrator"] = BrokerUser("orchestrator", "", _ORCHESTRATOR_PERMISSIONS)
-    users["admin"] = BrokerUser("admin", "", BrokerPermissions(".*", ".*", ".*"))
+    users["orchestrator"] = BrokerUser("orchestrator", "", CLIENT_PERMISSIONS)
+    users["admin"] = BrokerUser("admin", "", UNRESTRICTED)
     users = {key: user._replace(password=_read_or_create(originals / f"broker-{key}")) for key, user in users.items()}
     definitions = build_installation_definitions("warrener", list(users.values()))
     definitions["users"][-1]["tags"] = ["administrator"]  # For the management interface.

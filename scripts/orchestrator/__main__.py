@@ -20,6 +20,7 @@ from scripts.orchestrator.history.log import HistoryLog
 from scripts.orchestrator.history.report import FINAL_STATES, CampaignReport
 from warrener.broker.base import Broker
 from warrener.broker.factory import open_broker
+from warrener.broker.permissions import CLIENT_PERMISSIONS
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
 from warrener.messages.signing import read_submit_key
@@ -54,7 +55,7 @@ async def connect_and_orchestrate(
     options: argparse.Namespace, settings: Settings, gateway_url: str | None = None
 ) -> int:
     """Call `orchestrate` with a new connection to the broker that the settings name."""
-    async with open_broker(settings.broker, name="mock-orchestrator") as broker:
+    async with open_broker(settings.broker, name="mock-orchestrator", permissions=CLIENT_PERMISSIONS) as broker:
         return await orchestrate(options, broker, settings, gateway_url)
 
 

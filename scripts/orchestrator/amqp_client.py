@@ -12,7 +12,7 @@ from typing import Any, Self
 
 from scripts.orchestrator.waiting import wait_until
 from warrener.broker.base import Broker, BrokerDelivery, Message, QueueDeclaration, QueueSubscription
-from warrener.broker.topology import REPORTS_EXCHANGE, SUBMISSIONS_QUEUE, get_event_queue
+from warrener.broker.topology import REPORTS_EXCHANGE, get_event_queue
 from warrener.core.errors import BrokerUnavailableError, InvalidMessageError, QueueFullError
 from warrener.core.ids import RunId, new_token
 from warrener.messages.base import decode, encode
@@ -47,10 +47,9 @@ class AmqpClient:
 
     async def __aenter__(self) -> Self:
         async def subscribe(queue: QueueDeclaration, prefetch: int) -> QueueSubscription:
-            await self._broker.declare([SUBMISSIONS_QUEUE])
             return await self._broker.subscribe([queue], prefetch=prefetch)
 
-        # A fault test may have stopped the broker before this client has started.
+        # A fault test may have stopped the broker, and no scheduler may have created the exchanges yet.
         wait = partial(wait_until, ignore=BrokerUnavailableError, timeout_s=_START_TIMEOUT_S, interval_s=1.0)
         replies = await wait(partial(subscribe, QueueDeclaration(f"replies.{self._client_id}", exclusive=True), 100))
         runs = await wait(partial(subscribe, get_event_queue(self._client_id, "runs"), 500))

@@ -93,7 +93,8 @@ class QueueDeclaration:
             drops its oldest messages, so that a slow consumer cannot block publishers.
         untrusted: Whether a worker pool can fill the queue. Its discarded messages then never reach the dead-letter
             queue, which all pools share, and a consumer that is far behind receives empty bodies to bound its memory.
-        passive: Whether another service declares the queue. A subscriber then only consumes from it.
+        passive: Whether another service declares the queue. It is then never declared, so reading it is the only
+            permission that is needed.
     """
 
     name: str
@@ -153,6 +154,8 @@ class Broker(AsyncCloseable, Protocol):
     async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
         """Declare the given queues and the exchanges in `warrener.broker.topology`. This is idempotent.
 
+        Passive queues are only looked for, and exchanges that the user may not configure are left to the schedulers.
+
         Returns:
             The names of the durable queues that did not exist before.
 
@@ -195,7 +198,8 @@ class Broker(AsyncCloseable, Protocol):
                 The server may send this many from each queue. The excess is buffered in this process, where other
                 consumers cannot get it.
             on_queue_lost: Called for each durable queue that is missing when consuming starts (including the first
-                time), and for each one that is deleted later.
+                time), and for each one that is deleted later. A consumer that the broker cancels for another reason,
+                such as its consumer timeout, is restored without this call.
 
         Raises:
             BrokerUnavailableError: If a passive queue does not exist. If one is deleted later, the subscription pauses

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
 
 from warrener.broker.base import Broker
 from warrener.core.errors import InvalidSettingsError
 
+if TYPE_CHECKING:
+    from warrener.broker.permissions import BrokerPermissions
 
-def open_broker(url: str, *, name: str) -> Broker:
+
+def open_broker(url: str, *, name: str, permissions: BrokerPermissions | None = None) -> Broker:
     """Create a broker connection for the URL, without waiting for the server. This requires a running event loop.
 
     Args:
         url: An `amqp://`, `amqps://` or `memory://` URL. All `memory://` connections in a process share one broker.
         name: The connection name that the broker's administrators see, made up of the service and its host.
+        permissions: The permissions that the URL's user is known to have. By default, they follow from its name.
 
     Raises:
         InvalidSettingsError: If the URL is invalid.
@@ -27,7 +32,7 @@ def open_broker(url: str, *, name: str) -> Broker:
     if scheme in ("amqp", "amqps"):
         from warrener.broker.rabbitmq.broker import RabbitMQBroker
 
-        return RabbitMQBroker.connect(url, name=name)
+        return RabbitMQBroker.connect(url, name=name, permissions=permissions)
     raise InvalidSettingsError(
         "WARRENER_BROKER: unsupported broker URL; use amqp://user:password@host:port/vhost, amqps://… or memory://"
     )

@@ -1,17 +1,22 @@
 """The RabbitMQ permissions that worker pools and services need for the names in `warrener.broker.topology`.
 
 See https://www.rabbitmq.com/docs/access-control#authorisation for the operations that each permission allows.
+
+A user declares only what it may configure, not even passively: RabbitMQ 4.2.6 and 4.3.0 refuse a passive declaration
+without that permission, and later releases one without any permission. A user that may not declare an exchange or a
+queue learns that it is missing from publishing or consuming.
 """
 
 from __future__ import annotations
 
 import base64
 import hashlib
+import re
 import secrets
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from warrener.core.pools import qualify_name
+from warrener.core.pools import parse_pool_user, qualify_name
 
 
 class BrokerPermissions(NamedTuple):
@@ -20,6 +25,19 @@ class BrokerPermissions(NamedTuple):
     configure: str
     write: str
     read: str
+
+    def may_declare(self, name: str) -> bool:
+        """Return whether every RabbitMQ release allows declaring this exchange or queue, actively or passively."""
+        return re.search(self.configure, name) is not None
+
+
+UNRESTRICTED = BrokerPermissions(".*", ".*", ".*")
+CLIENT_PERMISSIONS = BrokerPermissions(
+    configure=r"^(replies|events)\..*$",
+    write=r"^(warrener\.reports|(replies|events)\..*)$",
+    read=r"^(warrener\.events|(replies|events)\..*)$",
+)
+"""The permissions of a program that submits and follows runs over AMQP."""
 
 
 def get_pool_permissions(pool: str) -> BrokerPermissions:
@@ -44,7 +62,7 @@ def _build_service_permissions(queues: str, *, publishes_to: str, binds_to: str)
 
 
 SERVICE_PERMISSIONS: Mapping[str, BrokerPermissions] = {
-    "scheduler": BrokerPermissions(".*", ".*", ".*"),
+    "scheduler": UNRESTRICTED,
     "gateway": _build_service_permissions(
         r"(control|events|ingest)\..*",
         publishes_to="control|inbox|reports",
@@ -56,6 +74,22 @@ SERVICE_PERMISSIONS: Mapping[str, BrokerPermissions] = {
     ),
 }
 """The permissions of each service's broker user. Unlike worker pools, these services are trusted."""
+
+
+def format_service_user(service: str) -> str:
+    """Return the name of a service's generated broker user."""
+    return f"warrener-{service}"
+
+
+def get_user_permissions(user: str) -> BrokerPermissions:
+    """Return the permissions that Warrener generates for a broker user.
+
+    AMQP cannot ask for permissions, so any other user counts as unrestricted until the broker refuses a request.
+    """
+    if (pool := parse_pool_user(user)) is not None:
+        return get_pool_permissions(pool)
+    services = {format_service_user(service): permissions for service, permissions in SERVICE_PERMISSIONS.items()}
+    return services.get(user, UNRESTRICTED)
 
 
 class BrokerUser(NamedTuple):

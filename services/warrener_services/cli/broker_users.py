@@ -11,7 +11,13 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
-from warrener.broker.permissions import SERVICE_PERMISSIONS, BrokerUser, build_definitions, get_pool_permissions
+from warrener.broker.permissions import (
+    SERVICE_PERMISSIONS,
+    BrokerUser,
+    build_definitions,
+    format_service_user,
+    get_user_permissions,
+)
 from warrener.core.errors import InvalidRequestError
 from warrener.core.pools import DEFAULT_POOL, format_pool_user
 
@@ -41,9 +47,9 @@ def parse_broker_address(url: str | None) -> SplitResult:
 
 def generate_broker_users() -> dict[str, BrokerUser]:
     """Return a user with a new password for each service, and one for the default pool under the key `worker`."""
-    users = {service: (f"warrener-{service}", permissions) for service, permissions in SERVICE_PERMISSIONS.items()}
-    users["worker"] = format_pool_user(DEFAULT_POOL, 1), get_pool_permissions(DEFAULT_POOL)
-    return {key: BrokerUser(name, secrets.token_hex(32), permissions) for key, (name, permissions) in users.items()}
+    names = {service: format_service_user(service) for service in SERVICE_PERMISSIONS}
+    names["worker"] = format_pool_user(DEFAULT_POOL, 1)
+    return {key: BrokerUser(name, secrets.token_hex(32), get_user_permissions(name)) for key, name in names.items()}
 
 
 def build_installation_definitions(vhost: str, users: Sequence[BrokerUser]) -> dict[str, Any]:

@@ -15,23 +15,18 @@ from aio_pika.abc import AbstractConnection
 from aio_pika.exceptions import DeliveryError, PublishError
 
 from warrener.broker.base import Message, QueueDeclaration, QueueLostCallback
+from warrener.broker.permissions import BrokerPermissions, get_user_permissions
 from warrener.broker.rabbitmq.channels import ChannelPool, open_channel
 from warrener.broker.rabbitmq.connection import ReconnectingConnection, describe_alarm, parse_broker_url
-from warrener.broker.rabbitmq.errors import describe_error, translate_errors
+from warrener.broker.rabbitmq.errors import describe_error, get_missing_exchange, translate_errors
 from warrener.broker.rabbitmq.publisher import ConfirmPublisher
 from warrener.broker.rabbitmq.subscription import AmqpSubscription
-from warrener.broker.rabbitmq.topology import (
-    check_upstream_exchange,
-    declare_exchanges,
-    declare_queues,
-    find_missing_queues,
-)
+from warrener.broker.rabbitmq.topology import declare_exchanges, declare_queues, find_missing_queues, probe_exchange
 from warrener.broker.topology import find_destination_queue
 from warrener.broker.validation import build_nack_error, build_unroutable_error, check_publishable, is_publishable
 from warrener.core.closeable import AsyncCloseable
 from warrener.core.concurrency import cancel_and_wait
 from warrener.core.errors import BrokerBlockedError, BrokerUnavailableError
-from warrener.core.pools import parse_pool_user
 
 T = TypeVar("T")
 
@@ -39,9 +34,13 @@ T = TypeVar("T")
 class RabbitMQBroker(AsyncCloseable):
     """A RabbitMQ client that reconnects automatically. Create it with `connect`."""
 
-    def __init__(self, url: str, *, name: str, timeout_s: float, heartbeat_s: int) -> None:
+    def __init__(
+        self, url: str, *, name: str, timeout_s: float, heartbeat_s: int, permissions: BrokerPermissions | None = None
+    ) -> None:
         nodes = parse_broker_url(url)
         self.user = nodes.urls[0].user or "guest"
+        self._permissions = permissions or get_user_permissions(self.user)
+        self._missing_exchange: str | None = None  # The one for which the broker has closed the publishing channel.
         self._quorum = nodes.quorum
         self._timeout_s = timeout_s
         self._publish_connection: ReconnectingConnection[ConfirmPublisher] = ReconnectingConnection(
@@ -68,7 +67,15 @@ class RabbitMQBroker(AsyncCloseable):
         ]
 
     @classmethod
-    def connect(cls, url: str, *, name: str, timeout_s: float = 10.0, heartbeat_s: int = 5) -> Self:
+    def connect(
+        cls,
+        url: str,
+        *,
+        name: str,
+        timeout_s: float = 10.0,
+        heartbeat_s: int = 5,
+        permissions: BrokerPermissions | None = None,
+    ) -> Self:
         """Start connecting in the background, and keep retrying indefinitely. Each outage is logged once.
 
         Args:
@@ -77,11 +84,12 @@ class RabbitMQBroker(AsyncCloseable):
             timeout_s: How long a call waits for the broker.
             heartbeat_s: The AMQP heartbeat interval. An unresponsive broker is detected after three intervals plus
                 three to five seconds. Smaller values cause slightly more traffic.
+            permissions: The permissions that the URL's user is known to have. By default, they follow from its name.
 
         Raises:
             InvalidSettingsError: If the URL is invalid.
         """
-        return cls(url, name=name, timeout_s=timeout_s, heartbeat_s=heartbeat_s)
+        return cls(url, name=name, timeout_s=timeout_s, heartbeat_s=heartbeat_s, permissions=permissions)
 
     async def declare(self, queues: Iterable[QueueDeclaration]) -> Sequence[str]:
         queues = self._register_queues(queues)
@@ -143,6 +151,7 @@ class RabbitMQBroker(AsyncCloseable):
             prefetch=prefetch,
             timeout_s=self._timeout_s,
             quorum=self._quorum,
+            permissions=self._permissions,
             on_queue_lost=on_queue_lost,
             on_closed=self._remove_subscription,
         )
@@ -190,22 +199,23 @@ class RabbitMQBroker(AsyncCloseable):
 
     async def _prepare_exchanges(self, connection: AbstractConnection) -> ChannelPool:
         channels = ChannelPool(connection)
-        if parse_pool_user(self.user) is None:
-            await declare_exchanges(channels)
+        await declare_exchanges(channels, self._permissions)
         return channels
 
     async def _prepare_publishing(self, connection: AbstractConnection) -> ConfirmPublisher:
-        channels = await self._prepare_exchanges(connection)
-        pool = parse_pool_user(self.user)
-        if pool is not None:
-            await check_upstream_exchange(channels, pool)
+        has_declared = await declare_exchanges(ChannelPool(connection), self._permissions)
         channel = await open_channel(connection, confirms=True)
+        if self._missing_exchange is not None and not has_declared:
+            # The connection counts as down until the exchange exists, so that this is one outage, and is logged once.
+            await probe_exchange(channel, self._missing_exchange)
+        self._missing_exchange = None
 
         def reconnect(_: object, error: BaseException | None) -> None:
             if connection.transport is not None:  # Otherwise, its successor may already be connected.
+                self._missing_exchange = get_missing_exchange(error)
                 self._publish_connection.reconnect(describe_error(error) if error else "the channel was closed")
 
-        # The broker closes the channel if an exchange has been deleted. Reconnecting declares the exchange again.
+        # The broker closes the channel if an exchange is missing. Reconnecting declares it, or waits for it.
         channel.close_callbacks.add(reconnect)
         self._publisher = ConfirmPublisher(connection, channel, self.user)
         return self._publisher

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from random import SystemRandom
+from typing import TypeVar
 
 import aio_pika
 from aio_pika.abc import AbstractConnection
@@ -15,9 +17,11 @@ from aio_pika.exceptions import ChannelNotFoundEntity
 from aiormq.exceptions import ChannelAccessRefused
 from yarl import URL
 
+from warrener.broker.permissions import BrokerPermissions, get_user_permissions
 from warrener.broker.rabbitmq.channels import open_channel
 from warrener.broker.rabbitmq.connection import BrokerNodes, describe_alarm, get_transport, is_blocked, parse_broker_url
-from warrener.broker.rabbitmq.errors import describe_error, translate_errors
+from warrener.broker.rabbitmq.errors import describe_error, get_missing_exchange, translate_errors
+from warrener.broker.rabbitmq.topology import probe_exchange
 from warrener.broker.topology import CONTROL_EXCHANGE, EXCHANGES, get_upstream_exchange
 from warrener.core.errors import BrokerUnavailableError
 from warrener.core.ids import new_token
@@ -27,6 +31,8 @@ _TIMEOUT_S = 10.0
 _INSPECTION_TIMEOUT_S = 20.0  # It takes about 45 round trips.
 _HEARTBEAT_S = 5  # The same interval that the services request.
 _ROUND_TRIP_TIMEOUT_S = 5.0
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +65,8 @@ class BrokerDiagnostics:
     """The worker pool to which the user belongs, if any."""
     has_excess_permissions: bool = False
     """Whether this is a pool's user that can create a queue."""
+    unchecked: Sequence[str] = ()
+    """The exchanges and queues that this user may not inspect."""
 
 
 async def diagnose_broker(url: str, queues: Sequence[str]) -> list[BrokerDiagnostics | BrokerUnavailableError]:
@@ -66,7 +74,7 @@ async def diagnose_broker(url: str, queues: Sequence[str]) -> list[BrokerDiagnos
 
     Args:
         url: The broker URL.
-        queues: The names of the queues to inspect. A worker pool's user inspects none.
+        queues: The names of the queues to inspect. Only those that the user may configure are inspected.
 
     Returns:
         For each node, its diagnostics or the error that makes it unusable.
@@ -89,7 +97,7 @@ async def _diagnose_node(url: URL, queues: Sequence[str]) -> BrokerDiagnostics |
                 await connection.connect()
         with translate_errors(f"inspecting the broker at {address}"):
             async with asyncio.timeout(_INSPECTION_TIMEOUT_S):
-                return await _collect_diagnostics(connection, address, queues, parse_pool_user(url.user or ""))
+                return await _collect_diagnostics(connection, address, queues, url.user or "")
     except BrokerUnavailableError as error:
         return error
     finally:
@@ -102,16 +110,27 @@ async def _collect_diagnostics(
     connection: AbstractConnection,
     address: str,
     queues: Sequence[str],
-    pool: str | None,
+    user: str,
 ) -> BrokerDiagnostics:
     transport = get_transport(connection)
     server_properties = transport.connection.server_properties
-    exchanges = list(EXCHANGES) if pool is None else [get_upstream_exchange(pool)]
-    missing = [name for name in exchanges if not await _has_exchange(connection, name)]
-    queue_diagnostics = {name: await _inspect_queue(connection, name) for name in queues if pool is None}
+    pool = parse_pool_user(user)
+    permissions = get_user_permissions(user)
+    exchanges = await _inspect_permitted(list(EXCHANGES), permissions, partial(_has_exchange, connection))
+    missing = [name for name, exists in exchanges.items() if not exists]
+    queue_diagnostics = await _inspect_permitted(queues, permissions, partial(_inspect_queue, connection))
     has_excess_permissions = pool is not None and await _can_create_queue(connection, pool)
     # This comes last, because a blocked broker answers nothing on a connection that has published.
-    round_trip_s, refused = (None, "") if missing else await _try_round_trip(connection, pool)
+    round_trip_s, refused = None, ""
+    try:
+        if not missing:
+            round_trip_s = await _send_test_message(connection, pool)
+    except ChannelAccessRefused as error:
+        refused = describe_error(error)
+    except ChannelNotFoundEntity as error:
+        if (exchange := get_missing_exchange(error)) is None:
+            raise
+        missing.append(exchange)
     return BrokerDiagnostics(
         address=address,
         product=_to_text(server_properties.get("product")) or "a broker",
@@ -124,7 +143,19 @@ async def _collect_diagnostics(
         alarm=describe_alarm(address) if await is_blocked(transport) else "",
         pool=pool,
         has_excess_permissions=has_excess_permissions,
+        unchecked=[name for name in (*EXCHANGES, *queues) if name not in exchanges and name not in queue_diagnostics],
     )
+
+
+async def _inspect_permitted(
+    names: Sequence[str], permissions: BrokerPermissions, inspect: Callable[[str], Awaitable[T]]
+) -> dict[str, T]:
+    """Inspect those exchanges or queues that the user may declare, and return the results by name."""
+    results = {}
+    for name in filter(permissions.may_declare, names):
+        with suppress(ChannelAccessRefused):
+            results[name] = await inspect(name)
+    return results
 
 
 async def _has_exchange(connection: AbstractConnection, exchange: str) -> bool:
@@ -149,6 +180,7 @@ async def _inspect_queue(connection: AbstractConnection, name: str) -> QueueDiag
 
 
 async def _can_create_queue(connection: AbstractConnection, pool: str) -> bool:
+    """Try a declaration that the broker must refuse. Nothing else shows that a pool's user has too many rights."""
     channel = await open_channel(connection)
     try:
         await channel.declare_queue(qualify_name(pool, f"inbox.doctor-{new_token(SystemRandom())}"), exclusive=True)
@@ -157,24 +189,20 @@ async def _can_create_queue(connection: AbstractConnection, pool: str) -> bool:
     return True
 
 
-async def _try_round_trip(connection: AbstractConnection, pool: str | None) -> tuple[float | None, str]:
-    """Send a test message. Return the round-trip time in seconds, and the broker's error if access was refused."""
-    try:
-        if pool is not None:
-            return await _measure_confirmation(connection, get_upstream_exchange(pool)), ""
-        return await _measure_round_trip(connection, f"control.doctor.{new_token(SystemRandom())}"), ""
-    except ChannelAccessRefused as error:
-        return None, describe_error(error)
+async def _send_test_message(connection: AbstractConnection, pool: str | None) -> float | None:
+    """Return the round-trip time of a test message in seconds, or `None` if it did not arrive."""
+    if pool is not None:
+        return await _measure_confirmation(connection, get_upstream_exchange(pool))
+    return await _measure_round_trip(connection, f"control.doctor.{new_token(SystemRandom())}")
 
 
 async def _measure_confirmation(connection: AbstractConnection, exchange_name: str) -> float | None:
     """Publish a message that no queue receives, and return the seconds until the broker confirms it."""
     channel = await open_channel(connection, confirms=True)
-    exchange = await channel.get_exchange(exchange_name, ensure=False)
     started_s = time.monotonic()
     try:
         async with asyncio.timeout(_ROUND_TRIP_TIMEOUT_S):
-            await exchange.publish(aio_pika.Message(b"{}"), "doctor", mandatory=False)
+            await probe_exchange(channel, exchange_name)
     except TimeoutError:
         return None
     return time.monotonic() - started_s

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from aio_pika.exceptions import (
     AMQPError,
     ChannelInvalidStateError,
+    ChannelNotFoundEntity,
     InvalidFrameError,
     ProbableAuthenticationError,
 )
@@ -58,6 +60,19 @@ def is_interrupted_call(error: Exception) -> bool:
     return type(error) is Exception
 
 
+def get_missing_exchange(error: BaseException | None) -> str | None:
+    """Return the name of the exchange, if the broker has closed a channel because it does not exist."""
+    if not isinstance(error, ChannelNotFoundEntity):
+        return None
+    match = re.search(r"no exchange '([^']*)'", _get_error_text(error))
+    return match[1] if match else None
+
+
+def is_missing_queue_error(error: ChannelNotFoundEntity) -> bool:
+    """Return whether a queue does not exist. A queue whose node is down also gives NOT_FOUND, but is not lost."""
+    return "no queue" in _get_error_text(error)
+
+
 def describe_error(error: BaseException) -> str:
     """Return a human-readable description of a broker error."""
     if isinstance(error, BrokerUnavailableError):
@@ -75,6 +90,8 @@ def describe_error(error: BaseException) -> str:
     if isinstance(error, asyncio.CancelledError):
         return "the connection was lost"
     text = _get_error_text(error)
+    if exchange := get_missing_exchange(error):
+        text = f"the exchange {exchange} does not exist; check that a scheduler is running, which creates it"
     return _NO_TLS_MESSAGE if "WRONG_VERSION_NUMBER" in text else explain_connection_error(text)
 
 

@@ -12,18 +12,27 @@ from itertools import takewhile
 import structlog
 from aio_pika import IncomingMessage
 from aio_pika.abc import AbstractChannel, AbstractIncomingMessage, AbstractQueue
+from aio_pika.exceptions import ChannelNotFoundEntity
 from pamqp.commands import Basic
 
 from warrener.broker.base import MAX_BODY_BYTES, BrokerDelivery, QueueDeclaration, QueueLostCallback
+from warrener.broker.permissions import UNRESTRICTED, BrokerPermissions
 from warrener.broker.rabbitmq.channels import ChannelPool, close_channel
 from warrener.broker.rabbitmq.connection import ReconnectingConnection
-from warrener.broker.rabbitmq.errors import AMQP_ERRORS, describe_error, is_interrupted_call, translate_errors
+from warrener.broker.rabbitmq.errors import (
+    AMQP_ERRORS,
+    describe_error,
+    get_missing_exchange,
+    is_interrupted_call,
+    is_missing_queue_error,
+    translate_errors,
+)
 from warrener.broker.rabbitmq.topology import (
     bind_queue,
+    count_waiting_messages,
     declare_exchanges,
     declare_queues,
     find_missing_queues,
-    is_missing_exchange_error,
 )
 from warrener.broker.validation import build_missing_queue_error
 from warrener.core.backoff import Backoff
@@ -58,6 +67,7 @@ class AmqpSubscription:
         prefetch: int,
         timeout_s: float,
         quorum: bool = False,
+        permissions: BrokerPermissions = UNRESTRICTED,
         on_queue_lost: QueueLostCallback | None = None,
         on_closed: Callable[[AmqpSubscription], object],
     ) -> None:
@@ -68,7 +78,9 @@ class AmqpSubscription:
         self._timeout_s = timeout_s
         self._declare_timeout_s = timeout_s + _TIMEOUT_PER_QUEUE_S * len(self._queues)
         self._quorum = quorum
+        self._permissions = permissions
         self._on_queue_lost = on_queue_lost
+        self._maybe_missing: set[str] = set()  # Passive queues are looked for only after a failure.
         self._on_closed = on_closed
         self._delivery_count = 0  # The total across all channels.
         self._channel: AbstractChannel | None = None
@@ -153,22 +165,23 @@ class AmqpSubscription:
 
     async def _run(self) -> None:
         backoff = Backoff()
-        is_exchange_missing = False
+        missing_exchange: str | None = None
         while not self._closed:
             channels = await self._connection.get()
             try:
-                if is_exchange_missing:
+                if missing_exchange:
                     async with asyncio.timeout(self._timeout_s):
-                        await declare_exchanges(channels)
-                is_exchange_missing = False
+                        await declare_exchanges(channels, self._permissions)
+                missing_exchange = None
                 await self._run_channel(channels)
             except asyncio.CancelledError:
                 if count_cancellations():
                     raise
                 # Otherwise, the library cancelled its own pending calls because the connection broke.
             except (BrokerUnavailableError, *AMQP_ERRORS) as error:
-                self._record_failure(error)
-                is_exchange_missing = is_missing_exchange_error(error)
+                missing_exchange = get_missing_exchange(error)
+                is_beyond_repair = missing_exchange and not self._permissions.may_declare(missing_exchange)
+                self._record_failure(BrokerUnavailableError(describe_error(error)) if is_beyond_repair else error)
                 if isinstance(error, TimeoutError):
                     self._connection.reconnect("a channel did not respond in time")
                 await backoff.wait()
@@ -198,10 +211,11 @@ class AmqpSubscription:
                         await self._start_consuming(channel)
             raise_if_cancelled()
             self._record_success()
-            await self._monitor_channel(channel)
+            await self._monitor_channel(channels, channel)
         finally:
             try:
                 if channel is not None:
+                    self._maybe_missing = set(self._queues)
                     await self._release_channel(channels, channel)
             finally:
                 self._consuming.clear()
@@ -216,26 +230,36 @@ class AmqpSubscription:
 
     async def _report_missing_queues(self, channels: ChannelPool) -> None:
         """Call the queue-lost callback for each missing durable queue, because its messages have been lost."""
-        queues = [queue for queue in self._queues.values() if queue.passive or self._on_queue_lost is not None]
+        queues = [
+            queue
+            for queue in self._queues.values()
+            if (queue.name in self._maybe_missing if queue.passive else self._on_queue_lost is not None)
+        ]
         missing = await find_missing_queues(channels, queues)
+        self._maybe_missing = set(missing)
+        self._report_lost(missing)
+
+    def _report_lost(self, names: Sequence[str]) -> None:
+        """Pass missing queues to the callback. Raise `BrokerUnavailableError` if another service must declare one."""
         if self._on_queue_lost is not None:
-            for name in missing:
+            for name in names:
                 self._on_queue_lost(name)
-        for name in missing:
+        for name in names:
             if self._queues[name].passive:
                 raise build_missing_queue_error(name)
 
     def _on_channel_closed(self, *_: object) -> None:
         self._broken.set()
 
-    def _on_cancelled(self, frame: Basic.Cancel) -> None:
-        """Handle the broker cancelling a consumer, which means that its queue was deleted or its node went down."""
-        queue = self._queues.get(frame.consumer_tag or "")
-        if queue is not None and not queue.exclusive and self._on_queue_lost:
-            self._on_queue_lost(queue.name)
+    def _on_cancelled(self, _frame: Basic.Cancel) -> None:
+        """Start over with a new channel, which also finds out whether the cancelled consumer's queue is gone.
+
+        The broker gives no reason. The queue may have been deleted, or its node may be down. From RabbitMQ 4.3, a
+        quorum queue also cancels a consumer that has exceeded the consumer timeout, and keeps its messages.
+        """
         self._broken.set()
 
-    async def _monitor_channel(self, channel: AbstractChannel) -> None:
+    async def _monitor_channel(self, channels: ChannelPool, channel: AbstractChannel) -> None:
         """Wait until the channel fails. Also check the queues, because the broker does not report every failure.
 
         The check restores bindings that someone has deleted. It raises an exception if a queue or an exchange is
@@ -245,18 +269,27 @@ class AmqpSubscription:
         while not await wait_for_event(self._broken, _HEALTH_CHECK_INTERVAL_S):
             before = self._delivery_count
             waiting = 0
+            async with asyncio.timeout(self._declare_timeout_s):
+                await channel.set_qos(prefetch_count=self._prefetch)  # A round trip that needs no permission.
             for declaration in self._queues.values():
                 async with asyncio.timeout(self._declare_timeout_s):
-                    queue = await channel.get_queue(declaration.name)
-                    if not declaration.passive:
-                        await bind_queue(queue, declaration)
-                waiting += queue.declaration_result.message_count or 0
-            could_take = self._consuming and not self._arrived and not self._unacked
-            stalled_checks = stalled_checks + 1 if waiting and could_take and self._delivery_count == before else 0
+                    waiting += await self._check_queue(channels, declaration)
+            is_stalled = waiting and self._is_idle() and self._delivery_count == before
+            stalled_checks = stalled_checks + 1 if is_stalled else 0
             if stalled_checks >= _MAX_STALLED_CHECKS:
-                raise BrokerUnavailableError(
-                    f"{waiting} messages are queued but none is being delivered; resubscribing"
-                )
+                raise BrokerUnavailableError("messages are queued but none is being delivered; resubscribing")
+
+    async def _check_queue(self, channels: ChannelPool, declaration: QueueDeclaration) -> int:
+        """Restore a queue's bindings, and return at least how many of its messages wait."""
+        if declaration.passive and not self._is_idle():
+            return 0  # Its messages are expected to wait, and looking at one would count against its delivery limit.
+        async with channels.borrow() as channel:
+            if not declaration.passive:
+                await bind_queue(await channel.get_queue(declaration.name, ensure=False), declaration)
+            return await count_waiting_messages(channel, declaration)
+
+    def _is_idle(self) -> bool:
+        return bool(self._consuming) and not self._arrived and not self._unacked
 
     async def _release_channel(self, channels: ChannelPool, channel: AbstractChannel) -> None:
         """Give up a channel, which requeues its unacknowledged deliveries.
@@ -297,7 +330,12 @@ class AmqpSubscription:
         for declaration in self._queues.values():
             queue = await channel.get_queue(declaration.name, ensure=False)
             self._consuming.append(queue)
-            await queue.consume(partial(self._on_message, channel), consumer_tag=queue.name)
+            try:
+                await queue.consume(partial(self._on_message, channel), consumer_tag=queue.name)
+            except ChannelNotFoundEntity as error:
+                if declaration.passive and is_missing_queue_error(error):
+                    self._report_lost([queue.name])
+                raise
 
     async def _cancel_consumers(self) -> None:
         for queue in tuple(self._consuming):

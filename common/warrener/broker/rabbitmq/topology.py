@@ -1,4 +1,4 @@
-"""Declare exchanges, queues and bindings in RabbitMQ."""
+"""Declare exchanges, queues and bindings in RabbitMQ, by the rule in `warrener.broker.permissions`."""
 
 from __future__ import annotations
 
@@ -6,15 +6,17 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from datetime import timedelta
 
+import aio_pika
 from aio_pika.abc import AbstractChannel, AbstractQueue
 from aio_pika.exceptions import ChannelNotFoundEntity, ChannelPreconditionFailed
 from aiormq.exceptions import ChannelAccessRefused, ChannelLockedResource
 from pamqp.common import FieldTable
 
 from warrener.broker.base import QueueDeclaration
+from warrener.broker.permissions import BrokerPermissions
 from warrener.broker.rabbitmq.channels import ChannelPool
-from warrener.broker.rabbitmq.errors import describe_error
-from warrener.broker.topology import DEAD_LETTER_EXCHANGE, EXCHANGES, get_upstream_exchange
+from warrener.broker.rabbitmq.errors import is_missing_queue_error
+from warrener.broker.topology import DEAD_LETTER_EXCHANGE, EXCHANGES
 from warrener.core.errors import BrokerUnavailableError
 
 _MAX_PRIORITY = 10
@@ -24,36 +26,49 @@ _DELIVERY_LIMIT = 100
 The value must exceed the number of requeues by workers without free slots, which RabbitMQ 4.0 to 4.2 also count. It is
 set explicitly because 3.10 has no limit, while 4.0 drops a message after 20 requeues.
 """
-_NO_QUEUE_TEXT = "no queue"
-"""Identifies the broker's error for a missing queue. A queue whose node is down also gives NOT_FOUND, but is not lost.
-"""
 _NO_LIMIT = 1_000_000_000
 """A delivery limit that is never reached. RabbitMQ accepts -1 for "unlimited" only from version 4.0."""
 
 
-async def declare_exchanges(channels: ChannelPool) -> None:
-    """Declare the exchanges in `warrener.broker.topology`."""
+async def declare_exchanges(channels: ChannelPool, permissions: BrokerPermissions) -> bool:
+    """Declare the exchanges in `warrener.broker.topology` if the user may do so, and return whether it may."""
+    if not all(map(permissions.may_declare, EXCHANGES)):
+        return False
     try:
-        await _declare_exchanges(channels, passive=False)
-    except ChannelAccessRefused:
-        await _declare_exchanges(channels, passive=True)  # This user may only use existing exchanges.
+        async with channels.borrow() as channel:
+            for name, kind in EXCHANGES.items():
+                await channel.declare_exchange(name, kind, durable=True)
+    except ChannelAccessRefused:  # An administrator has chosen this user's permissions.
+        return False
+    return True
 
 
-async def _declare_exchanges(channels: ChannelPool, *, passive: bool) -> None:
-    async with channels.borrow() as channel:
-        for name, kind in EXCHANGES.items():
-            await channel.declare_exchange(name, kind, durable=True, passive=passive)
+async def probe_exchange(channel: AbstractChannel, name: str) -> None:
+    """Publish a message that no queue of a direct exchange receives, on a channel in confirm mode.
+
+    Raises:
+        ChannelNotFoundEntity: If the exchange does not exist.
+    """
+    exchange = await channel.get_exchange(name, ensure=False)
+    await exchange.publish(aio_pika.Message(b"{}"), "", mandatory=False)
 
 
-def is_missing_exchange_error(error: BaseException) -> bool:
-    """Return whether the broker has closed a channel because an exchange does not exist."""
-    return isinstance(error, ChannelNotFoundEntity) and "no exchange" in describe_error(error)
+async def count_waiting_messages(channel: AbstractChannel, declaration: QueueDeclaration) -> int:
+    """Return at least how many messages wait in a queue, using a channel that has no consumers.
 
+    A passive queue must not be declared, so its first message is fetched and put back. It then counts as redelivered.
 
-async def check_upstream_exchange(channels: ChannelPool, pool: str) -> None:
-    """Raise `ChannelNotFoundEntity` unless a scheduler has declared the pool's upstream exchange."""
-    async with channels.borrow() as channel:
-        await channel.get_exchange(get_upstream_exchange(pool))
+    Raises:
+        ChannelNotFoundEntity: If the queue does not exist, or its node is down.
+    """
+    queue = await channel.get_queue(declaration.name, ensure=not declaration.passive)
+    if not declaration.passive:
+        return queue.declaration_result.message_count or 0
+    message = await queue.get(fail=False, timeout=None)
+    if message is None:
+        return 0
+    await message.nack(requeue=True)
+    return 1
 
 
 async def _declare_upstream_exchanges(channel: AbstractChannel, queues: Iterable[QueueDeclaration]) -> None:
@@ -72,17 +87,17 @@ async def bind_queue(queue: AbstractQueue, declaration: QueueDeclaration) -> Non
 async def find_missing_queues(channels: ChannelPool, queues: Iterable[QueueDeclaration]) -> list[str]:
     """Return the names of the durable queues that do not exist."""
     missing: list[str] = []
-    remaining = deque(queue.name for queue in queues if not queue.exclusive)
+    remaining = deque(queue for queue in queues if not queue.exclusive)
     while remaining:
         # The broker closes the channel at each missing queue, so a new channel is needed for the remaining ones.
         async with channels.borrow() as channel:
             try:
                 while remaining:
-                    await channel.get_queue(remaining[0])
+                    await count_waiting_messages(channel, remaining[0])
                     remaining.popleft()
             except ChannelNotFoundEntity as error:
-                name = remaining.popleft()
-                if _NO_QUEUE_TEXT in describe_error(error):
+                name = remaining.popleft().name
+                if is_missing_queue_error(error):
                     missing.append(name)
     return missing
 
@@ -140,7 +155,7 @@ def _build_queue_arguments(queue: QueueDeclaration, *, quorum: bool) -> FieldTab
 def _build_quorum_arguments(queue: QueueDeclaration) -> FieldTable:
     """Return the declaration arguments for a quorum queue.
 
-    Quorum queues support priorities from RabbitMQ 4.0, with only two levels: 5 and above, and 4 and below.
+    Quorum queues support priorities from RabbitMQ 4.0. Up to 4.2 they have only two levels, which meet at 5.
     """
     arguments: FieldTable = {"x-queue-type": "quorum", "x-queue-leader-locator": "balanced"}
     if any(exchange == DEAD_LETTER_EXCHANGE for exchange, _ in queue.bindings):

@@ -157,6 +157,13 @@ def _evaluate_heartbeat(diagnostics: BrokerDiagnostics) -> Iterator[DoctorFindin
 
 
 def _evaluate_queues(diagnostics: BrokerDiagnostics) -> Iterator[DoctorFinding]:
+    if unchecked := diagnostics.unchecked:
+        queues = [name for name in unchecked if name not in EXCHANGES]
+        names = ["the exchanges"] * (len(queues) < len(unchecked)) + queues
+        yield skipped(
+            "broker queues",
+            f"this user may not inspect {', '.join(names)}; to check them, use the scheduler's WARRENER_BROKER",
+        )
     dead_letters = diagnostics.queues.get(DEAD_LETTER_QUEUE.name)
     if dead_letters is not None and dead_letters.messages:
         yield warning(
