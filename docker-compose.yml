@@ -14,7 +14,7 @@ include: # The generator of the secrets, the mail catcher, the backups, the CLI 
 services:
   broker:
     extends: {file: deploy/compose/base.yml, service: broker}
-    image: rabbitmq:4-management
+    image: rabbitmq:4.3-management
     ports: ["127.0.0.1:${STACK_BROKER_PORT:-15672}:15672"] # For the login: docker compose exec broker cat /run/secrets/login
     volumes: [broker:/var/lib/rabbitmq]
     depends_on: &after-init
@@ -22,7 +22,7 @@ services:
 
   database:
     extends: {file: deploy/compose/base.yml, service: database}
-    image: postgres:17
+    image: postgres:17.10
     volumes: [database:/var/lib/postgresql/data]
     depends_on: *after-init
 

@@ -5,7 +5,7 @@
 #   --build-arg BASE=python:3.11-slim-bookworm@sha256:…
 # Files get a fixed timestamp and bytecode contains none, so two builds from the same base have the same content.
 ARG BASE=python:3.11-slim-bookworm
-ARG POSTGRES=postgres:17
+ARG POSTGRES=postgres:17.10
 
 FROM ${BASE} AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_NO_COMPILE=1 PIP_ROOT_USER_ACTION=ignore

@@ -104,7 +104,7 @@ def test_every_service_has_health_check_limits_and_restart_policy(name: str) -> 
 def test_images_are_tagged_and_own_image_has_project_version() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     images = {service["image"] for service in SERVICES.values()}
-    assert images == {f"warrener-stack:{version}", "rabbitmq:4-management", "postgres:17"}
+    assert images == {f"warrener-stack:{version}", "rabbitmq:4.3-management", "postgres:17.10"}
 
 
 def test_every_warrener_variable_is_known_setting() -> None:
