@@ -89,6 +89,16 @@ _UNAVAILABLE = (FileNotFoundError, ProcessLookupError, PermissionError)
 """The errors for a process that has exited or belongs to another user."""
 
 
+def raise_open_file_limit() -> int:
+    """Raise this process's soft limit on open files towards `MAX_OPEN_FILES`, and return the new limit."""
+    import resource
+
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    limit = max(soft, min(hard, MAX_OPEN_FILES))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
+    return limit
+
+
 def _read(path: str) -> bytes:
     """Return a file of the kernel, or nothing if it is unavailable. Raises `OSError` if no descriptor is free."""
     try:

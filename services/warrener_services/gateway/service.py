@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from functools import partial
+from typing import Any
 
 import structlog
 import uvicorn
@@ -21,6 +22,7 @@ from warrener.core.concurrency import wait_for_event
 from warrener.core.errors import UnavailableError
 from warrener.core.field_types import MAX_INT32
 from warrener.core.run_states import FINAL_RUN_STATES
+from warrener.core.system import raise_open_file_limit
 from warrener.db.base import Transaction
 from warrener.events.topics import get_display_name
 from warrener.messages.control import AutoscalerStatus, MembershipUpdate, SchedulerDemand
@@ -30,12 +32,13 @@ from warrener.runtime.component_restarts import run_with_restarts
 from warrener.runtime.messaging import consume_forever, decode_deliveries
 from warrener.runtime.metrics import export_metrics
 from warrener_services.gateway.app import create_app
+from warrener_services.gateway.connections import ConnectionLimiter, compute_connection_limit
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.middleware.audit import AuditMiddleware
 from warrener_services.gateway.middleware.auth import TokenAuthenticator
 from warrener_services.gateway.middleware.browsers import BrowserAccess
 from warrener_services.gateway.middleware.request_guard import AsgiApp
-from warrener_services.gateway.middleware.request_limits import MAX_CONNECTIONS, RejectedRequestLogger
+from warrener_services.gateway.middleware.request_limits import RejectedRequestLogger
 from warrener_services.gateway.middleware.request_metrics import RequestMetricsMiddleware
 
 log = structlog.get_logger(__name__)
@@ -60,7 +63,8 @@ async def serve(
     """Serve until cancelled, then allow half of `stop_timeout` for the requests in progress to finish."""
     app = create_app(gateway, tokens=tokens, rejections=RejectedRequestLogger(), browsers=browsers)
     app = RequestMetricsMiddleware(AuditMiddleware(app, gateway.audit), gateway.metrics)
-    server = _UvicornServer(_build_server_config(app, stop_timeout))
+    connections = ConnectionLimiter(compute_connection_limit(raise_open_file_limit()))
+    server = _UvicornServer(_build_server_config(connections.wrap(app), stop_timeout), connections, sockets)
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(gateway.submission_writer.run())
         tasks.create_task(gateway.open(shards=shards))
@@ -72,13 +76,11 @@ async def serve(
             await gateway.is_open.wait()
         with export_metrics(gateway.metrics.collect):
             async with gateway.audit.start():
-                await _serve_until_cancelled(gateway, server, sockets)
+                await _serve_until_cancelled(gateway, server)
 
 
-async def _serve_until_cancelled(
-    gateway: GatewayContext, server: _UvicornServer, sockets: Sequence[socket.socket]
-) -> None:
-    serving = asyncio.create_task(server.serve(sockets=[*sockets]))
+async def _serve_until_cancelled(gateway: GatewayContext, server: _UvicornServer) -> None:
+    serving = asyncio.create_task(server.serve(sockets=[]))  # It accepts connections in `main_loop`.
     try:
         await asyncio.shield(serving)
     finally:
@@ -92,8 +94,12 @@ async def _serve_until_cancelled(
 class _UvicornServer(uvicorn.Server):
     """A uvicorn server that leaves signal handling to the service runtime, and sleeps while it has no requests."""
 
-    def __init__(self, config: uvicorn.Config) -> None:
+    def __init__(
+        self, config: uvicorn.Config, connections: ConnectionLimiter, listeners: Sequence[socket.socket]
+    ) -> None:
         super().__init__(config)
+        self._connections = connections
+        self._listeners = listeners
         self._stop_requested = asyncio.Event()
 
     def stop(self) -> None:
@@ -103,7 +109,16 @@ class _UvicornServer(uvicorn.Server):
 
     async def main_loop(self) -> None:
         # uvicorn's own loop wakes ten times a second, to read `should_exit` and to update the Date header.
-        await self._stop_requested.wait()
+        async with asyncio.TaskGroup() as tasks:
+            accepting = tasks.create_task(self._connections.run(self._listeners, self._create_protocol))
+            await self._stop_requested.wait()
+            accepting.cancel()
+        for listener in self._listeners:
+            listener.close()
+
+    def _create_protocol(self, state: dict[str, Any]) -> asyncio.Protocol:
+        create: Callable[..., asyncio.Protocol] = self.config.http_protocol_class
+        return create(config=self.config, server_state=self.server_state, app_state=state)
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -125,7 +140,6 @@ def _build_server_config(app: AsgiApp, stop_timeout: timedelta) -> uvicorn.Confi
         date_header=False,  # `request_guard` adds it.
         proxy_headers=False,
         timeout_keep_alive=30,
-        limit_concurrency=MAX_CONNECTIONS,
         timeout_graceful_shutdown=max(1, int(stop_timeout.total_seconds() / 2)),
     )
 

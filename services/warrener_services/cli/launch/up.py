@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-import resource
 import secrets
 import shlex
 import sys
@@ -235,8 +234,7 @@ def _run(settings: Settings, claim: ServerClaim, control: ControlServer, apps: S
             control.announce_failure(error)
             raise
 
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, system.MAX_OPEN_FILES)), hard))
+    system.raise_open_file_limit()
     name = "warrener up" if claim.record.mode == "up" else "embedded server"
     return run_until_stopped(main, name=name, stop_timeout=settings.stop_timeout, level=settings.log)
 

@@ -26,8 +26,6 @@ MAX_STREAMS = 256
 MAX_STREAMS_PER_USER = 64
 MAX_SUBMISSIONS = 64
 MAX_TOTAL_BODY_BYTES = 8 * 1024 * 1024
-MAX_CONNECTIONS = 900
-"""A last-resort limit, below the usual maximum of 1,024 open files. Further clients get a plain 503 response."""
 
 _RETRY_AFTER_S = 1.0
 _RETRY_LARGE_AFTER_S = 5.0
