@@ -39,8 +39,8 @@ from warrener.workflows.quotas import describe_full_storage
 from warrener_services.scheduler.lifecycle.attempts import (
     build_attempt_policy,
     build_attempt_spec,
-    get_start_deadline,
     get_max_queued_s,
+    get_start_deadline,
     has_attempt_spec,
 )
 from warrener_services.scheduler.lifecycle.files import list_layers
@@ -51,6 +51,8 @@ from warrener_services.scheduler.state.scheduler_state import SchedulerState
 from warrener_services.scheduler.tick.tick import Tick
 
 _UPLOAD_URL_TTL = timedelta(days=1)
+_MAX_QUEUE_TIME = _UPLOAD_URL_TTL / 2
+"""When a dispatch that needs a claim expires at the latest, so that no backlog outlasts the download address in it."""
 MAX_BATCH_BYTES = 512 * 1024
 """The maximum total size of the specs in one batch, as ASCII JSON. The message size limit is twice this value."""
 
@@ -155,6 +157,12 @@ def send_batch(tick: Tick, rows: Sequence[TaskRow], task_queue: TaskQueue, *, tt
     _send(tick, _serialize_each(tick, rows, claim=claim), task_queue, claim=claim, ttl=ttl)
 
 
+def resend_dispatch(tick: Tick, row: TaskRow) -> None:
+    """Send a copy of an unclaimed dispatch. It expires when the next copy is due, so that copies do not pile up."""
+    task_queue = row.task_queue if row.worker is None else task_queues.get_worker_queue(row.worker)
+    _send(tick, _serialize_each(tick, [row], claim=True), task_queue, claim=True, ttl=tick.config.dispatch_timeout)
+
+
 def _get_priority(tick: Tick, row: TaskRow) -> int:
     return tick.attempts.boosted_priorities.get(row.ref, row.priority)
 
@@ -174,7 +182,7 @@ def _send(
             message_id=new_token(tick.config.rng),
             priority=max(_get_priority(tick, row) for row in rows),
             headers={SIGNATURE_HEADER: tick.config.keys.signer.sign(body)},
-            expires=ttl,
+            expires=ttl or (_MAX_QUEUE_TIME if claim else None),
         ),
     )
 

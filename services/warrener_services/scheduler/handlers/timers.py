@@ -16,6 +16,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.heartbeats import HEARTBEAT_OVERDUE_AFTER
 from warrener.workflows.planning.unresolved_spec import get_approval_fields
 from warrener.workflows.spec.params import parse_params, resolve_params
+from warrener_services.scheduler.dispatch.batches import resend_dispatch
 from warrener_services.scheduler.dispatch.placement_inputs import build_placement_nodes
 from warrener_services.scheduler.handlers.claims import can_be_claimed
 from warrener_services.scheduler.handlers.drivers import expire_driver
@@ -30,7 +31,8 @@ from warrener_services.scheduler.lifecycle.attempts import (
     requeue,
 )
 from warrener_services.scheduler.lifecycle.dependencies import approve_task, review_build, start_task
-from warrener_services.scheduler.lifecycle.sites import check_site_conflict
+from warrener_services.scheduler.lifecycle.sites import check_site_conflict, get_required_location
+from warrener_services.scheduler.state.workers.models import WorkerRecord
 from warrener_services.scheduler.state.workers.registry import UNRESPONSIVE_PERIOD
 from warrener_services.scheduler.tick.tick import BUILD_REVIEW_DELAY, Tick
 
@@ -139,6 +141,9 @@ def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
     if can_be_claimed(tick, row) and not _is_overbooked(tick, row):  # Otherwise the worker is not at fault.
         if _extend_assigned_dispatch(tick, row):
             return True
+        if _waits_behind_backlog(tick, row):
+            _renew_dispatch(tick, row)
+            return True
         if row.worker is not None:
             tick.state.fleet.mark_unresponsive(row.worker, tick.now)
         if _is_ignored_by_pool(tick, row):
@@ -147,11 +152,47 @@ def _time_out_dispatch(tick: Tick, row: TaskRow) -> bool:
     return False
 
 
+def _waits_behind_backlog(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a dispatch is unclaimed because its workers are busy, and no other worker could take the task."""
+    if not _has_timed_out(tick, row):
+        return False
+    fleet = tick.state.fleet
+    workers = [
+        worker
+        for worker in fleet.list_available_for(row.project, row.task_queue, tick.now)
+        if fleet.is_alive(worker.name, tick.now)
+        and get_required_location(tick, row, worker.pool) in (None, worker.location)
+    ]
+    has_consumer = any(worker.pool == row.pool and row.worker in (None, worker.name) for worker in workers)
+    return has_consumer and all(_is_busy(tick, worker, row) for worker in workers)
+
+
+def _is_busy(tick: Tick, worker: WorkerRecord, row: TaskRow) -> bool:
+    """Return whether a worker lacks the slots for a task, according to its last heartbeat or to its claims."""
+    used = tick.state.attempts.used_slots.get(worker.name, 0) - (row.slots if row.worker == worker.name else 0)
+    return min(worker.row.free, worker.slots - used) < row.slots
+
+
+def _renew_dispatch(tick: Tick, row: TaskRow) -> None:
+    """Keep the attempt of a task that waits behind a backlog, and restart its dispatch timeout.
+
+    Nothing shows whether its message is still in the queue, so a copy is sent. Only the first claim is granted.
+    """
+    tick.tasks.mark_dirty(row)
+    row.dispatched_at = tick.now
+    row.due_at = tick.config.get_dispatch_due_time(tick.now, is_shared=row.worker is None)
+    resend_dispatch(tick, row)
+
+
+def _has_timed_out(tick: Tick, row: TaskRow) -> bool:
+    return row.dispatched_at is not None and tick.now - row.dispatched_at >= tick.config.dispatch_timeout
+
+
 def _is_ignored_by_pool(tick: Tick, row: TaskRow) -> bool:
     """Return whether a dispatch has timed out although its pool has live workers that should have taken it."""
     fleet = tick.state.fleet
     attempts = tick.state.attempts
-    if len(fleet.pools.active) == 1 or tick.now - (row.dispatched_at or tick.now) < tick.config.dispatch_timeout:
+    if len(fleet.pools.active) == 1 or not _has_timed_out(tick, row):
         return False
     workers = [
         worker for worker in fleet.list_available(row.pool_queue, tick.now) if fleet.is_alive(worker.name, tick.now)
@@ -163,7 +204,7 @@ def _is_ignored_by_pool(tick: Tick, row: TaskRow) -> bool:
 
 def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
     """Return whether a dispatch has timed out while no worker of its task queue has enough free slots for it."""
-    if row.dispatched_at is None or tick.now - row.dispatched_at < tick.config.dispatch_timeout:
+    if not _has_timed_out(tick, row):
         return False
     return all(worker.row.free < row.slots for worker in tick.state.fleet.list_available(row.pool_queue, tick.now))
 

@@ -83,15 +83,56 @@ def test_repeated_requeues_back_off_and_eventually_fail_task(
     assert all(gap_s >= min_s for gap_s, min_s in zip(gaps_s[3:9], (1, 2, 4, 8, 16, 32), strict=True))
 
 
-def test_waiting_for_busy_worker_never_fails_task(
-    harness: SchedulerHarness, worker: FakeWorker, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    "task", [job(), job(requires="worker == 'job-a'")], ids=["shared queue", "queue of one worker"]
+)
+def test_waiting_for_busy_worker_costs_no_attempt(
+    harness: SchedulerHarness, worker: FakeWorker, task: dict[str, Any]
 ) -> None:
-    monkeypatch.setattr(attempts, "MAX_REQUEUES", 3)
-    run = harness.submit({"a": job()})
-    for _ in range(5):
-        harness.now += timedelta(seconds=61)
+    run = harness.submit({"a": task})
+    first = harness.last_dispatch()
+    for _ in range(30):
+        harness.now += timedelta(seconds=10)
         harness.deliver(worker.heartbeat(free=0))
-    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 6)
+    harness.deliver(worker.report(harness.grant(worker, first)))
+    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.SUCCEEDED, 1)
+    assert harness.transact(lambda tx: tx.tasks.list_attempts(first.task)) == []
+
+
+def test_dispatch_that_is_lost_while_workers_are_busy_is_sent_again(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    run = harness.submit({"a": job()})
+    harness.dispatches.clear()
+    harness.now += timedelta(seconds=61)
+    harness.deliver(worker.heartbeat(free=0))
+    harness.deliver(worker.report(harness.grant(worker, harness.last_dispatch())))
+    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.SUCCEEDED, 1)
+
+
+def test_dispatch_that_waited_for_busy_worker_is_lost_once_that_worker_is_idle(
+    harness: SchedulerHarness, worker: FakeWorker
+) -> None:
+    run = harness.submit({"a": job()})
+    harness.now += timedelta(seconds=61)
+    harness.deliver(worker.heartbeat(free=0))
+    never_claim(harness, worker)
+    assert (harness.get_task(run).state, harness.get_task(run).attempt) == (TaskState.DISPATCHED, 2)
+
+
+def test_prefetched_jobs_behind_slow_ones_keep_their_attempt(harness: SchedulerHarness) -> None:
+    worker = make_job_worker("job-a", slots=1)
+    harness.add_workers(worker)
+    run = harness.submit({f"t{number}": job() for number in range(30)})
+    for number in range(20):  # Quick jobs make the scheduler dispatch more than the worker has slots for.
+        grant = harness.grant(worker, harness.dispatches[number])
+        harness.now += timedelta(milliseconds=10)
+        harness.deliver(worker.report(grant))
+    slow = harness.grant(worker, harness.dispatches[20])
+    for _ in range(20):
+        harness.now += timedelta(seconds=10)
+        harness.deliver(worker.heartbeat(slow, free=1))  # A heartbeat may be sent just between two jobs.
+    assert (harness.get_task(run, 21).state, harness.get_task(run, 21).attempt) == (TaskState.DISPATCHED, 1)
 
 
 def test_ordinary_failure_resets_count_of_lost_attempts(harness: SchedulerHarness, worker: FakeWorker) -> None:
