@@ -14,6 +14,7 @@ import pytest
 
 from tests.support import executor_uses
 from tests.support.account import get_ordinary_account
+from tests.support.asyncio_debug import DEBUG_ENV
 from tests.support.cluster_project import CLUSTER, Project, open_project
 from tests.support.servers.slurm import SlurmServer
 from tests.support.waiting import wait_until_sync
@@ -58,6 +59,22 @@ def test_slurm_job_gets_the_variables_of_its_own_command(project: Project) -> No
     project.run("warrener", "run", "first.yaml", "--detach", SEED="1", OTHER="1")
     project.run("warrener", "run", "w.yaml", "--target", "slurm", SEED="2")
     assert project.read_lines("seen") == ["slurm 2 unset"]
+
+
+def test_job_above_a_limit_is_explained_until_its_start_timeout(project: Project, slurm: SlurmServer) -> None:
+    project.write("w.yaml", tasks={"t": {"shell": "true", "timeout": "1h", "start_timeout": "45s", "retries": 2}})
+    slurm.run("scontrol", "create", "PartitionName=brief", "Nodes=ALL", "MaxTime=1")
+    try:
+        options = ("--target", CLUSTER, "--batch-options=--partition=brief", "--detach")
+        project.run("warrener", "run", "w.yaml", *options, **DEBUG_ENV)
+        wait_until_sync(lambda: "Waiting is unlikely to help" in project.run("warrener", "why", "last"), timeout_s=200)
+        assert "queued in Slurm (Partition" in project.run("warrener", "status", "last")
+        wait_until_sync(lambda: "It expired" in project.run("warrener", "why", "last/t"), timeout_s=300)
+        assert "start timeout of 45 s: queued in Slurm (" in project.run("warrener", "why", "last/t")
+        assert slurm.run("squeue", "-h", "-p", "brief", "-t", "all", "-o", "%T").split() == ["CANCELLED"]
+    finally:
+        slurm.run("scancel", "--partition=brief")
+        slurm.run("scontrol", "delete", "PartitionName=brief")
 
 
 def test_queued_job_is_explained_and_leaves_its_id_and_files_across_a_restart(

@@ -72,10 +72,12 @@ _LASTING_REASONS: Final = (
     ("maxmem*perjob maxmem*pernode maxmemperlimit",
      "it requests more memory than allowed", "lower `memory` in its `resources`"),
     ("maxgres*perjob", "it requests more GPUs than allowed", "lower `gpus` in its `resources`"),
-    ("partitionconfig badconstraints",
+    ("partitionconfig",
+     "it exceeds the nodes or limits of its partition", "lower its `resources` or `timeout`, or use another partition"),
+    ("badconstraints",
      "no node in its partition has the requested resources", "lower its `resources`, or use another partition"),
-    ("invalidaccount invalidqos",
-     "its account or QOS is not valid", "use another `--account` or `--qos`"),
+    ("invalidaccount invalidqos accountnotallowed qosnotallowed",
+     "its account or QOS is not valid there", "use another `--account` or `--qos`"),
     ("dependencyneversatisfied", "it depends on a job that has failed", "remove the dependency"),
 )  # fmt: skip
 """Pending reasons that waiting is unlikely to cure: substring patterns, a description of the problem, and the fix."""
