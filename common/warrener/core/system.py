@@ -61,6 +61,10 @@ PYTHON_OPTIONS = ("-P",) if _IS_PORTABLE else ("-I", "-S")
 """The options with which an interpreter loads no more than this module needs."""
 SUPPORTS_FORK_SERVERS = not _IS_PORTABLE
 """The system libraries of macOS can crash after a fork, and its kernel can close a socket that is being passed on."""
+SHUTDOWN_EXIT_CODES = (-15, -1, 143, 129)
+"""How a process ends in a shutdown of its host: by SIGTERM or SIGHUP, or with the code that a shell makes of them."""
+SHUTDOWN_WAIT_S = 2.0
+"""The longest expected time between the first and the last process that a shutdown signals."""
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _prlimit: Callable[..., int]

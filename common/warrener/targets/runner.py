@@ -96,9 +96,6 @@ MAX_SUSPENDING_S = 3.0  # The scheduler requeues the task soon after its lease e
 LEFTOVER_GRACE_S = 0.1  # A `tee` after the command may still be writing what it has read.
 BATCH_POLL_S = 1.0  # The start of a suspension is known with this precision.
 TERMINATION_WAIT_S = 1.0  # The longest expected time between a batch system's SIGCONT and its SIGTERM.
-SHUTDOWN_EXIT_CODES = tuple(code for number in (signal.SIGTERM, signal.SIGHUP) for code in (-number, 128 + number))
-"""How a process ends in a shutdown of its host: by the signal itself, or with the code that a shell makes of it."""
-SHUTDOWN_WAIT_S = 2.0  # The longest expected time between the first and the last process that a shutdown signals.
 PREEMPTION_QUERY_TIMEOUT_S = 30.0
 MIN_POLLED_GRACE_S = 60
 POLLS_PER_GRACE = 4  # Polling for a shorter grace time would burden the controller.
@@ -693,9 +690,9 @@ class JobRunner:
 
     def _wait_for_shutdown_signal(self) -> bool:
         """Return whether this process has been signalled too. It waits only if the command's end suggests that."""
-        is_suspect = self._get_exit_code() in SHUTDOWN_EXIT_CODES
+        is_suspect = self._get_exit_code() in system.SHUTDOWN_EXIT_CODES
         signals = (signal.SIGTERM, signal.SIGHUP) if is_suspect else (signal.SIGTERM,)
-        until = time.monotonic() + SHUTDOWN_WAIT_S
+        until = time.monotonic() + system.SHUTDOWN_WAIT_S
         while is_suspect and RECEIVED_SIGNALS.isdisjoint(signals) and time.monotonic() < until:
             time.sleep(MIN_SAMPLE_INTERVAL_S)
         return not RECEIVED_SIGNALS.isdisjoint(signals)
@@ -709,7 +706,7 @@ class JobRunner:
         elif is_signalled and not (reason := read_text("stop")):
             self._stop_reason = ""
             self._error = EXTERNAL_STOP_MESSAGE
-        elif is_signalled and self._get_exit_code() in SHUTDOWN_EXIT_CODES:  # The worker was the first to react.
+        elif is_signalled and self._get_exit_code() in system.SHUTDOWN_EXIT_CODES:  # The worker was the first to react.
             self._stop_reason = reason
 
     def _detect_termination(self) -> None:

@@ -12,14 +12,13 @@ from typing import Any, Literal
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.json_utils import Json
-from warrener.core.system import get_uptime_s
+from warrener.core.system import SHUTDOWN_EXIT_CODES, SHUTDOWN_WAIT_S, get_uptime_s
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.fs.project_roots import current_project
 from warrener.messages.files import FILES_FIELD
 from warrener.messages.reports import MAX_PARTIAL_OUTPUT_DIR_CHARS, AttemptOutcome
 from warrener.messages.turns import MAX_TURN_BYTES
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S
-from warrener.targets.runner import SHUTDOWN_EXIT_CODES, SHUTDOWN_WAIT_S
 from warrener.worker import results
 from warrener.worker.executor import AssignedAttempt, TaskExecutor
 from warrener.worker.models import ActiveAttempt, to_progress_report

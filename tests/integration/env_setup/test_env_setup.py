@@ -86,3 +86,11 @@ async def test_cancelled_task_leaves_no_partial_environment(tmp_path: Path) -> N
     with pytest.raises(asyncio.CancelledError):
         await execution
     assert all(path.name.endswith((".lock", ".uses")) for path in site.environments_dir.iterdir())
+
+
+@pytest.mark.parametrize(("script", "exit_code"), [("kill -TERM $$", -15), ("exit 143", 143), ("exit 1", None)])
+async def test_build_tells_its_worker_of_an_end_that_may_be_a_shutdown(tmp_path: Path, script, exit_code) -> None:
+    async with open_local_host(tmp_path / "envs") as host:
+        with pytest.raises(TaskFailedError) as failed:
+            await host.run(["sh", "-c", script])
+    assert (failed.value.cause, failed.value.exit_code) == (FailureCause.ENV, exit_code)
