@@ -7,6 +7,7 @@ share these overrides.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timedelta
 from functools import lru_cache
 from typing import TypeVar
 
@@ -24,6 +25,12 @@ DYNAMIC_SETTINGS = frozenset(
 S = TypeVar("S", bound=CommonSettings)
 
 _overrides: dict[str, str] = {}
+
+
+def get_retentions(settings: CommonSettings) -> dict[str, timedelta]:
+    """Return the settings that say how long data are kept, with `timedelta.max` for those without an end."""
+    names = (name for name in type(settings).model_fields if name.endswith("_retention"))
+    return {name: getattr(settings, name) or timedelta.max for name in names}
 
 
 def set_overrides(values: Mapping[str, str]) -> bool:

@@ -365,6 +365,17 @@ workflows = _build_table(
 
 uploads = _build_table("uploads", UploadRow, ["digest", "project"])
 
+upload_chunks = Table(
+    "upload_chunks",
+    metadata,
+    Column("project", Text, primary_key=True),
+    Column("digest", Text, primary_key=True),
+    Column("start", BigInteger, primary_key=True),
+    Column("checksum", BigInteger, nullable=False),
+    Column("content", LargeBinary, nullable=False),
+)
+"""The contents that version 0.2 has stored in the database, until a gateway has moved them to its store."""
+
 sent_contents = _build_table("sent_contents", SentContentRow, ["project", "sender", "digest"])
 
 runs = _build_table(
@@ -669,6 +680,11 @@ audit_events = _build_table(
 )
 
 logs = _build_table("logs", LogChunkRow, ["run", "n", "attempt", "stream", "start"])
+
+log_sizes = Table(
+    "log_sizes", metadata, Column("run", Text, primary_key=True), Column("size_bytes", BigInteger, nullable=False)
+)
+"""The sizes of the logs of finished runs, so that measuring a project does not read all of its logs each time."""
 
 stale_reports = _build_table(
     "stale_reports", StaleReportRow, ["id"], _build_id_column(), Index("stale_reports_run", "run", "n")

@@ -215,7 +215,7 @@ class RunProvenance:
         return allowed
 
     def _load_definition(self) -> dict[str, Json]:
-        text = self._tx.runs.get_definition(self.run.digest) or "{}"
+        text = self._tx.runs.require_definition(self.run.digest)
         definition = json.loads(text)
         if len(text) > _MAX_DEFINITION_CHARS:
             self.omitted.add("the text of the oversized workflow definition")

@@ -20,7 +20,7 @@ import structlog
 
 from warrener.broker.base import Broker
 from warrener.broker.factory import use_or_open_broker
-from warrener.config.dynamic import get_effective_settings
+from warrener.config.dynamic import get_effective_settings, get_retentions
 from warrener.config.settings import Settings
 from warrener.core.clock import DatabaseSyncedClock, SystemClock
 from warrener.core.concurrency import cancel_and_wait
@@ -46,6 +46,7 @@ from warrener_services.gateway.middleware.browsers import BrowserAccess, UiAddre
 from warrener_services.gateway.middleware.sessions import SessionManager
 from warrener_services.gateway.service import serve
 from warrener_services.gateway.submissions.writer import RunBacklogLimiter
+from warrener_services.gateway.upload_migration import UploadMigration
 
 log = structlog.get_logger(__name__)
 
@@ -95,6 +96,7 @@ async def run(
                 hosts=settings.stage_hosts,
                 is_single_user=settings.is_single_user,
                 relies_on_local_mail=settings.relies_on_local_mail,
+                retentions=get_retentions(settings),
                 files=files,
                 installation=_name_installation(settings.store_url),
                 read_full_log=read_full_log,
@@ -106,6 +108,7 @@ async def run(
             )
             async with (
                 monitor_service(settings, "gateway", f"gateway-{settings.host}", broker=connection, store=store),
+                _migrate_uploads(gateway),
                 _clean_in_background(gateway, settings, stores.site),
             ):
                 await serve(
@@ -116,6 +119,17 @@ async def run(
                     shards=settings.shards,
                     stop_timeout=settings.stop_timeout,
                 )
+
+
+@asynccontextmanager
+async def _migrate_uploads(gateway: GatewayContext) -> AsyncIterator[None]:
+    migration = UploadMigration(gateway)
+    gateway.contents.prepare = migration.move
+    task = asyncio.create_task(run_with_restarts("migration of uploads", migration.run))
+    try:
+        yield
+    finally:
+        await cancel_and_wait(task)
 
 
 @asynccontextmanager

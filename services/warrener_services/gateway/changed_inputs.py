@@ -102,10 +102,10 @@ async def check_definition(gateway: GatewayContext, run: RunRow, *, check_files:
     """
     if gateway.local_server is None:
         return
-    text = await gateway.read(lambda tx: tx.runs.get_definition(run.digest))
+    text = await gateway.read(lambda tx: tx.runs.require_definition(run.digest))
 
     def check() -> None:
-        definition = json.loads(text or "{}")
+        definition = json.loads(text)
         if (inode := definition.get("directory_inode")) is not None:
             directory = Path(definition.get("directory") or "/")
             if not directory.is_dir() or directory.stat().st_ino != inode:
@@ -138,7 +138,7 @@ def _build_error(run: RunRow, check: _Check, problem: str) -> ConflictError:
 
 
 def _is_selection(run: RunRow, tx: Transaction) -> bool:
-    return bool(json.loads(tx.runs.get_definition(run.digest) or "{}").get("selection", {}).get("items"))
+    return bool(json.loads(tx.runs.require_definition(run.digest)).get("selection", {}).get("items"))
 
 
 def _iter_checks(tx: Transaction, run: RunRow) -> Iterator[_Check]:

@@ -18,7 +18,7 @@ import hashlib
 import os
 import secrets
 import time
-from collections.abc import AsyncGenerator, Collection, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, aclosing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -48,12 +48,14 @@ class GatewayStore:
         site: The directory.
         storage: The bucket, if there is one. The directory then has only incomplete uploads.
         is_workers_site: Whether the directory is that of the workers, whose cleanup then covers it.
+        prepare: Is awaited with a project and some keys before the store looks for those contents.
     """
 
     def __init__(self, site: SiteLayout, storage: Storage | None = None, *, is_workers_site: bool = False) -> None:
         self.site = site
         self.storage = storage
         self.is_workers_site = is_workers_site
+        self.prepare: Callable[[str, Collection[str]], Awaitable[None]] | None = None
 
     @property
     def is_shared_with_workers(self) -> bool:
@@ -66,6 +68,8 @@ class GatewayStore:
 
     async def find_sizes(self, project: str, keys: Collection[str], *, renews: bool = False) -> dict[str, int]:
         """Return the sizes in bytes of those contents that a project has. A cleanup spares those that it `renews`."""
+        if self.prepare is not None:
+            await self.prepare(project, keys)
         if self.storage is not None:
             return await self.storage.find_sizes(project, keys)
         directory = self.open_directory(project)

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from datetime import timedelta
 from pathlib import Path
 from random import Random
 from typing import Protocol, TypeVar
@@ -223,6 +224,8 @@ class GatewayContext:
     """Whether the recipients in workflows are trusted. See `Settings.is_single_user`."""
     relies_on_local_mail: bool = False
     """Whether this process also sends the emails, and has no other mail server than that of its host."""
+    retentions: Mapping[str, timedelta] = field(default_factory=dict)
+    """How long this process's own settings keep each kind of data, without any override."""
     metrics: GatewayMetrics = field(default_factory=GatewayMetrics)
     cpu_clock: CpuClock = get_thread_cpu_s
     streams: EventSourceAndSubscriptionState = field(default_factory=EventSourceAndSubscriptionState)

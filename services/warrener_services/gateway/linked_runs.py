@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from warrener.api.runs import RerunRequest, RunCommandResponse, SkipTaskRequest
-from warrener.core.errors import ConflictError, InvalidWorkflowError, NotFoundError
+from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.ids import WORK_TAG_PREFIX, RunId, TaskRef, new_run_id
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RerunMode, RunState
@@ -148,9 +148,7 @@ async def _validate_linked_run(
     is_same_work = request.workflow is None and not request.params
     if not is_same_work:
         await check_cluster_account(gateway, old.owner)
-    text = await gateway.read(lambda tx: tx.runs.get_definition(old.digest))
-    if text is None:
-        raise NotFoundError(f"the definition of run {old.id} is missing from the database")
+    text = await gateway.read(lambda tx: tx.runs.require_definition(old.digest))
     earlier = await asyncio.to_thread(json.loads, text)
     definition = earlier if request.workflow is None else _merge_edited_definition(earlier, request.workflow)
     sections = (definition.get("params"), definition.get("config"))
@@ -219,7 +217,7 @@ def _check_can_continue(tx: Transaction, run: RunRow) -> TaskRow | None:
         raise ConflictError(f"{driver.name} decides which tasks run {run.id} has; start that program again instead")
     if not run.is_finished:
         raise ConflictError(f"run {run.id} has not finished; wait for it, or stop it with `warrener cancel {run.id}`")
-    if json.loads(tx.runs.get_definition(run.digest) or "{}").get("selection", {}).get("touch"):
+    if json.loads(tx.runs.require_definition(run.digest)).get("selection", {}).get("touch"):
         # It would also accept whatever has changed since.
         raise ConflictError(f"run {run.id} used --touch, and only a new `warrener run` can accept or compute results")
     return _load_driver(tx, run.id)

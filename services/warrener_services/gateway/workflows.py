@@ -182,7 +182,7 @@ async def start_run(
     declared = (await _get_summary(gateway, digest)).params
     params = await asyncio.to_thread(parse_param_texts, request.params, request.param_texts, declared)
     params = merge_params(_get_copied_params(request, source.run), params)
-    definition = await gateway.read(lambda tx: _get_definition(tx, digest))
+    definition = await gateway.read(lambda tx: tx.runs.require_definition(digest))
     if attach_files:
         definition, params = await attach_files(source.run.project if source.run else project, definition, params)
     if source.run is None:
@@ -217,15 +217,9 @@ def _find_source(tx: Transaction, project: str, name: str, source_run: str | Non
     return _WorkflowSource(schedule, min(newest_first, key=lambda run: run.owner != caller.user, default=None), recent)
 
 
-def _get_definition(tx: Transaction, digest: str) -> str:
-    if (text := tx.runs.get_definition(digest)) is None:
-        raise NotFoundError(f"the definition {digest[:12]} is no longer stored; submit or deploy the workflow's file")
-    return text
-
-
 async def _get_summary(gateway: GatewayContext, digest: str) -> _DefinitionSummary:
     if (summary := _summaries.get(digest)) is None:
-        text = await gateway.read(lambda tx: _get_definition(tx, digest))
+        text = await gateway.read(lambda tx: tx.runs.require_definition(digest))
         summary = _summaries[digest] = await asyncio.to_thread(_summarize_definition, text)
     return summary
 

@@ -1,8 +1,8 @@
 """Forward-only schema migrations. The first service that starts applies those that are pending.
 
 A migration is one SQL script for each database, `sqlite/NNNN_name.sql` and `postgresql/NNNN_name.sql`. Its number is
-the schema revision that it produces. A released script never changes. A new SQLite database starts from
-`schema_NNNN.sql`, which is generated from the scripts up to that number, and takes a twentieth of their time.
+the schema revision that it produces. A released script changes only if it loses data. A new SQLite database starts
+from `schema_NNNN.sql`, which is generated from the scripts up to that number, and takes a twentieth of their time.
 
 Both databases can roll back changes to their schema. The pending scripts and the new revision are committed together,
 so a crash or a full disk leaves the database as it was.
@@ -10,6 +10,7 @@ so a crash or a full disk leaves the database as it was.
 
 from __future__ import annotations
 
+import re
 from importlib.metadata import version
 from operator import methodcaller
 from pathlib import Path
@@ -24,6 +25,7 @@ from warrener.db.tables import schema_version
 _MIGRATIONS_DIR = Path(__file__).parent
 _ADVISORY_LOCK_ID = 0x57617272656E6572 >> 2
 """The ID of the PostgreSQL advisory lock that keeps two services from migrating at the same time."""
+_TABLE_STATEMENT = re.compile(r"^(CREATE|DROP) TABLE (?:IF NOT EXISTS )?(\w+)", re.MULTILINE)
 _MAX_POLLS = 10
 _SCRIPT_TIMEOUT_S = 86_400.0
 """Replaces the usual timeout of a statement, which is too short to rewrite a large table."""
@@ -37,6 +39,15 @@ def list_scripts(dialect: str) -> list[Path]:
 def get_newest_revision() -> int:
     """Return the schema revision that this version of Warrener needs."""
     return len(list_scripts("sqlite"))
+
+
+def list_table_names(revision: int) -> set[str]:
+    """Return the tables that a PostgreSQL database has at a schema revision."""
+    names = set[str]()
+    for script in list_scripts("postgresql")[:revision]:
+        for verb, name in _TABLE_STATEMENT.findall(script.read_text(encoding="utf-8")):
+            names = names | {name} if verb == "CREATE" else names - {name}
+    return names
 
 
 def get_application_name() -> str:
@@ -131,6 +142,7 @@ def _upgrade_postgresql(connection: Connection, scripts: list[Path]) -> None:
             "another version of Warrener is still connected; stop its schedulers, gateways and gossip services"
         )
     connection.exec_driver_sql("SET LOCAL lock_timeout = '30s'")
+    connection.exec_driver_sql("SET LOCAL statement_timeout = 0")  # The server or the user may have a default.
     # Without this, the server would keep running the script of a killed client, and hold its locks.
     connection.exec_driver_sql("SET LOCAL client_connection_check_interval = '1s'")
     adapter: Any = connection.connection.dbapi_connection  # SQLAlchemy accepts only one statement at a time.

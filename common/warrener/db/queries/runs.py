@@ -42,7 +42,7 @@ from sqlalchemy import (
     union_all,
 )
 
-from warrener.core.errors import InvalidRequestError
+from warrener.core.errors import InvalidRequestError, NotFoundError
 from warrener.core.ids import RunId, RunIdempotencyKey, get_creation_key, is_run_id
 from warrener.core.json_utils import dump_json
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
@@ -221,6 +221,14 @@ class RunQueries(BaseQueries):
 
     def get_definition(self, digest: str) -> str | None:
         return self._connection.scalar(_SELECT_DEFINITION, {"digest": digest})
+
+    def require_definition(self, digest: str) -> str:
+        """Return a definition's text, or raise `NotFoundError`."""
+        if (text := self.get_definition(digest)) is None:
+            raise NotFoundError(
+                f"the definition {digest[:12]} is no longer stored; submit or deploy the workflow's file"
+            )
+        return text
 
     def get_plan(self, digest: str) -> str | None:
         """Return the plan that is stored with a definition, if there is one."""

@@ -10,7 +10,7 @@ from sqlalchemy import bindparam, delete, select, update
 
 from warrener.db.queries.base import BaseQueries, build_upsert
 from warrener.db.rows.runs import SentContentRow, UploadRow
-from warrener.db.tables import runs, sent_contents, uploads, workflows
+from warrener.db.tables import runs, sent_contents, upload_chunks, uploads, workflows
 
 _SELECT_MANIFESTS = select(uploads).filter_by(digest=bindparam("digest"))
 
@@ -30,6 +30,20 @@ class UploadQueries(BaseQueries):
     def list_manifests(self, digest: str) -> list[UploadRow]:
         """Return the copies of a manifest in all projects."""
         return [UploadRow(*row) for row in self._connection.execute(_SELECT_MANIFESTS, {"digest": digest})]
+
+    def list_chunked(self) -> list[tuple[str, str]]:
+        """Return the project and the digest of each content that is still in `upload_chunks`."""
+        query = select(*upload_chunks.c["project", "digest"]).distinct()
+        return [(row.project, row.digest) for row in self._connection.execute(query)]
+
+    def get_chunk(self, project: str, digest: str, start: int) -> bytes | None:
+        """Return the chunk of such a content that starts at an offset, if there is one."""
+        query = select(upload_chunks.c.content).filter_by(project=project, digest=digest, start=start)
+        chunk: bytes | None = self._connection.scalar(query)
+        return chunk
+
+    def delete_chunks(self, project: str, digest: str) -> None:
+        self._connection.execute(delete(upload_chunks).filter_by(project=project, digest=digest))
 
     def record_sent(self, rows: Collection[SentContentRow]) -> None:
         """Record that users have sent all bytes of some contents."""

@@ -208,6 +208,10 @@ class WorkflowDefinition:
                 _loaded.put(text, loaded)
         return loaded
 
+    def with_digest(self, digest: str) -> WorkflowDefinition:
+        """Return the definition with the digest of its row, which a migration keeps when it rewrites the text."""
+        return self if digest == self.digest else replace(self, digest=digest)
+
     @cached_property
     def text(self) -> str:
         """The definition as JSON, in the form in which it is stored. The order of its tasks is preserved."""

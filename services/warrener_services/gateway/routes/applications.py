@@ -235,7 +235,7 @@ async def _load_application(gateway: GatewayContext, row: ScheduleRow) -> _Appli
 
 
 async def _read_definition(gateway: GatewayContext, row: ScheduleRow) -> str:
-    return await gateway.read(lambda tx: tx.runs.get_definition(row.deployed.digest or "")) or "{}"
+    return await gateway.read(lambda tx: tx.runs.require_definition(row.deployed.digest or ""))
 
 
 def _parse_application(text: str) -> _Application | None:

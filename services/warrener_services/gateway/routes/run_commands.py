@@ -83,7 +83,7 @@ async def change(run: RunIdParam, request: ChangeRunRequest, gateway: GatewayDep
         detail["priority"] = request.priority
     if request.params:
         await check_cluster_account(gateway, found.owner)
-        text = await gateway.read(lambda tx: tx.runs.get_definition(found.digest)) or "{}"
+        text = await gateway.read(lambda tx: tx.runs.require_definition(found.digest))
         params = merge_params(json.loads(found.params), request.params)
         await enforce_policies(gateway, await validate_like_run(gateway, found, json.loads(text), params))
         detail["params"] = request.params
@@ -102,7 +102,7 @@ async def drive(run: RunIdParam, request: DriveRunRequest, gateway: GatewayDep) 
     detail: dict[str, Json] = {"result": request.result}
     if request.tasks:
         await check_cluster_account(gateway, found.owner)
-        text = await gateway.read(lambda tx: tx.runs.get_definition(found.digest)) or "{}"
+        text = await gateway.read(lambda tx: tx.runs.require_definition(found.digest))
         if len(text) + len(dump_json(request.tasks)) > _MAX_DRIVE_CHARS:
             message = f"the tasks and the run's definition exceed {_MAX_DRIVE_CHARS:,} characters"
             raise InvalidWorkflowError([f"tasks: {message}; send fewer tasks at once"])

@@ -307,7 +307,7 @@ async def download_run_value(
 
     def read(tx: Transaction) -> JsonTextPage:
         run = find_run(tx, request.run)
-        definition = WorkflowDefinition.load_stored(tx.runs.get_definition(run.digest) or "{}")
+        definition = WorkflowDefinition.load_stored(tx.runs.require_definition(run.digest))
         return JsonTextPage(text=dump_json(definition.resolve_params(json.loads(run.params)).get(request.parameter)))
 
     return await gateway.read(read)

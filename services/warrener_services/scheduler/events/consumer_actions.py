@@ -409,7 +409,8 @@ class EventConsumerActions:
         assert self._deployed is not None
         runs = self._journal.tx.runs
         digest = self._deployed.digest or ""
-        return WorkflowDefinition.load_stored(runs.get_definition(digest) or "{}", lambda: runs.get_plan(digest))
+        stored = WorkflowDefinition.load_stored(runs.require_definition(digest), lambda: runs.get_plan(digest))
+        return stored.with_digest(digest)
 
 
 def _collect_notifications(

@@ -798,7 +798,7 @@ def _load_graph(tick: Tick, run: RunRow) -> TemporaryFileGraph:
         return graph
     try:
         with tick.cpu.step(run, MAX_LONG_STEP_S):
-            definition = tick.runs.load_definition(run.digest, tick.runs.get_definition(run.digest) or "{}")
+            definition = tick.runs.load_definition(run.digest, tick.runs.require_definition(run.digest))
             plan = definition.plan(json.loads(run.params), run=get_run_context(run))
     except InvalidWorkflowError:  # The step has raised an alert about the CPU limit. An empty graph deletes nothing.
         known[run.id] = TemporaryFileGraph((run.digest, run.params), {}, {}, {}, {})

@@ -271,7 +271,7 @@ class CallAppender:
         self._next = tick.get_last_task_number(run.id) + 1
         self._rows = dict[int, TaskRow]()
         self._edges = list[DependencyEdge]()
-        definition = json.loads(tick.runs.get_definition(run.digest) or "{}") | ({"code": code} if code else {})
+        definition = json.loads(tick.runs.require_definition(run.digest)) | ({"code": code} if code else {})
         self._header = {name: definition[name] for name in SHARED_FIELDS if name in definition}
         self._overrides = definition.get(OVERRIDES_FIELD, {})
         self._builders: dict[str, TaskRow] = {}

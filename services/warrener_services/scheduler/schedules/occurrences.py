@@ -91,7 +91,8 @@ class ScheduleOccurrenceBatch:
         self, occurrence: ScheduleOccurrenceRow, deployed: WorkflowDeploymentRow, schedule: Schedule
     ) -> ScheduleOccurrenceRow:
         """Create the run of an occurrence. If that fails, the occurrence is skipped with the reason `rejected`."""
-        (text, plan) = self._get_definition(deployed)
+        assert deployed.digest is not None
+        text, plan = self._get_definition(deployed.digest)
         self._last_started = deployed.schedule
         if (key := (deployed.owner, deployed.project)) not in self._owner_rejections:
             self._owner_rejections[key] = get_owner_rejection(self.tick.tx, *key)
@@ -99,7 +100,7 @@ class ScheduleOccurrenceBatch:
             return self.skip(occurrence, OccurrenceSkipReason.REJECTED, rejection)
         try:
             with self.tick.cpu.step(deployed, MAX_LONG_STEP_S):
-                definition = WorkflowDefinition.load_stored(text, lambda: plan)
+                definition = WorkflowDefinition.load_stored(text, lambda: plan).with_digest(deployed.digest)
             with self.tick.cpu.step(deployed):
                 run = self._build_run(occurrence, deployed, schedule, definition)
         except InvalidWorkflowError as error:
@@ -143,21 +144,18 @@ class ScheduleOccurrenceBatch:
         run.deadline_base_at = occurrence.logical_time if occurrence.reason is None else None
         return run
 
-    def _get_definition(self, deployed: WorkflowDeploymentRow) -> tuple[str, str | None]:
+    def _get_definition(self, digest: str) -> tuple[str, str | None]:
         """Return a deployed workflow's definition and its stored plan.
 
         The first call loads the short definitions and the run times of all schedules that may be due, to save queries.
         """
-        assert deployed.digest is not None
         if self._unread:
             self.tick.state.history.preload(self.tick.tx, self._unread.values())
             self._definitions = self.tick.tx.runs.get_short_definitions(self._unread)
             self._unread = {}
-        if deployed.digest not in self._definitions:
-            text = self.tick.runs.get_definition(deployed.digest)
-            assert text is not None, "the deployed workflow's definition is missing"
-            self._definitions[deployed.digest] = text, self.tick.tx.runs.get_plan(deployed.digest)
-        return self._definitions[deployed.digest]
+        if digest not in self._definitions:
+            self._definitions[digest] = self.tick.runs.require_definition(digest), self.tick.tx.runs.get_plan(digest)
+        return self._definitions[digest]
 
 
 def _may_be_due(row: ScheduleRow, tick: Tick) -> bool:

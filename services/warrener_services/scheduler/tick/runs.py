@@ -139,6 +139,11 @@ class TickRuns:
         new = self.definitions.get(digest)
         return self._tx.runs.get_definition(digest) if new is None else new.definition
 
+    def require_definition(self, digest: str) -> str:
+        """Like `get_definition`, but raise `NotFoundError` if it is missing."""
+        new = self.definitions.get(digest)
+        return self._tx.runs.require_definition(digest) if new is None else new.definition
+
     def load_definition(self, digest: str, text: str) -> WorkflowDefinition:
         """Return the parsed form of a stored definition. Its plan is read from the database unless it is cached."""
         new = self.definitions.get(digest)

@@ -30,8 +30,12 @@ FROM backfills
 WHERE finished_at IS NULL AND desired_state != 'cancelled' AND started + existing + rejected < total;
 DROP TABLE backfills;
 
--- Uploaded contents are in the gateway's store. Those of earlier versions have to be uploaded again.
-DROP TABLE upload_chunks;
+-- Uploaded contents belong in the gateway's store, to which a gateway moves those that `upload_chunks` has.
+-- An empty content gets a chunk, and the client of an incomplete upload sends it again.
+INSERT INTO upload_chunks (project, digest, start, checksum, content)
+SELECT project, digest, 0, 0, X'' FROM uploads WHERE size_bytes = 0;
+DELETE FROM upload_chunks WHERE (project, digest) IN (SELECT project, digest FROM uploads WHERE received_bytes < size_bytes);
+CREATE TEMPORARY TABLE old_uploads AS SELECT project, digest, key, used_at FROM uploads WHERE is_manifest;
 DROP TABLE uploads;
 CREATE TABLE uploads (
     project TEXT DEFAULT 'default' NOT NULL,
@@ -40,6 +44,8 @@ CREATE TABLE uploads (
     used_at BIGINT NOT NULL,
     PRIMARY KEY (digest, project)
 );
+INSERT INTO uploads SELECT * FROM old_uploads;
+DROP TABLE old_uploads;
 CREATE TABLE sent_contents (
     project TEXT DEFAULT 'default' NOT NULL,
     sender TEXT NOT NULL,
@@ -231,7 +237,27 @@ WHERE wait_type = 'cache' AND wait_state NOT LIKE '%"awaited_helper":%';
 ALTER TABLE waits DROP COLUMN root;
 UPDATE inbox_items SET body = json_remove(body, '$.root') WHERE type = 'wait';
 
--- Runs are no longer archived. The rows stay, because the highest version in this table must not decrease.
+-- Runs are no longer archived, so a retention would delete those that it used to move to an archive. It may come
+-- from a service's own settings, which only an override can suspend. A new database has no row in `installation`.
+CREATE TEMPORARY TABLE archiving AS
+SELECT (SELECT value FROM configuration WHERE name = 'run_retention') AS retention,
+    (SELECT coalesce(max(version), 0) + 1 FROM configuration) AS version, strftime('%s', 'now') * 1000000 AS at
+FROM installation WHERE NOT EXISTS (
+    SELECT 1 FROM configuration WHERE (name, value) IN (VALUES ('old_runs', 'purge'), ('run_retention', 'forever'))
+);
+INSERT INTO alerts (incident, kind, subject, text, severity, site, owner, cause, suggested_command, excerpt, resolved, project, at)
+SELECT
+    'upgrade:run_retention', 'upgrade', 'run_retention',
+    'Old runs are no longer archived, so the upgrade has set run_retention to forever. '
+        || 'A shorter time deletes older runs without a copy.',
+    'warning', '', '', '',
+    coalesce('warrener admin set setting/run_retention ' || retention, 'warrener admin delete setting/run_retention'),
+    '', FALSE, 'default', at
+FROM archiving;
+DELETE FROM configuration WHERE name = 'run_retention' AND EXISTS (SELECT 1 FROM archiving);
+INSERT INTO configuration (name, value, version, at) SELECT 'run_retention', 'forever', version, at FROM archiving;
+DROP TABLE archiving;
+-- These rows stay, because the highest version in this table must not decrease.
 UPDATE configuration SET value = NULL WHERE name IN ('old_runs', 'archive_retention');
 
 -- Email addresses are no longer confirmed with a code. An address that still awaits its code is dropped.

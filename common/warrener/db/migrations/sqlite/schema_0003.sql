@@ -294,6 +294,12 @@ CREATE TABLE links (
     PRIMARY KEY (name, role, topic)
 );
 
+CREATE TABLE log_sizes (
+    run TEXT NOT NULL,
+    size_bytes BIGINT NOT NULL,
+    PRIMARY KEY (run)
+);
+
 CREATE TABLE login_codes (
     digest TEXT NOT NULL,
     expires_at BIGINT NOT NULL,
@@ -827,6 +833,15 @@ CREATE TABLE tasks (
     CONSTRAINT tasks_tries_check CHECK (tries BETWEEN 0 AND 2147483647),
     CONSTRAINT tasks_flags_check CHECK (flags BETWEEN 0 AND 2147483647),
     CONSTRAINT tasks_minus_path_s_check CHECK (minus_path_s <= 0)
+);
+
+CREATE TABLE upload_chunks (
+    project TEXT NOT NULL,
+    digest TEXT NOT NULL,
+    start BIGINT NOT NULL,
+    checksum BIGINT NOT NULL,
+    content BLOB NOT NULL,
+    PRIMARY KEY (project, digest, start)
 );
 
 CREATE TABLE uploads (
