@@ -1,7 +1,8 @@
 """Records an installation with unfinished runs of the workflows in `project/`, and loads it again.
 
-A recording is a dump of the database, and a JSON object with the project's files and its file store. It has neither
-keys nor attempt directories, so the running job counts as lost. Placeholders stand for what depends on the machine.
+A recording is a dump of the database, and a JSON object with the project's files, its keys, its file store, the
+journals and the spools. It has no attempt directories, so the running job counts as lost, and it has the directory
+`uploaded/` only as an upload. Placeholders stand for what depends on the machine. The keys protect nothing else.
 `scripts/freeze` runs this module.
 """
 
@@ -36,21 +37,33 @@ from warrener.db import migrations
 RELEASES = Path(__file__).with_name("releases")
 # `warrener up` ignores WARRENER_STORE, but it is the cheapest way to run all services on PostgreSQL.
 _UP = """
-import sys
+import os, select, sys, time
+time.sleep = lambda seconds: select.select([], [], [], seconds)  # The real one fails under libfaketime 0.9.10.
 from warrener.config.settings import Settings
+from warrener.worker.persistence.spool import WorkerStorage
 from warrener_services.cli.__main__ import main
 Settings.store_url = sys.argv.pop()
+put = WorkerStorage.put
+async def put_and_crash(self, entries):
+    await put(self, entries)
+    if "CRASH_AFTER_SPOOLING" in os.environ and "crash_after_spooling" in repr(entries):
+        os._exit(9)
+WorkerStorage.put = put_and_crash
 main()
 """
-_UNFINISHED = {
+_RECORDED_STATES = {
     "words.yaml": ("total", "running", 1),
     "squares.py": ("approve", "deferred", 0),
     "approval.yaml": ("ship", "deferred", 0),
     "retry.yaml": ("flaky", "waiting", 1),
+    "login.yaml": ("connect", "deferred", 0),
 }
 """The task, state and attempt at which each workflow is recorded."""
 _PACKAGE_HISTORY = "@PACKAGE_HISTORY@"
-_RECORDED_FILES = ("*.yaml", "*.py", "texts/*", "state/site/site-id", "state/site/store/*/*/*")
+_RECORDED_FILES = (
+    *("*.yaml", "*.py", "*.txt", "texts/*", "state/keys/*", "state/site/site-id", "state/site/format"),
+    *("state/site/store/*/*/*", "state/site/journals/**/*", "state/site/spool/*/journal"),
+)
 
 
 def hash_migrations() -> dict[str, str]:
@@ -78,13 +91,13 @@ class Installation:
         self._package_history = directory / f"state/site/packages/{environment.hexdigest()[:32]}.json"
 
     @contextmanager
-    def serve(self) -> Iterator[Client]:
-        """Run all services, and yield a client."""
+    def serve(self, **variables: str) -> Iterator[Client]:
+        """Run all services with some further environment variables, and yield a client."""
         url = self._postgresql_url or f"sqlite:///{self.database}"
         with subprocess.Popen(
             [sys.executable, "-P", "-c", _UP, "up", "--slots=4", url],
             cwd=self.directory,
-            env=self.terminal.environment,
+            env=self.terminal.environment | variables,
             stdout=subprocess.PIPE,
             text=True,
         ) as up:
@@ -100,15 +113,25 @@ class Installation:
         """Start the runs, stop the services, and write the recording into a release's directory."""
         shutil.copytree(Path(__file__).with_name("project"), self.directory, dirs_exist_ok=True)
         with self.serve() as client:
-            self.terminal.check_output("deploy", "nightly.yaml")
-            for file, expected in _UNFINISHED.items():
+            self.terminal.check_output("deploy", "nightly.yaml", "prices.py")
+            self.terminal.check_output("deploy", "uploaded/upload.yaml", "--dir", "uploaded")
+            self.terminal.run("admin", "set", "secret/token", typed="recorded-password").check_returncode()
+            payment = self.terminal.submit("payment.py").split()[0]
+            wait_until_sync(
+                lambda: (payment, "failed") in [(run.id, run.state) for run in client.list_runs().runs], timeout_s=120
+            )
+            for file, expected in _RECORDED_STATES.items():
                 _wait_for_task(client, self.terminal.submit(file).split()[0], expected)
-        dump = self._dump_database()
-        for placeholder, value in self._placeholders.items():
-            dump = re.sub(rf"{re.escape(value)}\b", placeholder, dump)
-        paths = sorted(path for pattern in _RECORDED_FILES for path in self.directory.glob(pattern))
-        texts = {str(path.relative_to(self.directory)): path.read_text() for path in paths}
-        files = json.dumps(texts | {_PACKAGE_HISTORY: self._dump_package_history()}, indent=1)
+        with self.serve(CRASH_AFTER_SPOOLING="1"):
+            self.terminal.run("submit", "spooled.yaml")
+            wait_until_sync(self._has_spooled_report, timeout_s=120)
+        dump = self._insert_placeholders(self._dump_database())
+        paths = sorted(path for pattern in _RECORDED_FILES for path in self.directory.glob(pattern) if path.is_file())
+        texts = {str(path.relative_to(self.directory)): path.read_text("latin-1") for path in paths}
+        texts |= {name: self._insert_placeholders(texts[name]) for name in texts if "/journals/" in name}
+        if self._package_history.exists():
+            texts[_PACKAGE_HISTORY] = self._dump_package_history()
+        files = json.dumps(texts, indent=1)
         assert not [path for path in (sys.prefix, str(self.directory.parent)) if path in dump + files]
         (release / f"{self._name}.sql").write_text(dump)
         (release / f"{self._name}-files.json").write_text(files + "\n")
@@ -119,10 +142,9 @@ class Installation:
         for name, text in json.loads((release / f"{self._name}-files.json").read_text()).items():
             path = self._package_history if name == _PACKAGE_HISTORY else self.directory / name
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_text(text)
-        dump = (release / f"{self._name}.sql").read_text()
-        for placeholder, value in self._placeholders.items():
-            dump = dump.replace(placeholder, value)
+            path.write_text(self._fill_placeholders(text), "latin-1")
+            path.chmod(0o600)
+        dump = self._fill_placeholders((release / f"{self._name}.sql").read_text())
         if self._postgresql_url:
             connection = await asyncpg.connect(self._postgresql_url)
             await connection.execute(dump)
@@ -130,6 +152,20 @@ class Installation:
         else:
             with closing(sqlite3.connect(self.database)) as connection:
                 connection.executescript(dump)
+
+    def _has_spooled_report(self) -> bool:
+        journals = self.directory.glob("state/site/spool/*/journal")
+        return any(b"crash_after_spooling" in path.read_bytes() for path in journals)
+
+    def _insert_placeholders(self, text: str) -> str:
+        for placeholder, value in self._placeholders.items():
+            text = re.sub(rf"{re.escape(value)}\b", placeholder, text)
+        return text
+
+    def _fill_placeholders(self, text: str) -> str:
+        for placeholder, value in self._placeholders.items():
+            text = text.replace(placeholder, value)
+        return text
 
     def _dump_package_history(self) -> str:
         """Return the history without its packages, so that they count as added in any later test environment."""

@@ -1,0 +1,6 @@
+workflow: login
+tasks:
+  connect:
+    approve: {}
+    env: {TOKEN: secret://token}
+    shell: test "$TOKEN" = recorded-password
