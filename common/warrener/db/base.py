@@ -38,6 +38,7 @@ from warrener.db.queries.drivers import DriverQueries
 from warrener.db.queries.events import EventQueries
 from warrener.db.queries.file_references import FileReferenceQueries
 from warrener.db.queries.limits import LimitQueries
+from warrener.db.queries.log_sizes import LogSizeQueries
 from warrener.db.queries.logs_and_messages import InboxOutboxQueries, LogAndDeadLetterQueries
 from warrener.db.queries.map_tasks import MapTaskQueries
 from warrener.db.queries.monitoring import MonitoringQueries
@@ -74,6 +75,7 @@ class Transaction:
         self.runs = RunQueries(connection)
         self.aborts = RunAbortQueries(connection)
         self.file_references = FileReferenceQueries(connection)
+        self.log_sizes = LogSizeQueries(connection)
         self.uploads = UploadQueries(connection)
         self.tasks = TaskQueries(connection)
         self.graphs = RunGraphQueries(connection)

@@ -46,6 +46,7 @@ from warrener_services.gateway.contents import explain_store_errors
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.run_reader import load_result_list
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
+from warrener_services.gateway.stored_logs import delete_logs, measure_logs
 
 _MAX_MEASURED_OWNERS = 200
 _BUSY_MEASURE_INTERVAL_S = 10.0
@@ -59,6 +60,7 @@ MAX_MARGIN = timedelta(days=1)
 """How long a cleanup that keeps recent runs also spares what no run uses yet, such as a user's first uploads."""
 _MIN_INTERVAL_S = 60.0
 _MAX_INTERVAL_S = 6 * 3600.0
+_NO_WORKER_ERROR = "only a job worker can delete stored files, but none is responding; see `warrener workers`"
 _FREED_WARNING = "without its stored copy, a published result that you edit or delete has to be computed again"
 
 log = structlog.get_logger(__name__)
@@ -147,11 +149,10 @@ class _Roots:
         others = [Layer(CleanupOrder.UNCACHED, digest) for digest in (self.outputs - self.cached) & self.manifests]
         return cached + others
 
-    def list_older(self, found: Iterable[RunId], time: datetime) -> list[RunId]:
-        """Return those of some runs that are kept although their whole chain has finished by a time."""
+    def find_old(self, time: datetime) -> set[RunId]:
+        """Return the runs whose whole chain has finished by a time."""
         old = {run.id for run in self.runs.values() if not run.is_active and (run.finished_at or time) <= time}
-        kept = self.kept & old
-        return [run for run in found if run in kept and (self.runs[run].latest_run or run) in old]
+        return {run for run in old if (self.runs[run].latest_run or run) in old}
 
     def judge(self, found: Iterable[RunId], known: set[str]) -> dict[RunId, RunVerdict]:
         """Return the verdicts on some runs, of which the database has `known`."""
@@ -226,8 +227,8 @@ async def clean_project(
         deleted: Finished runs that keep nothing.
         checks_published: Whether the results that are published on this host count. Their runs keep their files, apart
             from the stored copies of cached results that are intact in their places.
-        trims: Whether the runs that are kept despite their age lose all but their results. Otherwise, a project whose
-            last run has exceeded its quota could never start another.
+        trims: Whether old runs lose their logs, and those that are kept despite their age lose all but their results.
+            Otherwise, a project whose last run has exceeded its quota could never start another.
     """
 
     def release(journal: EventJournal) -> _Roots:  # No task gets a cache hit between the decision and the deletion.
@@ -248,9 +249,10 @@ async def clean_project(
     )
     uploads |= roots.uploads
     freed = await _clean_own_store(gateway, project, roots, uploads, margin, is_dry_run=is_dry_run)
+    trimmed = roots.find_old(keep_since) if trims else set()
+    freed |= await delete_logs(gateway, project, trimmed, is_dry_run=is_dry_run)
     owners = sorted({*roots.required.values()})
     warnings = list[str]()
-    errors = list[str]()
     if any((roots.runs[run].finished_at or now) > roots.spared_at for run in deleted if run in roots.runs):
         warnings.append("stored files that are newer than a running task are deleted only by the next cleanup")
     numbers = {run: n for n, run in enumerate(owners)}
@@ -266,7 +268,7 @@ async def clean_project(
             spared_s=(roots.spared_at - margin).timestamp(),
             installation=gateway.installation,
             is_dry_run=is_dry_run,
-            trimmed=roots.list_older(survey.runs, keep_since) if trims else [],
+            trimmed=sorted(trimmed & roots.kept & {*survey.runs}),
         )
         # Workers with a store of their own download the other uploads again when they need them.
         kept_uploads = uploads if gateway.contents.is_shared_with_workers else roots.active_uploads
@@ -280,8 +282,7 @@ async def clean_project(
         return await client.request(None, task_queue, only=worker, action="clean", layers=packed, cleanup=order)
 
     recipients = await _list_recipients(gateway, project)
-    if not recipients:
-        errors.append("only a job worker can delete stored files, but none is responding; see `warrener workers`")
+    errors = [] if recipients else [_NO_WORKER_ERROR]
     for task_queue, worker in recipients:
         try:
             response = await sweep(task_queue, worker)
@@ -419,6 +420,9 @@ async def measure_storage(
     by_kind = {str(n): name for n, name in enumerate(names)}
     for (_, kind, _), size_bytes in sizes.items():
         totals[by_kind.get(kind, "")] += size_bytes
+    log_sizes = await measure_logs(gateway, project)
+    for run, number in runs:
+        totals[by_kind.get(str(number), "")] += log_sizes.get(run, 0)
     await _record_storage(gateway, project, totals.total(), disk_bytes, is_complete=not errors)
     return +totals, errors
 

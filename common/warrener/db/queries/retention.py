@@ -20,6 +20,7 @@ from warrener.db.tables import (
     dead_letters,
     deployed,
     items,
+    log_sizes,
     logs,
     maps,
     needs,
@@ -52,6 +53,7 @@ _RUN_CHILD_TABLES = (
     stale_reports,
     audit_entries,
     logs,
+    log_sizes,
     run_annotations,
     waits,
 )
