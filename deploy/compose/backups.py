@@ -69,7 +69,7 @@ def _copy_stack_files(options: BackupsDefinition, archives: BackupArchives) -> l
     target.mkdir()
     for path in (_SECRETS / "originals.json", _SECRETS / "installation.yaml"):
         shutil.copyfile(path, target / path.name)
-    names = ["site-id", "owners", *["store"] * options.stored_files]
+    names = ["format", "site-id", "owners", *["store"] * options.stored_files]
     archives.create(target / "site.tar", _SITE, names)
     return ["the volume data", *["the volume site"] * (not options.stored_files)]
 

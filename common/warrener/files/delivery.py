@@ -42,6 +42,7 @@ from warrener.fs.permissions import create_directory, get_group, restrict_mode, 
 from warrener.fs.safe_io import (
     Descriptor,
     close_on_fork,
+    keep_unreadable,
     open_directory,
     open_regular_file,
     open_resolved_fd,
@@ -164,6 +165,9 @@ class Delivery:
         ):
             self._saved = file.read()
         self._record = DeliveryRecord(self._saved)
+        if self._record.is_unreadable:
+            with _open_path(self._state_dir / "delivered") as dir_fd:
+                keep_unreadable(self._record_name, dir_fd)
 
     def _add_locations(self, entries: Iterable[Entry]) -> None:
         """Tell the store where the results, or the inputs of a job, are, so that a cleanup can free its own copies."""

@@ -95,9 +95,14 @@ def describe_content(entry: Entry) -> str:
 
 
 class DeliveryRecord:
-    """The record for one destination, given the result of `to_bytes`. A malformed one counts as empty."""
+    """The record for one destination, given the result of `to_bytes`. A malformed one counts as empty.
+
+    Attributes:
+        is_unreadable: Whether it was malformed. Its owner then keeps a copy before replacing it.
+    """
 
     def __init__(self, data: bytes = b"") -> None:
+        self.is_unreadable = False
         try:
             self._paths = {
                 path: _PathRecord([*contents], {owner: (str(run), str(time)) for owner, (run, time) in owners.items()})
@@ -106,6 +111,7 @@ class DeliveryRecord:
             }
         except (ValueError, TypeError, AttributeError, RecursionError):
             self._paths = {}
+            self.is_unreadable = bool(data)
 
     def to_bytes(self) -> bytes:
         return json.dumps(self._paths, separators=(",", ":")).encode()

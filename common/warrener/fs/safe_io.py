@@ -280,3 +280,10 @@ def _close_inherited_fds() -> None:
 
 
 os.register_at_fork(after_in_child=_close_inherited_fds)
+
+
+def keep_unreadable(path: Path | str, dir_fd: int | None = None) -> None:
+    """Give a record that cannot be read a second name, so that it outlives its replacement. Errors are ignored."""
+    with suppress(OSError):
+        name = f"{path}.unreadable-{os.lstat(path, dir_fd=dir_fd).st_ino}"
+        os.link(path, name, src_dir_fd=dir_fd, dst_dir_fd=dir_fd, follow_symlinks=False)

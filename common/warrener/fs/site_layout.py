@@ -20,6 +20,7 @@
 <root>/remote/<store>/                the requests for the files on a job host; see `warrener.files.relay`
 <root>/owners/<id>                    the installations that keep files here; see `warrener.maintenance.site_cleanup`
 <root>/site-id                        a unique ID of this directory, independent of the site's name
+<root>/format                         the version of this layout and its records; see `site_format`
 <root>/spool/<worker>/                reports that have not been acknowledged yet
 """
 

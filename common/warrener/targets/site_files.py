@@ -12,6 +12,7 @@ from warrener.config.settings import Settings
 from warrener.core.errors import InvalidSettingsError
 from warrener.files.base import ContentStore, Storage
 from warrener.files.run_files import SiteFiles
+from warrener.fs.site_format import check_site_format
 from warrener.fs.site_layout import SiteLayout
 from warrener.plugins import PluginGroup
 
@@ -42,8 +43,10 @@ async def open_site_files(settings: Settings, site: SiteLayout) -> AsyncIterator
     """Yield the stores that a process with these settings can reach from its site.
 
     Raises:
-        InvalidSettingsError: If runs keep their files in `storage`, and a package for that is missing.
+        InvalidSettingsError: If runs keep their files in `storage`, and a package for that is missing, or if the
+            site's directory is from a newer version.
     """
+    check_site_format(site.root)
 
     @cache
     def get_storage(url: str) -> Storage | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Coroutine, Sequence
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
@@ -23,6 +23,7 @@ from warrener.core.ids import WorkerName, new_instance_id
 from warrener.core.pools import qualify_worker
 from warrener.core.task_kinds import TaskKind
 from warrener.files.local_access import LocalAccess
+from warrener.fs.site_format import mark_site_format
 from warrener.fs.site_layout import SiteLayout
 from warrener.membership.base import ClusterMembership
 from warrener.membership.factory import open_membership
@@ -88,6 +89,8 @@ async def run_worker(
         name = get_worker_name(settings, executor.kind, apps)
         verifier = read_verifier(settings.keys_dir)
         site = get_site(settings)
+        with suppress(OSError):  # A worker also starts on a full disk.
+            await asyncio.to_thread(mark_site_format, site.root)
         clock = SystemClock()
         rng = SystemRandom()
         membership = await stack.enter_async_context(open_membership(settings.gossip))

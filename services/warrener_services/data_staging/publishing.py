@@ -8,6 +8,7 @@ shows no other recent one. This relies on the read-after-write consistency of S3
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import os
 import secrets
 import time
@@ -133,6 +134,8 @@ class BucketPublisher:
         async with self._lock():
             saved = await self._read_record()
             record = DeliveryRecord(saved)
+            if record.is_unreadable:
+                await self._write(f"{_RECORD_NAME}.unreadable-{hashlib.sha256(saved).hexdigest()[:8]}", saved)
             plan = await run_in_thread(record.plan, selected, run, lambda _: True)
             plan = plan._replace(entries=[entry for entry in plan.entries if entry.kind == "file"])
             names = [*(entry.path for entry in plan.entries), *plan.stale]

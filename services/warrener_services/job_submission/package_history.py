@@ -16,14 +16,13 @@ import json
 import os
 import secrets
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from pydantic import TypeAdapter
 
 from warrener.core.package_changes import describe_package_change
-from warrener.fs.safe_io import open_directory, open_for_append, read_regular_file, write_atomically
+from warrener.fs.safe_io import keep_unreadable, open_directory, open_for_append, read_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 
 _MAX_HISTORY_BYTES = 64 * 1024 * 1024
@@ -82,9 +81,11 @@ class PackageHistory:
         return after[-1]
 
     def _read(self, path: Path) -> list[Generation]:
-        with suppress(OSError, ValueError):  # Without a history, jobs run again.
+        try:
             return self._adapter.validate_json(read_regular_file(path, _MAX_HISTORY_BYTES))
-        return []
+        except (OSError, ValueError):  # Without a history, jobs run again.
+            keep_unreadable(path)
+            return []
 
 
 def _advance(history: Sequence[Generation], packages: dict[str, str]) -> list[Generation]:

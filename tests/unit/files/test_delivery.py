@@ -192,6 +192,14 @@ def test_edited_results_move_to_backups_and_added_files_stay(project: Project) -
     assert read(project.results) == {"out/a": "1", "out/notes": "my notes"}
 
 
+def test_unreadable_record_outlives_its_replacement(project: Project) -> None:
+    project.publish({"out/a": "1"}, 1)
+    (record,) = project.results.parent.glob("**/delivered/*.json")
+    record.write_text("from another version")
+    project.publish({"out/a": "2"}, 2)
+    assert [path.read_text() for path in record.parent.glob("*.unreadable-*")] == ["from another version"]
+
+
 def test_older_run_leaves_whole_directory_of_newer_run_alone_until_that_is_gone(project: Project) -> None:
     older = {"out/a": "old", "out/b": "old", "own": "old"}
     project.publish({"out/a": "new"}, 2)

@@ -23,7 +23,14 @@ from pathlib import Path
 import structlog
 
 from warrener.core import system
-from warrener.fs.safe_io import open_directory, open_for_append, open_regular_file, read_lines_limited, write_atomically
+from warrener.fs.safe_io import (
+    keep_unreadable,
+    open_directory,
+    open_for_append,
+    open_regular_file,
+    read_lines_limited,
+    write_atomically,
+)
 
 MAX_RECORD_BYTES = 16 * 1024 * 1024
 """The maximum size of a record. The largest ones hold a report and the end of the attempt's log."""
@@ -81,8 +88,7 @@ class Journal:
                     unfinished.unlink()
             self._entries, is_complete = _read_entries(self._path)
             if not is_complete:  # The next write replaces the file, but an administrator may be able to recover it.
-                with suppress(OSError):
-                    os.link(self._path, self._path.with_suffix(f".{os.urandom(4).hex()}"), follow_symlinks=False)
+                keep_unreadable(self._path)
         return self._entries
 
     def _identify_file(self) -> tuple[int, int] | None:
@@ -121,7 +127,7 @@ class Journal:
 
 
 def _read_entries(path: Path) -> tuple[dict[str, bytes], bool]:
-    """Return the entries of a journal, and whether the file could be read to its end. Damaged records are skipped.
+    """Return the intact entries of a journal, and whether those are all, apart from a torn last record.
 
     Raises:
         OSError: If the file may be intact but cannot be read now, for example for lack of file descriptors.
@@ -138,6 +144,7 @@ def _read_entries(path: Path) -> tuple[dict[str, bytes], bool]:
                     _apply(entries, {key.decode(errors="replace"): value})
                 else:
                     damaged += 1
+                    is_complete &= not line.endswith(b"\n")
     except FileNotFoundError:
         pass
     except OSError as error:

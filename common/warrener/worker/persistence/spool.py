@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -101,10 +100,8 @@ class WorkerStorage:
             if key.startswith(prefix):
                 try:
                     found.append(model.model_validate_json(value))
-                except ValidationError:
-                    log.error("discarding an invalid entry of the spool", directory=str(self._directory), key=key)
-                    with suppress(OSError):
-                        await self._write({key: None})
+                except ValidationError:  # It stays, because another version may be able to read it.
+                    log.error("skipping an unreadable entry of the spool", directory=str(self._directory), key=key)
         return found
 
     async def _write(self, models: Mapping[str, MessageModel | None], *, sync: bool = False) -> None:

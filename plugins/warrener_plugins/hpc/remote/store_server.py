@@ -15,13 +15,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
-from warrener.core.errors import DiskFullError, FailureCause, TaskFailedError, UnavailableError
+from warrener.core.errors import DiskFullError, FailureCause, InvalidSettingsError, TaskFailedError, UnavailableError
 from warrener.core.sizes import format_binary_size
 from warrener.files.digests import lock, read_chunks
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.relay import open_relayed_store
 from warrener.files.workspace import open_store
 from warrener.fs.safe_io import open_regular_file, read_regular_file
+from warrener.fs.site_format import check_site_format
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.targets.base import is_disk_full
 from warrener.targets.runner import write_all
@@ -91,6 +92,7 @@ class StoreRpcHandler:
 
     def __init__(self, site: SiteLayout) -> None:
         self._site = site
+        self._has_own_format = False
         self._slow_pool = ThreadPoolExecutor(8)
         """The threads that may read whole files. They must not hold up polls and the worker's heartbeat."""
 
@@ -171,9 +173,16 @@ class StoreRpcHandler:
     def _check_directory(self) -> None:
         """Raise an error if the directory must not be used now."""
 
+    def _check_format(self) -> None:
+        try:
+            self._has_own_format = self._has_own_format or check_site_format(self._site.root)
+        except InvalidSettingsError as error:
+            raise TaskFailedError(FailureCause.REJECTED, str(error)) from None
+
     async def _run(self, function: Callable[..., T], *args: Any) -> T:
         def run() -> T:
             self._check_directory()
+            self._check_format()
             return function(*args)
 
         try:

@@ -28,6 +28,7 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import Entry
 from warrener.files.workspace import Workspace, WorkspacePlan, open_store
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
+from warrener.fs.site_format import mark_site_format
 from warrener.fs.site_layout import SITE_ID_FILE, SiteLayout
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site, measure_site, register_owner, survey_site
 from warrener.targets.active_worker_lease import FailoverLeaseDirectory
@@ -224,6 +225,8 @@ class _TargetRpcHandler(StoreRpcHandler):
     async def fill(self, ref: list[Any], project: str, plan: list[Any], owner: str) -> Any:
         def fill() -> list[str]:
             register_owner(self._site, owner)
+            if not self._has_own_format:
+                mark_site_format(self._site.root)
             with self._open_workspace(ref, project) as workspace:
                 try:
                     return [*workspace.fill(WorkspacePlan.from_json(plan))]

@@ -80,7 +80,7 @@ def _copy_server_files(installation: Installation, archives: BackupArchives) -> 
     write_file(target / "inputs.json", HostFile(json.dumps(installation.inputs), "root"))
     has_files = installation.server.backups.stored_files
     for state in (layout.STATE_DIR / "services", *layout.STATE_DIR.glob("pools/*")):
-        names = ["secrets", "ssh", "site/site-id", "site/owners", *["site/store"] * has_files]
+        names = ["secrets", "ssh", "site/format", "site/site-id", "site/owners", *["site/store"] * has_files]
         archives.create(target / f"{state.relative_to(layout.STATE_DIR)}.tar", state, names)
     omitted = [installation.server.settings.get(key, "") for key in ("storage", "secrets")]
     for name, pool in installation.pools.items():

@@ -185,3 +185,14 @@ def test_file_that_cannot_be_read_is_not_overwritten(tmp_path, number):
         assert [read_journal(kept) for kept in tmp_path.glob("journal.*")] == [{"a": b"1"}]
     else:
         assert read_journal(path) == {"a": b"1", "b": b"2"}
+
+
+@pytest.mark.parametrize(("tail", "copies"), [(b"00000000 b damaged\n", 1), (b"00000000 b to", 0)])
+def test_file_with_a_damaged_record_outlives_its_replacement_unless_that_is_a_torn_end(
+    tmp_path: Path, tail: bytes, copies: int
+) -> None:
+    Journal(path := tmp_path / "journal").write({"a": b"1"}, sync=False)
+    path.write_bytes(content := path.read_bytes() + tail)
+    Journal(path).write({"c": b"3"}, sync=False)
+    assert Journal(path).read() == {"a": b"1", "c": b"3"}
+    assert [copy.read_bytes() for copy in tmp_path.glob("journal.*")] == [content] * copies

@@ -18,9 +18,9 @@ async def test_spool_directory_is_accessible_only_to_owner(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("content", [b"{", b'{"worker":"w1"}', b"\x00" * 40, b"\xff\xfe"])
-async def test_invalid_entry_is_discarded_and_others_are_loaded(tmp_path: Path, content: bytes) -> None:
+async def test_unreadable_entry_is_kept_and_others_are_loaded(tmp_path: Path, content: bytes) -> None:
     Journal(tmp_path / JOURNAL_FILE).write({"report/x": content}, sync=False)
     report = make_spooled_report(1, "two\nlines")
     await WorkerStorage(tmp_path).put([report])
     assert list(await WorkerStorage(tmp_path).load()) == [report]
-    assert len(read_journal(tmp_path / JOURNAL_FILE)) == 1
+    assert read_journal(tmp_path / JOURNAL_FILE)["report/x"] == content
