@@ -25,6 +25,7 @@ from tests.support.sampling import SAMPLE_DIVISOR, sample
 from tests.support.servers import kubernetes
 from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
 from tests.support.servers.oidc import GLEWLWYD, VAULT
+from tests.support.servers.postgresql import POSTGRESQL_18
 from tests.support.servers.process import ManagedProcess, MissingProgramError
 from tests.support.servers.rabbitmq import RABBITMQ_3, RABBITMQ_4
 from tests.support.servers.s3 import S3_PROGRAMS
@@ -94,6 +95,11 @@ def _unless_pixi() -> str:
     return "" if PIXI.exists() else "pixi is not installed. Install micromamba, and run `scripts/setup pixi`."
 
 
+def _unless_postgresql_18() -> str:
+    is_installed = (POSTGRESQL_18 / "postgres").exists()
+    return "" if is_installed else "PostgreSQL 18 is missing. Install micromamba, and run `scripts/setup postgresql18`."
+
+
 def _unless_s3_servers() -> str:
     if (S3_PROGRAMS / "minio").exists():
         return ""
@@ -150,6 +156,16 @@ REQUIREMENTS = {
         ("initdb",),
         _unless_installed("PostgreSQL", "initdb", "fleet", POSTGRESQL_URL),
         setup=("fleet",),
+    ),
+    "postgresql18": Requirement(
+        "needs PostgreSQL 18", Tier.ALL, skip_reason=_unless_postgresql_18, setup=("postgresql18",)
+    ),
+    "pgbouncer": Requirement(
+        "needs PgBouncer",
+        Tier.STANDARD,
+        programs=("pgbouncer",),
+        skip_reason=_unless_installed("PgBouncer", "pgbouncer", "pgbouncer"),
+        setup=("pgbouncer",),
     ),
     "serf": Requirement(
         "needs Serf",
@@ -381,7 +397,9 @@ def _check_started_servers(item: pytest.Item) -> Generator[None]:
     start = ManagedProcess.start
 
     def checked_start(name: str, command: Iterable[object], **options: object) -> ManagedProcess:
-        program = Path(str(next(iter(command)))).name
+        path = Path(str(next(iter(command))))
+        # A release in a directory of its own is covered by the marker that names that directory.
+        program = "" if any(map(item.get_closest_marker, {"rabbitmq3", "rabbitmq4"} & set(path.parts))) else path.name
         for marker, requirement in REQUIREMENTS.items():
             if program in requirement.programs and not item.get_closest_marker(marker):
                 advice = f"Use the `{requirement.fixtures[0]}` fixture, or add" if requirement.fixtures else "Add"

@@ -1,10 +1,8 @@
 """Backs up a database while services are using it, and restores a backup under a new restore number.
 
-SQLite is copied with its online backup API. PostgreSQL is copied with its client tools, which must be at least as new
-as the server. In both cases the backup is a consistent snapshot, and the restore is atomic.
+SQLite is copied with its online backup API, and PostgreSQL with `postgresql_dumps`. In both cases the backup is a
+consistent snapshot, and the restore is atomic.
 """
-
-# ruff: noqa: S603 - PostgreSQL's own programs, with words that we choose
 
 from __future__ import annotations
 
@@ -13,25 +11,26 @@ import os
 import re
 import shutil
 import sqlite3
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
-from sqlalchemy import URL, Connection, func, select, text
+from sqlalchemy import Connection, func, select, text
 
 from warrener.core import system
 from warrener.core.errors import InvalidRequestError
 from warrener.db import migrations
+from warrener.db.postgresql_dumps import load_dump, verify_dump, write_dump
 from warrener.db.sqlite import copy_database
 from warrener.db.store import open_store, parse_database_url
-from warrener.db.tables import format_creation_key, metadata, restore_points, to_microseconds
+from warrener.db.tables import format_creation_key, restore_points, to_microseconds
 
 _EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
 _MAX_POLLS = 10
+_DUMP_FILE = "store.dump"
+_LAST_NUMBER_QUERY = "SELECT COALESCE(MAX(number), 0) FROM restore_points"
 _REVOKE_CREDENTIALS = "DELETE FROM sessions; DELETE FROM login_codes; DELETE FROM api_tokens;"
 """A backup may contain sessions, login codes and API tokens that have since been ended, used or revoked."""
 
@@ -46,7 +45,7 @@ class DatabaseBackupInfo:
 
 
 async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
-    """Write a snapshot of a database into a directory, and verify it.
+    """Write a snapshot of a database into a directory.
 
     Raises:
         InvalidRequestError: If the database is missing, corrupt or from a newer version, or if a PostgreSQL tool
@@ -61,14 +60,19 @@ async def back_up_store(url: str, directory: Path) -> DatabaseBackupInfo:
         if not (revision := await store.read_raw(migrations.read_revision)):
             raise InvalidRequestError("the database is empty, so there is nothing to back up; check WARRENER_STORE")
         version = await store.read_raw(_get_server_version)
-        server = parsed if is_file else await store.find_primary()
-    if is_file:
-        copy_database(Path(parsed.database or ""), directory / "store.db")
-        return DatabaseBackupInfo("sqlite", version, revision)
-    tools = _PostgresqlTools(server, int(version.partition(".")[0]))
-    tools.run("pg_dump", "--format=custom", "--no-owner", "--no-privileges", f"--file={directory / 'store.dump'}")
-    tools.run("pg_restore", "--list", str(directory / "store.dump"))
+        if is_file:
+            copy_database(Path(parsed.database or ""), directory / "store.db")
+            return DatabaseBackupInfo("sqlite", version, revision)
+        schema = await store.read_raw(_get_schema)
+        server = await store.find_primary()
+    write_dump(server, int(re.split(r"\D", version)[0]), schema, revision, directory / _DUMP_FILE)
     return DatabaseBackupInfo("postgresql", version, revision)
+
+
+def verify_store_backup(directory: Path, revision: int) -> None:
+    """Raise `InvalidRequestError` unless this host can read all that a restore needs from a database's backup."""
+    if (directory / _DUMP_FILE).exists():  # An SQLite file is checked when it is copied, and needs no programs.
+        verify_dump(directory / _DUMP_FILE, revision)
 
 
 async def require_store_unused(url: str) -> None:
@@ -91,11 +95,12 @@ async def require_store_unused(url: str) -> None:
     )
 
 
-async def restore_store(url: str, directory: Path) -> int:
-    """Replace a database with the backup in a directory, and return the new restore number.
+async def restore_store(url: str, directory: Path, revision: int) -> int:
+    """Replace a database with the backup in a directory, which has a schema revision. Return the new restore number.
 
     Raises:
-        InvalidRequestError: If the database is in use, or the backup is from the other database product.
+        InvalidRequestError: If the database is in use, the backup is from the other database product, or
+            the database refuses it. Nothing is changed then.
     """
     await require_store_unused(url)
     parsed = parse_database_url(url)[0]
@@ -107,18 +112,11 @@ async def restore_store(url: str, directory: Path) -> int:
                 "set it to a PostgreSQL URL"
             )
         return _restore_sqlite(Path(parsed.database or ""), directory / "store.db", now)
-    if not (directory / "store.dump").is_file():
+    if not (directory / _DUMP_FILE).is_file():
         raise InvalidRequestError(
             f"{directory} contains an SQLite backup; set WARRENER_STORE to sqlite:///path, or unset it"
         )
-    async with open_store(url) as store:
-        version, known = await store.read_raw(
-            lambda connection: (_get_server_version(connection), _get_postgresql_restore_number(connection))
-        )
-        server = await store.find_primary()
-    return _restore_postgresql(
-        _PostgresqlTools(server, int(version.partition(".")[0])), directory / "store.dump", known, now
-    )
+    return await _restore_postgresql(url, directory / _DUMP_FILE, revision, now)
 
 
 # SQLite
@@ -169,7 +167,7 @@ def _read_last_restore_number(path: Path) -> int:
 
 
 def _query_last_restore_number(connection: sqlite3.Connection) -> int:
-    (number,) = connection.execute("SELECT COALESCE(MAX(number), 0) FROM restore_points").fetchone()
+    (number,) = connection.execute(_LAST_NUMBER_QUERY).fetchone()
     return int(number)
 
 
@@ -184,60 +182,39 @@ def _find_processes_using(path: Path) -> Iterator[int]:
 # PostgreSQL
 
 
-class _PostgresqlTools:
-    """Runs PostgreSQL's client programs against one database. The password never appears on a command line."""
-
-    def __init__(self, url: URL, version: int) -> None:
-        self._version = version
-        given = {
-            "PGHOST": url.host, "PGPORT": url.port, "PGUSER": url.username, "PGPASSWORD": url.password,
-            "PGDATABASE": url.database, **{f"PG{name.upper()}": value for name, value in url.query.items()},
-        }  # fmt: skip
-        self._env = {name: str(value) for name, value in given.items() if value is not None}
-
-    def run(self, name: str, *arguments: str) -> None:
-        """Run a client program. If it fails, raise `InvalidRequestError` with its last line of error output."""
-        process = subprocess.run(
-            [self._find(name), *arguments], env={**os.environ, **self._env}, capture_output=True, check=False
-        )
-        if process.returncode:
-            error_lines = process.stderr.decode(errors="replace").strip().splitlines() or [
-                f"exit code {process.returncode}"
-            ]
-            raise InvalidRequestError(f"{name} failed: {error_lines[-1]}")
-
-    def _find(self, name: str) -> str:
-        """Return the path of the oldest installed version of a client program that is not older than the server."""
-        found: dict[int, str] = {}
-        on_path = shutil.which(name)
-        for path in (*Path("/usr/lib/postgresql").glob(f"*/bin/{name}"), *([Path(on_path)] if on_path else [])):
-            version_output = subprocess.run([path, "--version"], capture_output=True, text=True, check=False).stdout
-            if (number := re.search(r"\d+", version_output)) is not None:
-                found.setdefault(int(number[0]), str(path))
-        compatible = [number for number in found if number >= self._version]
-        if not compatible:
-            raise InvalidRequestError(
-                f"{name} from PostgreSQL {self._version} or newer is required on this host; on Debian, run: "
-                f"apt-get install postgresql-client-{self._version}"
-            )
-        return found[min(compatible)]
-
-
-def _restore_postgresql(tools: _PostgresqlTools, dump: Path, last_number: int, now: datetime) -> int:
+async def _restore_postgresql(url: str, dump: Path, revision: int, now: datetime) -> int:
     """Replace all tables in one transaction, and return the new restore number."""
-    number = _choose_restore_number(last_number, now)
-    tables = ", ".join(f'"{name}"' for name in metadata.tables)
-    with TemporaryDirectory(prefix="warrener-restore-") as name:
-        directory = Path(name)
-        (directory / "before.sql").write_text(f"DROP TABLE IF EXISTS {tables} CASCADE;\n")
-        tools.run("pg_restore", "--no-owner", "--no-privileges", f"--file={directory / 'tables.sql'}", str(dump))
-        insert_statement = _build_restore_point_insert(number, now)
-        (directory / "after.sql").write_text(
-            f"SELECT set_config('search_path', 'public', false);\n{insert_statement};\n{_REVOKE_CREDENTIALS}\n"
-        )
-        parts = [f"--file={directory / part}.sql" for part in ("before", "tables", "after")]
-        tools.run("psql", "--no-psqlrc", "--quiet", "--single-transaction", "--set=ON_ERROR_STOP=1", *parts)
+    from asyncpg import InsufficientPrivilegeError, InterfaceError, InvalidSchemaNameError, PostgresError
+
+    from warrener.db.failover import PrimaryConnector
+
+    async with open_store(url) as store:
+        replaced_revision = await store.read_raw(migrations.read_revision)
+        replaced_number = await store.read_raw(_get_postgresql_restore_number)
+        server = await store.find_primary()
+    no_timeouts = dict.fromkeys(("statement_timeout", "idle_in_transaction_session_timeout"), "0")
+    try:
+        connection = await PrimaryConnector([server]).connect(no_timeouts | {"lock_timeout": "30s"})
+        try:
+            await connection.execute("BEGIN")
+            await load_dump(connection, dump, revision, replaced_revision)
+            number = _choose_restore_number(max(replaced_number, await connection.fetchval(_LAST_NUMBER_QUERY)), now)
+            await connection.execute(f"{_build_restore_point_insert(number, now)}; {_REVOKE_CREDENTIALS} COMMIT")
+        finally:
+            connection.terminate()
+    except (InsufficientPrivilegeError, InvalidSchemaNameError) as error:
+        raise InvalidRequestError(
+            f"the database was not restored: {error}; its user must own Warrener's tables, and be allowed to create "
+            "tables in the first schema of its search_path"
+        ) from error
+    except (InterfaceError, PostgresError, OSError) as error:
+        raise InvalidRequestError(f"the database was not restored: {error}") from error
     return number
+
+
+def _get_schema(connection: Connection) -> str:
+    query = "SELECT nspname FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE pg_class.oid = "
+    return str(connection.scalar(text(query + "to_regclass('restore_points')")))
 
 
 def _get_server_version(connection: Connection) -> str:

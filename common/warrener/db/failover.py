@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from typing import Any
 from weakref import WeakSet
@@ -23,7 +23,7 @@ import structlog
 from sqlalchemy import URL
 
 from warrener.core.concurrency import cancel_and_wait
-from warrener.core.errors import explain_connection_error
+from warrener.core.errors import InvalidSettingsError, explain_connection_error
 
 _CONNECT_TIMEOUT_S = 5.0
 _POLL_INTERVAL_S = 2.0
@@ -32,6 +32,7 @@ _OTHER_SERVERS_TIMEOUT_S = 1.0
 _PRIMARY_QUERY = (
     "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8), pg_postmaster_start_time() WHERE NOT pg_is_in_recovery()"
 )
+_SET_QUERY = "SELECT set_config(name, value, false) FROM unnest($1::text[], $2::text[]) AS setting (name, value)"
 _SERVER_ERRORS = (OSError, UnicodeError, asyncpg.PostgresError, asyncpg.InterfaceError)
 """The errors of a server that cannot be used. A malformed host name causes a `UnicodeError`."""
 _FILE_PARAMETERS = ("sslrootcert", "sslcrl", "sslcert", "sslkey")
@@ -66,6 +67,7 @@ class PrimaryConnector:
         self._primary_started_at: datetime | None = None  # Identifies the server, whichever host leads to it.
         self._is_primary_reachable = True
         self._connections: WeakSet[PrimaryConnection] = WeakSet()
+        self._keeps_sessions = set[URL]()
         self._polling: asyncio.Task[None] | None = None
 
     async def find_primary(self) -> URL:
@@ -76,21 +78,33 @@ class PrimaryConnector:
                 raise ConnectionError(f"no primary was found ({'; '.join(reasons)})")
         return self._primary
 
-    async def connect(self, **options: Any) -> PrimaryConnection:
-        """Connect to the primary with the options of `asyncpg.connect`, or raise `ConnectionError`."""
+    async def connect(self, session_settings: Mapping[str, str] | None = None, **options: Any) -> PrimaryConnection:
+        """Connect to the primary.
+
+        Args:
+            session_settings: Are set after the login, because a pooler refuses them as startup parameters.
+            **options: The options of `asyncpg.connect`.
+
+        Raises:
+            ConnectionError: If the primary cannot be reached.
+            InvalidSettingsError: If a pooler in front of it does not keep sessions.
+        """
         server = await self.find_primary()
         if len(self._servers) > 1 and self._polling is None:
             self._polling = asyncio.create_task(self._poll(), name="search for a new primary database")
         try:
-            return await self._connect_to_primary(server, options)
+            return await self._connect_to_primary(server, session_settings or {}, options)
         except _SERVER_ERRORS as error:  # SQLAlchemy 2.0 does not translate the errors of a new connection.
             if server == self._primary:
                 self._is_primary_reachable = False
             raise ConnectionError(str(error) or "no response") from error
 
-    async def _connect_to_primary(self, server: URL, options: dict[str, Any]) -> PrimaryConnection:
-        connection = await _connect(server, **options)
+    async def _connect_to_primary(
+        self, server: URL, settings: Mapping[str, str], options: dict[str, Any]
+    ) -> PrimaryConnection:
+        connection = await self._open(server, **options)
         try:
+            await connection.execute(_SET_QUERY, [*settings], [*settings.values()], timeout=_CONNECT_TIMEOUT_S)
             if len(self._servers) > 1:
                 connection.is_replicated = True
                 await self._check_server(server, connection)
@@ -103,6 +117,12 @@ class PrimaryConnector:
         connection.add_log_listener(PrimaryConnection.handle_notice)
         self._connections.add(connection)
         return connection
+
+    async def _open(self, server: URL, **options: Any) -> PrimaryConnection:
+        if server not in self._keeps_sessions:
+            await _require_sessions(server)
+            self._keeps_sessions.add(server)
+        return await _connect(server, **options)
 
     async def close(self) -> None:
         """Stop polling. The callers of `connect` close their own connections."""
@@ -135,7 +155,7 @@ class PrimaryConnector:
     async def _probe(self, server: URL) -> str:
         """Check one server, and return why it cannot be used, or an empty string if it is the primary."""
         try:
-            connection = await _connect(server)
+            connection = await self._open(server)
             try:
                 await self._check_server(server, connection)
                 with suppress(*_SERVER_ERRORS):
@@ -173,6 +193,33 @@ class PrimaryConnector:
 def format_address(server: URL) -> str:
     """Return the host and port of a server as they appear in a URL."""
     return URL.create("", host=server.host, port=server.port).render_as_string().removeprefix("://")
+
+
+async def _require_sessions(server: URL) -> None:
+    """Raise `InvalidSettingsError` if a pooler lets clients share the server's processes.
+
+    The settings and prepared statements of one client would then reach another. A pooler does not tell its mode to
+    clients, so two of them take turns asking which process serves them.
+    """
+
+    async def open_client() -> PrimaryConnection:
+        client = await _connect(server, statement_cache_size=0, command_timeout=_CONNECT_TIMEOUT_S)
+        stack.callback(client.terminate)
+        return client
+
+    with ExitStack() as stack:
+        first = await open_client()
+        own_pid = await first.fetchval("SELECT pg_backend_pid()")
+        if own_pid == first.get_server_pid():  # A pooler invents the process ID that it reports at the login.
+            return
+        second = await open_client()
+        for client in (second, first, first, second):
+            if (await client.fetchval("SELECT pg_backend_pid()") == own_pid) != (client is first):
+                raise InvalidSettingsError(
+                    f"the pooler at {format_address(server)} shares the database's connections between clients, as "
+                    "PgBouncer does in transaction or statement mode; set pool_mode = session for this database, or "
+                    "let WARRENER_STORE name PostgreSQL itself"
+                )
 
 
 async def _connect(server: URL, **options: Any) -> PrimaryConnection:

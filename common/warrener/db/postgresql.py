@@ -172,8 +172,8 @@ def _create_postgresql_engine(
             "async_creator_fn": connect,
             "command_timeout": timeout_s,
             "prepared_statement_cache_size": 500,  # Warrener has more statements than the default of 100.
-            "server_settings": {
-                "application_name": get_application_name(),
+            "server_settings": {"application_name": get_application_name()},
+            "session_settings": {
                 # The locks of a frozen process's open transaction must not keep other schedulers from taking over its
                 # shards.
                 "idle_in_transaction_session_timeout": "4000",  # milliseconds

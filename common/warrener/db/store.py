@@ -72,7 +72,7 @@ def parse_database_url(text: str) -> list[URL]:
             _reject_unknown_parameters(urls[0])
             if has_unescaped_at_sign(text):  # Error messages would show the rest of the password as the host.
                 raise InvalidSettingsError("WARRENER_STORE has an @ in its password; write it as %40")
-            return [url.difference_update_query([_SESSION_PARAMETER]) for url in urls]
+            return [_resolve_system_certificates(url.difference_update_query([_SESSION_PARAMETER])) for url in urls]
     except (ValueError, ArgumentError):
         pass  # The exception's message may contain the password, so it is not chained.
     raise InvalidSettingsError(
@@ -91,6 +91,18 @@ def _reject_unknown_parameters(url: URL) -> None:
             f"WARRENER_STORE has an unknown parameter {unknown[0][:40]!r}; for an encrypted connection, "
             "end the URL with ?sslmode=verify-full&sslrootcert=/path/to/ca.crt"
         )
+
+
+def _resolve_system_certificates(url: URL) -> URL:
+    """Replace `sslrootcert=system`, which neither asyncpg nor the client programs before version 16 know."""
+    if url.query.get("sslrootcert") != "system":
+        return url
+    if url.query.get("sslmode", "verify-full") != "verify-full":  # Anyone can get a certificate for their own host.
+        raise InvalidSettingsError("WARRENER_STORE has sslrootcert=system, which needs sslmode=verify-full")
+    import ssl
+
+    paths = ssl.get_default_verify_paths()
+    return url.update_query_dict({"sslrootcert": paths.cafile or paths.openssl_cafile, "sslmode": "verify-full"})
 
 
 class SqlStore(AsyncCloseable):

@@ -28,7 +28,7 @@ from typing import Any
 
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError
-from warrener.db.backup import back_up_store, require_store_unused, restore_store
+from warrener.db.backup import back_up_store, require_store_unused, restore_store, verify_store_backup
 from warrener.db.migrations import get_newest_revision
 from warrener.db.store import open_store
 from warrener.fs.safe_io import fsync_path, read_bytes, read_text_limited
@@ -116,14 +116,14 @@ def _list_excluded(settings: Settings) -> list[str]:
 
 
 def verify_backup(directory: Path) -> VerifiedBackup:
-    """Verify a backup against its manifest, and check that this version can use its database.
+    """Verify a backup against its manifest, and read its database as a restore would.
 
     Raises:
         InvalidRequestError: If the backup is invalid. The message names the first missing or modified file.
     """
     try:
         manifest: dict[str, Any] = json.loads(read_text_limited(directory / _MANIFEST_FILE))
-        if manifest["format"] != _FORMAT_VERSION or manifest["store"]["revision"] > get_newest_revision():
+        if manifest["format"] > _FORMAT_VERSION or manifest["store"]["revision"] > get_newest_revision():
             raise InvalidRequestError(
                 f"{directory} was written by Warrener {manifest['warrener']}, whose backups this version cannot "
                 "read; nothing was restored, so use that version"
@@ -146,6 +146,7 @@ def verify_backup(directory: Path) -> VerifiedBackup:
         raise InvalidRequestError(
             f"{directory} is not a Warrener backup: {_MANIFEST_FILE} is missing or damaged"
         ) from error
+    verify_store_backup(directory, manifest["store"]["revision"])
     return VerifiedBackup(directory, manifest)
 
 
@@ -161,7 +162,7 @@ async def restore_backup(settings: Settings, backup: VerifiedBackup) -> int:
         raise InvalidRequestError(f"the backup cannot be restored: {error.filename}: {error.strerror}") from error
     if _GATEWAY_ARCHIVE in backup.manifest["files"]:
         backup.extract(backup.directory / _GATEWAY_ARCHIVE, settings.gateway_store_dir)
-    number = await restore_store(settings.store_url, backup.directory)
+    number = await restore_store(settings.store_url, backup.directory, backup.manifest["store"]["revision"])
     async with open_store(settings.store_url) as store:
         await store.migrate(shards=settings.shards)  # The backup may be from an older version.
     return number

@@ -131,7 +131,7 @@ async def test_restore_is_rejected_while_services_are_running(settings: Settings
 
 async def test_backup_of_other_database_type_is_rejected_with_setting_hint(settings: Settings, tmp_path: Path) -> None:
     with pytest.raises(InvalidRequestError, match=r"contains an? .* backup.*; set (it|WARRENER_STORE) to"):
-        await restore_store(settings.store_url, tmp_path)
+        await restore_store(settings.store_url, tmp_path, 1)
 
 
 async def test_replaced_database_file_keeps_uncheckpointed_writes(tmp_path: Path) -> None:

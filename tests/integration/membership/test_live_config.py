@@ -143,10 +143,10 @@ async def test_config_version_increases_after_backup_is_restored(tmp_path: Path,
 
     stored = await read_config_after(changes_before)
     (tmp_path / "backup").mkdir()
-    await back_up_store(url, tmp_path / "backup")
+    copied = await back_up_store(url, tmp_path / "backup")
     for _ in range(2):
         last = await read_config_after(3)
-        await restore_store(url, tmp_path / "backup")
+        await restore_store(url, tmp_path / "backup", copied.revision)
         back = await read_config_after(0)
         assert back.version > last.version
         assert back.values == stored.values

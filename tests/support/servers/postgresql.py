@@ -12,7 +12,11 @@ import shutil
 import signal
 import subprocess
 from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from tempfile import TemporaryDirectory
+from urllib.parse import urlsplit
 
 from tests.support.servers.process import (
     LOOPBACK,
@@ -27,6 +31,7 @@ from tests.support.waiting import wait_until_sync
 
 USER = "warrener"
 PASSWORD = "burrows"
+POSTGRESQL_18 = Path(__file__).parents[3] / ".warrener/postgresql18/bin"
 _PACKAGE = "postgresql"
 
 
@@ -34,11 +39,12 @@ class PostgreSQLServer:
     """A PostgreSQL server that can be killed or stopped, and restarted with the same data.
 
     PostgreSQL refuses to run as root. If the tests run as root, the directory is therefore handed to the user
-    `postgres` (or `nobody`), who must be able to reach it.
+    `postgres` (or `nobody`), who must be able to reach it. `programs` is the directory of another version.
     """
 
-    def __init__(self, directory: Path, location: NetworkLocation = LOOPBACK) -> None:
+    def __init__(self, directory: Path, location: NetworkLocation = LOOPBACK, programs: Path | None = None) -> None:
         self.directory, self.location = directory, location
+        self._programs = programs
         self.port = find_free_port()
         self._user = _get_unprivileged_user()
         self._server: ManagedProcess | None = None
@@ -56,7 +62,7 @@ class PostgreSQLServer:
         if fresh:
             self._init_data_dir()
         command = [
-            _find_binary("postgres"), "-D", self._data, "-h", self.location.address, "-p", str(self.port),
+            self._find_server_binary("postgres"), "-D", self._data, "-h", self.location.address, "-p", str(self.port),
             "-c", "unix_socket_directories=", "-c", "max_connections=200", "-c", "log_min_messages=warning",
         ]  # fmt: skip
         log = self.directory / "postgresql.log"
@@ -125,6 +131,9 @@ class PostgreSQLServer:
     def _data(self) -> Path:
         return self.directory / "data"
 
+    def _find_server_binary(self, name: str) -> Path:
+        return self._programs / name if self._programs else _find_binary(name)
+
     def _get_process(self) -> ManagedProcess:
         if self._server is None:
             raise ServerError("this PostgreSQL server has not been started")
@@ -151,8 +160,8 @@ class PostgreSQLServer:
             shutil.chown(self.directory, self._user)
             shutil.chown(password, self._user)
         command = [
-            _find_binary("initdb"), "-D", self._data, "-U", USER, f"--pwfile={password}", "--auth=scram-sha-256",
-            "--encoding=UTF8", "--locale=C", "--no-sync", "--no-instructions",
+            self._find_server_binary("initdb"), "-D", self._data, "-U", USER, f"--pwfile={password}",
+            "--auth=scram-sha-256", "--encoding=UTF8", "--locale=C", "--no-sync", "--no-instructions",
         ]  # fmt: skip
         initdb = ManagedProcess.start(
             "initdb", command, log=self.directory / "initdb.log", cwd=self.directory, user=self._user
@@ -198,6 +207,32 @@ class PostgreSQLPair:
     def _set_standby_names(self, names: str) -> None:
         self.primary.sql(f"ALTER SYSTEM SET synchronous_standby_names = '{names}'")
         self.primary.sql("SELECT pg_reload_conf()")
+
+
+@contextmanager
+def run_pgbouncer(url: str, **settings: object) -> Iterator[str]:
+    """Run PgBouncer in front of a database, and yield the URL that leads through it."""
+    target, port = urlsplit(url), find_free_port()
+    with TemporaryDirectory(prefix="warrener-pgbouncer-") as name:
+        directory, user = Path(name), _get_unprivileged_user()
+        login = f"host={target.hostname} port={target.port} user={target.username} password={target.password}"
+        settings = {
+            "listen_addr": "127.0.0.1",
+            "listen_port": port,
+            "unix_socket_dir": "",
+            "auth_type": "any",
+        } | settings
+        lines = ["[databases]", f"* = {login}", "[pgbouncer]", *(f"{key} = {value}" for key, value in settings.items())]
+        (directory / "pgbouncer.ini").write_text("\n".join(lines) + "\n")
+        directory.chmod(0o755)
+        program = find_program("pgbouncer", package="pgbouncer", search_dirs=[Path("/usr/sbin")])
+        log = directory / "log"
+        process = ManagedProcess.start("PgBouncer", [program, "pgbouncer.ini"], log=log, cwd=directory, user=user)
+        try:
+            process.wait_until(lambda: "process up" in log.read_text())
+            yield f"postgresql://{target.username}@127.0.0.1:{port}{target.path}"
+        finally:
+            process.kill()
 
 
 def _find_binary(name: str) -> Path:
