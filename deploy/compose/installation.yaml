@@ -1,5 +1,5 @@
 # The installation file of the Compose stack. Copy it, and name the copy as STACK_INSTALLATION in .env.
-# Each start applies it, which deletes the limits, targets and settings that it does not list.
+# Each start applies it. If that would delete anything, confirm it with: STACK_CONFIRM=1 docker compose up
 
 #server:
 #  url: http://127.0.0.1:8080 # The address in login links and emails.

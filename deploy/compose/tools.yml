@@ -67,6 +67,7 @@ services:
       WARRENER_TOKEN_FILE: /run/secrets/token
       WARRENER_STATE: /tmp/state
       STACK_BROKER_PORT: ${STACK_BROKER_PORT:-15672}
+      STACK_CONFIRM: ${STACK_CONFIRM:-}
     working_dir: /examples
     volumes: [*installation, "./examples:/examples:ro", "secrets-cli:/run/secrets:ro"]
     healthcheck:

@@ -201,7 +201,7 @@ class ApplyRequest(AttributedRequest):
     prune: bool = Field(
         default=False,
         description="Whether to also delete the limits, settings, targets and programs that the file's sections "
-        "omit. A file with `server` or `projects` counts as having every section.",
+        "omit. A file with `server` counts as having every section.",
     )
     dry_run: bool = Field(default=False, description="Whether to only report what would change.")
 
@@ -213,6 +213,9 @@ class ObjectChange(ResponseModel):
     outcome: Literal["created", "changed", "unchanged", "deleted"]
     differences: ResponseList[LongString] = Field(default=[], description="One line for each value that differs.")
     warnings: ResponseList[LongString] = Field(default=[])
+    is_loss: bool = Field(
+        default=False, description="Whether this deletes the object or a part of it, or keeps data for a shorter time."
+    )
 
 
 class ApplyResponse(ResponseModel):

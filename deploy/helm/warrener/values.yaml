@@ -2,6 +2,8 @@
 
 # The text of the installation file, with the URL, mail server, projects and retention: --set-file installation=FILE.
 installation: ""
+# Whether applying that file may delete objects or shorten a retention. Give it for one upgrade: --set confirm=true.
+confirm: false
 
 image:
   repository: "" # Required. No image is published yet, so build and push services/Dockerfile.

@@ -30,6 +30,7 @@ DEFINITIONS: dict[str, list[Any]] = {
     "policy": [{"shares": {"by": "owner"}}, {"quotas": {"ada": {"max_running": 2}}}],
     "setting": ["10d", {"value": "20d"}],
 }
+SERVER = {"url": "https://example.org"}
 NAMES = {"policy": [""], "setting": ["run_retention", "dead_letter_retention"]}
 
 
@@ -75,8 +76,8 @@ async def test_sequence_of_files_behaves_like_updates_of_a_dictionary(client: As
 
 
 def generate_installation_file(rng: Random) -> dict[str, Any]:
-    """Return a file in which any section but `projects`, and any object, may be missing."""
-    file: dict[str, Any] = {"projects": {}}
+    """Return a file in which any section but `server`, and any object, may be missing."""
+    file: dict[str, Any] = {"server": SERVER, "projects": {}}
     for kind, definitions in DEFINITIONS.items():
         names = NAMES.get(kind, ["a", "default"])
         section = {name: rng.choice(definitions) for name in names if rng.random() < 0.6}
@@ -145,8 +146,44 @@ async def test_partial_file_replaces_only_its_own_sections(client: AsyncClient) 
     assert (await client.get("targets")).file == {"targets": {"hpc": {}}}
 
 
+@pytest.mark.parametrize("section", ["projects", "users", "pools", "targets", "policy"])
+async def test_no_section_but_server_deletes_those_of_other_kinds(client: AsyncClient, section: str) -> None:
+    programs = {"sim": {"local": {"argv": ["sim"]}}}
+    await client.apply({"limits": {"a": 1}, "settings": {"run_retention": "forever"}, "programs": programs})
+    assert (await client.apply({section: {}}, prune=True)).changes == []
+    assert (await client.get("targets")).file == {"programs": programs}
+
+
+@pytest.mark.parametrize(
+    ("section", "before", "after", "is_loss"),
+    [
+        ("settings", {"run_retention": "forever"}, {"run_retention": "90d"}, True),
+        ("settings", {"log_retention": "2d"}, {"log_retention": "36h"}, True),
+        ("settings", {"run_retention": "30d"}, {"run_retention": "90d"}, False),
+        ("settings", {"log": "debug"}, {"log": "info"}, False),
+        ("limits", {"a": 5}, {"a": 1}, False),
+        ("limits", {"a": 5}, {}, True),
+        ("projects", {"lab": {"members": {"bob": "viewer"}}}, {"lab": {}}, True),
+        ("projects", {"lab": {}}, {"lab": {"members": {"bob": "viewer"}}}, False),
+        ("targets", {"hpc": {"options": {"qos": ["a", "b"]}}}, {"hpc": {"options": {"qos": ["a"]}}}, True),
+    ],
+)
+async def test_deleting_or_shortening_is_a_loss(
+    client: AsyncClient, section: str, before: Any, after: Any, *, is_loss: bool
+) -> None:
+    assert not any(change.is_loss for change in (await client.apply({section: before})).changes)
+    planned = await client.apply({section: after}, prune=True, dry_run=True)
+    assert any(change.is_loss for change in planned.changes) is is_loss
+
+
+async def test_first_retention_is_a_loss_once_there_are_runs(client: AsyncClient) -> None:
+    await client.submit({"workflow": "w", "tasks": {"a": {"argv": ["true"]}}})
+    (change,) = (await client.apply({"settings": {"run_retention": "90d"}}, dry_run=True)).changes
+    assert (change.is_loss, change.differences) == (True, ["what is older than 90d is deleted"])
+
+
 async def test_limit_that_the_policy_uses_cannot_leave_the_installation_file(client: AsyncClient) -> None:
-    file = {"projects": {}, "policy": {"classes": {"training": {"limits": ["gpu"]}}}}
+    file = {"server": SERVER, "policy": {"classes": {"training": {"limits": ["gpu"]}}}}
     await client.apply(file | {"limits": {"gpu": 1}}, prune=True)
     with pytest.raises(InvalidWorkflowError, match=r"policy\.classes\.training\.limits"):
         await client.apply(file, prune=True)

@@ -212,8 +212,10 @@ async def test_setting_is_listed_with_its_age_until_it_leaves_the_file(run_cli: 
     await run_cli("admin", "apply", str(file))
     table = " ".join((await run_cli("admin", "get", "settings")).stdout.split())
     assert re.fullmatch(r"NAME VALUE VERSION CHANGED run_retention 30d 1 .* ago", table)
-    file.write_text("projects: {}")
-    assert "setting/run_retention deleted" in (await run_cli("admin", "apply", str(file))).stdout
+    file.write_text("settings: {}")
+    refusal = str((await run_cli("admin", "apply", str(file))).exception)
+    assert re.search(r"setting/run_retention deleted.*30d.*Nothing was changed.*--yes", refusal, re.DOTALL)
+    assert "setting/run_retention deleted" in (await run_cli("admin", "apply", str(file), "--yes")).stdout
     assert "No overrides are set" in (await run_cli("admin", "get", "settings")).stdout
 
 

@@ -235,15 +235,15 @@ def test_existing_keys_replace_the_generated_ones() -> None:
     ("installation", "expected"),
     [
         ("", {"targets": {"kubernetes": {}}}),
-        ("limits: {} # No newline follows.", {"limits": {}, "projects": {}, "targets": {"kubernetes": {}}}),
-        ('{"limits": {"a": 2000000}}', {"limits": {"a": 2000000}, "projects": {}, "targets": {"kubernetes": {}}}),
+        ("limits: {} # No newline follows.", {"limits": {}, "targets": {"kubernetes": {}}}),
+        ('{"limits": {"a": 2000000}}', {"limits": {"a": 2000000}, "targets": {"kubernetes": {}}}),
         (
             "projects: {}\ntargets: {kubernetes: {init: [a]}}",
             {"projects": {}, "targets": {"kubernetes": {"init": ["a"]}}},
         ),
     ],
 )
-def test_applied_file_is_complete_and_declares_the_kubernetes_target(
+def test_applied_file_declares_the_kubernetes_target(
     installation: str, expected: dict[str, Any]
 ) -> None:
     rendered = render(_OPTIONS | {"installation": installation, "ingress": {}})

@@ -13,8 +13,6 @@
 {{- end }}
 {{- /* Appending text keeps the line numbers, whereas toYaml would also turn the key `on` into `true`. */}}
 {{- if and $file (hasPrefix "{" (trim $text)) }}{{ $text = toYaml $file }}{{ end }}
-{{- /* This section marks the installation file, so that the sections that it lacks count as empty. */}}
-{{- if and $file (not (hasKey $file "projects")) }}{{ $text = printf "%s\nprojects: {}\n" $text }}{{ end }}
 {{- if .Values.kubernetes.enabled }}
   {{- if not (hasKey $file "targets") }}{{ $text = printf "%s\ntargets: {kubernetes: {}}\n" $text }}{{ end }}
   {{- if not (hasKey ((fromYaml $text).targets | default dict) "kubernetes") }}
@@ -47,7 +45,7 @@ spec:
       "root" .
       "component" "apply"
       "values" .Values.migration
-      "args" (list "admin" "apply" "/run/secrets/warrener/installation.yaml")
+      "args" (compact (list "admin" "apply" "/run/secrets/warrener/installation.yaml" (ternary "--yes" "" .Values.confirm)))
       "settings" (dict
         "gateway" (printf "http://%s-gateway:%d" (include "warrener.name" .) (int .Values.service.port))
         "trust_network" true

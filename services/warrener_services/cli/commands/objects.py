@@ -131,15 +131,16 @@ def apply(
     file: Annotated[str, typer.Argument(metavar="FILE", help="A YAML file, or - for stdin.")],
     *,
     dry_run: PreviewChangesOption = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Delete and shorten without asking.")] = False,
     project: ProjectOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Make the installation match a file.
 
-    Limits, settings, targets and programs that a section omits are deleted. A file with `server` or `projects` is
-    the installation file, in which a missing section counts as empty. Other files change only their own sections.
-    If anything in the file is invalid, nothing changes. With a section `server`, root also sets up this host.
+    A file replaces only the sections that it has: limits, settings, targets and programs that such a section omits
+    are deleted. A file with `server` describes everything, so a missing section counts as empty, and root also sets
+    up this host. Deleting anything, or shortening a retention, needs a confirmation or --yes. If anything in the
+    file is invalid, nothing changes.
     """
     from warrener.core.validation_messages import find_non_json, format_path, format_problems
     from warrener.workflows.loader import build_locator, parse_yaml, read_source_file
@@ -162,8 +163,9 @@ def apply(
             apply_to_host(text, content, project, partial(_approve, dry_run=dry_run, yes=yes, as_json=as_json))
             return
         with open_client() as client:
-            if not (dry_run or yes) and _is_interactive(as_json=as_json):
-                _confirm_deletions(client.apply(content, project=project, prune=True, dry_run=True).changes)
+            if not (dry_run or yes):
+                planned = client.apply(content, project=project, prune=True, dry_run=True)
+                _confirm_losses(planned.changes, as_json=as_json)
             applied = client.apply(content, project=project, prune=True, dry_run=dry_run)
     except InvalidWorkflowError as error:
         by_path = {format_path(path): line for path, line in lines.items()}
@@ -188,23 +190,26 @@ def _approve(plan: ApplyResponse, *, dry_run: bool, yes: bool, as_json: bool) ->
     for text in plan.omitted:
         print_stderr(f"warning: {text}")
     if not (dry_run or yes):
-        if _is_interactive(as_json=as_json):
-            _confirm_deletions(changes)
-        elif any(change.outcome == "deleted" and change.object.startswith("unit/") for change in changes):
-            raise InvalidRequestError("nothing was changed, because this would stop workers; confirm it with --yes")
+        _confirm_losses(changes, as_json=as_json)
     if changes and not dry_run:
         print_stderr("Applying these changes ...")
     return not dry_run
 
 
-def _is_interactive(*, as_json: bool) -> bool:
-    return not as_json and sys.stdin is not None and sys.stdin.isatty()
-
-
-def _confirm_deletions(changes: Sequence[ObjectChange]) -> None:
-    deleted = [change.object for change in changes if change.outcome == "deleted"]
-    if deleted:
-        typer.confirm(f"The file does not have {', '.join(deleted)}. Delete them?", abort=True)
+def _confirm_losses(changes: Sequence[ObjectChange], *, as_json: bool) -> None:
+    """Ask before anything is deleted or shortened. Raise `InvalidRequestError` if nobody can be asked."""
+    losses = [
+        "\n    ".join([f"  {change.object} {change.outcome}", *change.differences])
+        for change in changes
+        if change.is_loss
+    ]
+    if not losses:
+        return
+    text = "\n".join(["the file deletes something, or keeps data for a shorter time:", *losses])
+    if as_json or sys.stdin is None or not sys.stdin.isatty():
+        raise InvalidRequestError(f"{text}\nNothing was changed. Correct the file, or confirm this with --yes.")
+    print_stderr(text[0].upper() + text[1:])
+    typer.confirm("Apply it?", abort=True)
 
 
 def _find_line(problem: str, lines: Mapping[str, int]) -> int:

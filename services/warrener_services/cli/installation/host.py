@@ -101,7 +101,7 @@ class HostUpdate:
 
     def record(self, name: str, outcome: Literal["created", "changed", "deleted"], lines: Sequence[str] = ()) -> bool:
         """Record a change, and return whether the caller should make it."""
-        change = ObjectChange(object=name, outcome=outcome, differences=[*lines])
+        change = ObjectChange(object=name, outcome=outcome, differences=[*lines], is_loss=outcome == "deleted")
         if change not in self.changes:
             self.changes.append(change)
         return not self.is_dry_run

@@ -18,17 +18,20 @@ from cryptography import x509
 from pydantic import BaseModel, ValidationError
 
 from warrener.api.admin import ApplyRequest, ApplyResponse, ObjectChange
-from warrener.api.installation import SERVER_HOST, ServerDefinition
+from warrener.api.installation import SERVER_HOST, PoolHostsDefinition, ServerDefinition
 from warrener.api.pools import PoolDefinition
 from warrener.api.users import ProjectSections
 from warrener.broker.permissions import SERVICE_PERMISSIONS, BrokerUser, get_pool_permissions
 from warrener.client.sync_client import Client
+from warrener.config.dynamic import get_retentions
+from warrener.config.settings import Settings
 from warrener.core.errors import (
     InvalidRequestError,
     InvalidSettingsError,
     InvalidWorkflowError,
     UnauthenticatedError,
     UnavailableError,
+    WarrenerError,
 )
 from warrener.core.json_utils import Json
 from warrener.core.pools import DEFAULT_POOL, parse_pool_user
@@ -107,8 +110,32 @@ def apply_to_host(
                 write_file(layout.APPLIED_FILE, HostFile(text, "root"))
 
             update_server(plan, installation)
-            if approve(ApplyResponse(changes=[*preview.changes, *plan.changes], omitted=preview.omitted)):
+            changes = [*preview.changes, *plan.changes, *_find_shortened(installation)]
+            if approve(ApplyResponse(changes=changes, omitted=preview.omitted)):
                 update_server(HostUpdate(), installation, apply_objects)
+
+
+def _find_shortened(installation: Installation) -> list[ObjectChange]:
+    """Return the retentions of the server's and the pools' own settings that are shorter than in the applied file."""
+
+    def list_retentions(server: ServerDefinition, pools: Mapping[str, PoolHostsDefinition]) -> dict[str, float]:
+        found: dict[str, float] = {"server.backups.keep": server.backups.keep}
+        sections = {"server": server.settings} | {f"pools.{name}": pool.settings for name, pool in pools.items()}
+        for section, texts in sections.items():
+            settings = Settings.model_validate({name: texts[name] for name in texts.keys() & Settings.model_fields})
+            found |= {f"{section}.{name}": kept.total_seconds() for name, kept in get_retentions(settings).items()}
+        return found
+
+    try:
+        applied = read_applied_file()
+        before = list_retentions(_parse(ServerDefinition, applied["server"]), _list_pools(applied))
+    except (WarrenerError, OSError):  # No file has been applied, or an upgrade has removed one of its settings.
+        return []
+    return [
+        ObjectChange(object=name, outcome="changed", differences=["less is kept than before"], is_loss=True)
+        for name, kept in list_retentions(installation.server, installation.pools).items()
+        if kept < before.get(name, 0)
+    ]
 
 
 def apply_pool_change(pool: str, new_user: str | None) -> list[ObjectChange]:

@@ -4,8 +4,9 @@ Some problems depend on the database and on other sections, such as a policy tha
 are therefore written, and the transaction is rolled back if any had a problem. A dry run takes the same path, so it
 reports exactly what applying the file would do.
 
-With `prune`, the result depends only on the file: each section lists all objects of its kind, and the others are
-deleted, whether an earlier file or a command has created them. Objects that hold people's data are reported instead.
+With `prune`, each section lists all objects of its kind, and the others are deleted, whether an earlier file or a
+command has created them. Objects that hold people's data are reported instead. A file that describes the `server`
+counts as having every section.
 """
 
 from __future__ import annotations
@@ -33,9 +34,6 @@ from warrener_services.gateway.kinds.base import (
 )
 from warrener_services.gateway.permissions import ROUTE_PERMISSIONS, current_access, format_kind_route
 
-_INSTALLATION_SECTIONS = ("server", "projects")
-"""A file with one of these describes the whole installation."""
-
 
 class _DryRunRollbackError(Exception):
     """Rolls back the transaction of a dry run, and carries its result."""
@@ -52,7 +50,7 @@ async def apply_file(gateway: GatewayContext, request: ApplyRequest) -> ApplyRes
         InvalidWorkflowError: If the file is invalid. Each problem starts with its path in the file.
     """
     given = request.file
-    if request.prune and not given.keys().isdisjoint(_INSTALLATION_SECTIONS):
+    if request.prune and "server" in given:
         given = {kind.plural: {} for kind in list_kinds("apply") if kind.name != "secret"} | given
     kinds = [kind for kind in list_kinds("apply") if given.keys() & {kind.plural, *kind.other_sections}]
     projects = {HANDLERS[kind.name, "apply"]: _authorize(kind) for kind in kinds}

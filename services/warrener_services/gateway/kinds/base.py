@@ -58,7 +58,9 @@ class KindRequest:
 
     def describe_deletion(self, *warnings: str) -> ObjectChange:
         """Return the response to a request that has deleted its object."""
-        return ObjectChange(object=f"{self.kind}/{self.name}".rstrip("/"), outcome="deleted", warnings=[*warnings])
+        return ObjectChange(
+            object=f"{self.kind}/{self.name}".rstrip("/"), outcome="deleted", warnings=[*warnings], is_loss=True
+        )
 
 
 class PreparedSection(NamedTuple):
@@ -131,7 +133,17 @@ def describe_change(reference: str, old: Json, new: Json, warnings: Sequence[str
         outcome=outcome,
         differences=[] if old is None else diff_configs(old, new)[:_MAX_DIFFERENCES],
         warnings=[*warnings],
+        is_loss=old is not None and _omits_part(old, new),
     )
+
+
+def _omits_part(old: Json, new: Json) -> bool:
+    """Return whether a definition lacks a field or a list's entry that an earlier one has."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        return any(_omits_part(value, new.get(key)) for key, value in old.items())
+    if isinstance(old, list) and isinstance(new, list):
+        return any(item not in new for item in old)
+    return old is not None and new is None
 
 
 async def wait_for_schedulers() -> None:

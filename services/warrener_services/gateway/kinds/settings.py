@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import timedelta
 
 from pydantic import ValidationError
 
 from warrener.api.admin import ConfigValueView, ObjectChange, SettingDefinition
-from warrener.config.dynamic import DYNAMIC_SETTINGS
+from warrener.config.dynamic import DYNAMIC_SETTINGS, get_retentions
 from warrener.config.settings import PLUGIN_SETTINGS, REMOVED_SETTINGS, Settings
 from warrener.core.errors import NotFoundError
 from warrener.core.json_utils import Json
@@ -16,6 +17,7 @@ from warrener.core.validation_messages import (
     format_name,
     suggest_name,
 )
+from warrener.db.base import Transaction
 from warrener.db.rows.configuration import get_setting_values
 from warrener.events.journal import EventJournal
 from warrener_services.gateway.kinds.base import (
@@ -58,7 +60,7 @@ async def prepare_settings(request: KindRequest, file: Mapping[str, Json]) -> Pr
         for name, setting in settings.items():
             if old.get(name) != dict(setting):
                 journal.tx.configuration.set(name, setting.value, journal.now)
-        changes = [describe_change(f"setting/{name}", old.get(name), dict(settings[name])) for name in settings]
+        changes = [_describe_override(request, journal.tx, name, old.get(name), settings[name]) for name in settings]
         for name, before in old.items():
             if request.prune and name not in settings:
                 journal.tx.configuration.set(name, None, journal.now)
@@ -68,6 +70,20 @@ async def prepare_settings(request: KindRequest, file: Mapping[str, Json]) -> Pr
         return changes
 
     return PreparedSection(write, lambda _: request.gateway.reload_config())
+
+
+def _describe_override(
+    request: KindRequest, tx: Transaction, name: str, old: Json, new: SettingDefinition
+) -> ObjectChange:
+    def parse(value: str) -> timedelta:
+        return get_retentions(Settings.model_validate({name: value})).get(name, timedelta.max)
+
+    change = describe_change(f"setting/{name}", old, dict(new))
+    before = parse(old["value"]) if old else request.gateway.retentions.get(name, timedelta.max)
+    if parse(new.value) >= before or not (old or tx.file_references.list_projects()):  # Without runs, nothing expires.
+        return change
+    differences = [*change.differences, f"what is older than {new.value} is deleted"]
+    return change.model_copy(update={"is_loss": True, "differences": differences})
 
 
 @handles("delete", "setting")

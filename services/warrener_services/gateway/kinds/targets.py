@@ -102,7 +102,7 @@ async def prepare_targets(request: KindRequest, file: Mapping[str, Json]) -> Pre
 
     def write(journal: EventJournal) -> list[ObjectChange]:
         old = load_applied_file(journal.tx.targets)
-        new = {} if request.prune else dict(old)  # The sections form one file, so they are pruned together.
+        new = {key: value for key, value in old.items() if not (request.prune and (key in file or "server" in file))}
         changes: list[ObjectChange] = []
         for kind in (KINDS["target"], KINDS["program"]):
             before = old.get(kind.plural, {})
