@@ -133,6 +133,10 @@ class RunRow:
     """Whether a user has started the run as an application. Its cached results are then only for its owner."""
     results_url: str | None = None
     """The page of a portal to which the run's email links, with `{run}` in place of the run's ID."""
+    repeats_work: bool | None = None
+    """For a linked run, whether a person has chosen to repeat the chain's uncached work, or else to keep it."""
+    used_variables: str | None = None
+    """The variables of the run's command that its tasks use, as a JSON object with a short checksum of each value."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

@@ -36,3 +36,7 @@ CREATE TABLE log_sizes (
     size_bytes BIGINT NOT NULL,
     PRIMARY KEY (run)
 );
+
+-- A rerun records what a person has chosen after a cleanup, and a run the variables that its tasks use.
+ALTER TABLE runs ADD COLUMN repeats_work BOOLEAN;
+ALTER TABLE runs ADD COLUMN used_variables TEXT;
