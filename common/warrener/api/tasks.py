@@ -167,7 +167,7 @@ class TaskPage(ResponseModel):
 class AttemptView(ResponseModel):
     """An attempt that ended without putting its task in a final state, for example because a retry followed."""
 
-    attempt: Int64
+    attempt: Int64 = Field(description="The number of the attempt, or 0 if it never started.")
     transition: LongString
     worker: LongString | None = None
     job_id: LongString | None = Field(default=None, description="The batch system's ID for the attempt's job.")

@@ -324,6 +324,7 @@ _TASK_CHANGES = (
     "in_pilot",
     "auto_memory_bytes",
     "named_pool",
+    "uncounted_attempts",
 )
 _WORKER_COLUMNS = ("worker", "instance_id")
 _RESULT_COLUMNS = ("started_at", "finished_at", "output")

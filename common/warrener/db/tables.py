@@ -484,6 +484,8 @@ tasks = Table(
     Column("changed", BigInteger),  # The change number of the last write, assigned by the database.
     Column("owner", Text, nullable=False),  # Copied from the run.
     Column("role", Text, nullable=False, server_default=text("'task'")),  # A `TaskRole`.
+    # `attempt` identifies a dispatch. This many of its values stand for no attempt that has started.
+    Column("uncounted_attempts", Integer, nullable=False, server_default=text("0")),
     PrimaryKeyConstraint("run", "n"),
     *_build_enum_checks("tasks", "state", TaskState),
     *_build_enum_checks("tasks", "kind", TaskKind),

@@ -271,7 +271,7 @@ class RunProvenance:
         def get_names(number: int) -> tuple[str, str]:
             return f"{row.run}/{row.name}/{number}", f"{row.name}, attempt {number}" if number else row.name
 
-        earlier = {item.attempt: item for item in ended}
+        earlier = {item.attempt: item for item in ended if item.visible_attempt}
         is_done = row.state in (TaskState.SUCCEEDED, TaskState.FAILED)
         if is_done:
             earlier.pop(row.attempt, None)
@@ -280,14 +280,14 @@ class RunProvenance:
             error = "" if is_ok else self._format_message(item.cause or item.transition, item.exit_code, item.message)
             description = self._format_message(item.message) if is_ok else ""
             yield ProvenanceActivity(
-                *get_names(item.attempt), item.started_at, item.ended_at, error, description, worker=item.worker
+                *get_names(item.visible_attempt), item.started_at, item.ended_at, error, description, worker=item.worker
             )
-        if is_done or (row.attempt and row.attempt not in earlier):
+        if is_done or (row.attempt and all(item.attempt != row.attempt for item in ended)):
             is_bad = row.state in FINAL_TASK_STATES and row.state is not TaskState.SUCCEEDED
             error = self._format_message(row.cause or row.state, row.exit_code, row.message) if is_bad else ""
             description = "" if is_bad else self._format_message(row.message)
             yield ProvenanceActivity(
-                *get_names(row.attempt),
+                *get_names(row.attempt - row.uncounted_attempts),
                 row.started_at,
                 row.finished_at,
                 error,

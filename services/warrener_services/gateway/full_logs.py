@@ -55,7 +55,7 @@ def _locate_attempt(tx: Transaction, run: str, name: str, attempt: int | None) -
         raise NotFoundError(
             f"{name} is not a job, and full logs are kept only for jobs; {_STORED_LOG_HINT.format('this task')}"
         )
-    source = find_log_source(task, attempt)
+    source = find_log_source(tx, task, attempt)
     earlier = {item.attempt: item.worker for item in tx.tasks.list_attempts(task.ref)}
     worker = task.worker if source.is_cached or source.ref.attempt == task.attempt else earlier.get(source.ref.attempt)
     return source, worker, row

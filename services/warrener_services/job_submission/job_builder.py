@@ -124,7 +124,7 @@ def build_job(
     task_env = {
         "WARRENER_RUN": dispatch.chain_id,
         "WARRENER_TASK": dispatch.task_name,
-        "WARRENER_ATTEMPT": str(dispatch.attempt),
+        "WARRENER_ATTEMPT": str(dispatch.attempt - dispatch.uncounted_attempts),
     }
     if dispatch.gpus is not None:
         task_env |= {"CUDA_VISIBLE_DEVICES": ",".join(dispatch.gpus), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}

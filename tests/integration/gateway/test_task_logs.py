@@ -66,7 +66,7 @@ async def test_streams_are_merged_without_overlaps_and_with_their_gaps(task: Run
         (row,) = tx.tasks.load([TaskRef(task.run, 0)]).values()
         found, starts = [], {"stdout": 0, "stderr": 0}
         while True:
-            page = build_log_page(tx, row, find_log_source(row, None), starts, limit)
+            page = build_log_page(tx, row, find_log_source(tx, row, None), starts, limit)
             found += [(chunk.stream, chunk.text, chunk.missing) for chunk in page.chunks]
             starts = {"stdout": page.next_stdout, "stderr": page.next_stderr}
             if not page.has_more:

@@ -93,6 +93,7 @@ class TaskRow:
     in_pilot: bool | None = None
     auto_memory_bytes: int | None = None
     named_pool: str | None = None
+    uncounted_attempts: int = 0
     message: str | None = None
     output: str | None = None
     ref: TaskRef = field(init=False, repr=False)
@@ -192,8 +193,11 @@ class TaskRow:
 
     @property
     def visible_attempt(self) -> int:
-        """The attempt number that users see. All turns of a workflow function appear as one attempt."""
-        return min(self.attempt, 1) if self.policy.is_workflow_function else self.attempt
+        """The attempt number that users see, which leaves out the attempts that have ended without starting.
+
+        All turns of a workflow function appear as one attempt.
+        """
+        return min(self.attempt, 1) if self.policy.is_workflow_function else self.attempt - self.uncounted_attempts
 
     @property
     def is_worker_call(self) -> bool:
@@ -257,6 +261,19 @@ class EndedAttemptRow:
     job_id: str | None = None
     node: str | None = None
     in_pilot: bool | None = None
+    number: int | None = None
+    """The `visible_attempt`. It is None if the row is from version 0.3 or earlier, which showed `attempt`."""
+
+    @property
+    def visible_attempt(self) -> int:
+        """The attempt number that users see, or 0 if the attempt never started."""
+        return self.attempt if self.number is None else self.number
+
+
+def find_attempt(row: TaskRow, attempts: Sequence[EndedAttemptRow], number: int) -> int:
+    """Return the `attempt` that users know by a number, given a task's ended attempts. It may be yet to come."""
+    ended = (attempt.attempt for attempt in attempts if attempt.visible_attempt == number)
+    return next(ended, number + row.uncounted_attempts)
 
 
 def list_failed_tries(row: TaskRow, attempts: Sequence[EndedAttemptRow]) -> Sequence[FailureNames]:

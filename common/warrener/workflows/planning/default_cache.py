@@ -62,7 +62,7 @@ def apply_default_cache(
         ]
         cache = task.data.get("cache")
         if cache is None:
-            reason = _find_conflict(task, used, workflow)
+            reason = _find_conflict(task, references[n], workflow)
             reason = reason or _find_uncached_need(effects)
             if reason:
                 tasks[n] = replace(task, uncached_reason=reason)
@@ -113,7 +113,7 @@ def _is_incoming(item: Json) -> bool:
     return isinstance(to, str) and not has_scheme(to) and not to.startswith(TEMPLATE_OPEN)
 
 
-def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowSpec) -> str:
+def _find_conflict(task: TaskSpec, used: TaskTemplateReferences, workflow: WorkflowSpec) -> str:
     """Return the first feature of a task that rules out caching it by default, or an empty string."""
     policy = task.policy
     variable = find_attempt_variable(task.spec)
@@ -125,8 +125,8 @@ def _find_conflict(task: TaskSpec, used: TemplateReferences, workflow: WorkflowS
         "it depends on the outcome of another task": any(
             need.condition not in (None, ON_EACH) and not need.condition.cases for need in task.needs if need.condition
         ),
-        "it uses attempt": used.attempt,
-        "it uses run.id": "id" in used.run,
+        "it uses attempt": used.varies_by_attempt,
+        "it uses run.id": "id" in used.task.run,
         f"it uses {variable}": variable is not None,
     }
     return next((reason for reason, applies in conflicts.items() if applies), "")

@@ -298,6 +298,8 @@ class TaskTemplateReferences(NamedTuple):
 
     task: TemplateReferences
     items: TemplateReferences = NO_REFERENCES
+    varies_by_attempt: bool = False
+    """Whether the task uses `attempt` for more than its requests, which are no part of a cache key."""
 
 
 def collect_references(
@@ -307,13 +309,19 @@ def collect_references(
     for_each = task.for_each
     variables = task.item_rule.names
     found = NO_REFERENCES
+    varies = False
     for templates, extra_names in _iter_task_templates(task):
-        found |= _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
-    if "cache" in task.data and found.attempt:
-        message = "a cached task must be the same in every attempt; do not use attempt with cache"
+        used = _collect_template_references(task, templates, workflow, numbers, problems, *variables, *extra_names)
+        found |= used
+        varies = varies or (used.attempt and not all(_is_request(task, path) for path, _, _ in templates))
+    if "cache" in task.data and varies:
+        message = (
+            "a cached task must be the same in every attempt; with cache, use attempt only in resources, timeout and "
+            "target_options"
+        )
         problems.append(ValidationProblem((*task.task_path, "cache"), message))
     if for_each is None or task.inherits_items:
-        return TaskTemplateReferences(found)
+        return TaskTemplateReferences(found, varies_by_attempt=varies)
     for_each_path = (*task.task_path, "for_each")
     sources = [
         ((*for_each_path, "over"), for_each.over),
@@ -324,7 +332,7 @@ def collect_references(
         field = "json_lines" if file.endswith(".jsonl") else "table" if file.endswith("sv") else "lines"
         message = f"to use each line of a file as an item, write for_each: {{{field}: {file}}}"
         problems.append(ValidationProblem(for_each_path, message))
-        return TaskTemplateReferences(found)
+        return TaskTemplateReferences(found, varies_by_attempt=varies)
     items: list[_TemplateSource] = [
         (path, text, compile_template if text == for_each.glob else compile_expression)
         for path, text in sources
@@ -333,7 +341,12 @@ def collect_references(
     items += [((*for_each_path, field), file, compile_template) for field, file in for_each.files]
     listed = iter_strings(for_each.templated_lists, for_each_path)
     items += [(path, text, compile_template) for path, text in listed if "{{" in text]
-    return TaskTemplateReferences(found, _collect_template_references(task, items, workflow, numbers, problems))
+    return TaskTemplateReferences(found, _collect_template_references(task, items, workflow, numbers, problems), varies)
+
+
+def _is_request(task: TaskSpec, path: JsonPath) -> bool:
+    """Return whether a template is in one of the fields that say what a job asks of its target."""
+    return task.kind is TaskKind.JOB and path[: len(task.spec_path) + 1] in [(*task.spec_path, n) for n in SIZED_FIELDS]
 
 
 _TemplateSource = tuple[JsonPath, str, Callable[[str], Template]]

@@ -319,15 +319,13 @@ def print_task(task: TaskDetailView) -> None:
     for note in _get_message_tail(task):
         print_line(f"         {note}")
     for attempt in task.attempts:
+        name = f"attempt {attempt.attempt}" if attempt.attempt else "an attempt that never started"
         exit_detail = f", exit code {attempt.exit_code}" if attempt.exit_code is not None else ""
         on = f" on {attempt.worker}" if attempt.worker else ""
         because = (
             f": {format_failure_line(attempt.message, get_max_width(_MAX_MESSAGE_CHARS))}" if attempt.message else ""
         )
-        print_line(
-            f"attempt {attempt.attempt}{on} ended {format_age(attempt.ended_at)} "
-            f"({attempt.transition}{exit_detail}){because}"
-        )
+        print_line(f"{name}{on} ended {format_age(attempt.ended_at)} ({attempt.transition}{exit_detail}){because}")
         if attempt.job_id:
             print_line(f"         it was job {format_job(attempt)}")
         if attempt.usage is not None:

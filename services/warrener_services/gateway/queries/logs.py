@@ -45,7 +45,7 @@ def build_log_page(
     is_open = source.number >= task.visible_attempt and task.state not in FINAL_TASK_STATES
     return LogPage(
         attempt=source.number,
-        latest_attempt=find_log_source(task, None).number,
+        latest_attempt=find_log_source(tx, task, None).number,
         chunks=chunks,
         next_stdout=offsets["stdout"],
         next_stderr=offsets["stderr"],

@@ -53,6 +53,7 @@ from warrener.db.rows.tasks import (
     AttemptUsageRow,
     EndedAttemptRow,
     TaskRow,
+    find_attempt,
 )
 from warrener.messages.usage_and_progress import ProgressSnapshot, RequestedResources, parse_progress, parse_usage
 from warrener.scheduling.alerts import summarize_params
@@ -526,7 +527,7 @@ def _build_requested_resources(row: TaskRow) -> RequestedResources:
 def _build_attempt_view(row: EndedAttemptRow, usage: AttemptUsageRow | None) -> AttemptView:
     used = None if usage is None else parse_usage(usage.usage)
     progress = _get_visible_progress(usage, has_ended=True)
-    return AttemptView.from_row(row, usage=used, progress=progress)
+    return AttemptView.from_row(row, attempt=row.visible_attempt, usage=used, progress=progress)
 
 
 class LogSource(NamedTuple):
@@ -539,10 +540,11 @@ class LogSource(NamedTuple):
     """Whether the log is that of a workflow function, which spans all of its turns."""
 
 
-def find_log_source(task: TaskRow, attempt: int | None) -> LogSource:
+def find_log_source(tx: Transaction, task: TaskRow, attempt: int | None) -> LogSource:
     """Return the attempt that has a task's log. For a cached result or an inherited failure, that is an earlier one.
 
     Args:
+        tx: The transaction.
         task: The task.
         attempt: The attempt number, or None for the latest. A cache hit counts as one more attempt.
 
@@ -551,14 +553,17 @@ def find_log_source(task: TaskRow, attempt: int | None) -> LogSource:
     """
     hit = task.wait_state.cache_hit if task.flags & (TaskFlag.CACHE_HIT | TaskFlag.NOT_REPEATED) else None
     latest = max(task.visible_attempt + (hit is not None), 1)
-    if (number := attempt or latest) > latest:
-        tried = f"its latest attempt is number {latest}" if task.attempt else "it has not been attempted yet"
+    # A client may be following an attempt that has ended without starting, and whose number the next one gets.
+    is_awaited = task.uncounted_attempts > 0 and attempt == latest + 1
+    if (number := attempt or latest) > latest and not is_awaited:
+        tried = f"its latest attempt is number {latest}" if task.visible_attempt else "it has not been attempted yet"
         raise NotFoundError(f"{task.name} of run {task.run} has no attempt {attempt}: {tried}")
     if hit is not None and number == latest:
         return LogSource(AttemptRef(**hit.producer), number, is_cached=True)
-    return LogSource(
-        AttemptRef(task.run, task.n, number), number, is_workflow_function=task.policy.is_workflow_function
-    )
+    if task.policy.is_workflow_function:
+        return LogSource(AttemptRef(task.run, task.n, number), number, is_workflow_function=True)
+    ended = tx.tasks.list_attempts(task.ref) if task.uncounted_attempts else ()
+    return LogSource(AttemptRef(task.run, task.n, find_attempt(task, ended, number)), number)
 
 
 def get_task_output(row: TaskRow) -> object:

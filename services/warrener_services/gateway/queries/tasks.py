@@ -20,6 +20,7 @@ from warrener.db.base import Transaction
 from warrener.db.rows.tasks import (
     TaskFilter,
     TaskRow,
+    find_attempt,
     list_failed_tries,
 )
 from warrener.files.manifest import NO_TASK
@@ -105,20 +106,21 @@ def _parse_change_cursor(since: str) -> tuple[int, str]:
     return int(found[1]), found[2]
 
 
-def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
-    """Reconstruct the task spec that an attempt was given.
+def get_attempt_spec(tx: Transaction, task: TaskRow, number: int) -> Json:
+    """Reconstruct the task spec that an attempt was given. `number` is the attempt number that users see.
 
     Raises:
         NotFoundError: If the attempt does not exist, or its spec can no longer be reconstructed.
     """
-    if attempt > task.attempt:
-        detail = f"has had only {task.attempt}" if task.attempt else "has not been attempted yet"
-        raise NotFoundError(f"task {task.name} has no attempt {attempt}: it {detail}")
+    if number > task.visible_attempt:
+        detail = f"has had only {task.visible_attempt}" if task.visible_attempt else "has not been attempted yet"
+        raise NotFoundError(f"task {task.name} has no attempt {number}: it {detail}")
     attempts = tx.tasks.list_attempts(task.ref)
+    attempt = find_attempt(task, attempts, number)
     later = sum(row.transition == TaskTransition.RETRY and row.attempt >= attempt for row in attempts)
     if task.role is TaskRole.READER and attempt < task.attempt:  # Each attempt reads the next page of a map's items.
         raise NotFoundError(
-            f"the task spec of attempt {attempt} can no longer be reconstructed, "
+            f"the task spec of attempt {number} can no longer be reconstructed, "
             "because it depended on the previous attempt's output"
         )
     failed = list_failed_tries(task, attempts)
@@ -130,11 +132,9 @@ def get_attempt_spec(tx: Transaction, task: TaskRow, attempt: int) -> Json:
         try:
             ends = load_task_results(tx, task.run, spec)
             with CpuTimeLimit(get_thread_cpu_s):
-                return resolve_spec(spec, ends, attempt=attempt, granted=granted)
+                return resolve_spec(spec, ends, attempt=number, granted=granted)
         except TaskFailedError as error:  # The upstream outputs have changed since then.
-            raise NotFoundError(
-                f"the task spec of attempt {attempt} can no longer be reconstructed: {error}"
-            ) from error
+            raise NotFoundError(f"the task spec of attempt {number} can no longer be reconstructed: {error}") from error
 
     body = render() if task.templated else dict(spec)
     is_auto = task.policy.auto_memory is not None
@@ -156,7 +156,7 @@ def render_task_spec(tx: Transaction, task: TaskRow) -> dict[str, Json]:
         return dict(task.spec.fields)
     results = load_task_results(tx, task.run, spec)
     with CpuTimeLimit(get_thread_cpu_s):
-        return resolve_spec(spec, results, attempt=max(1, task.attempt))
+        return resolve_spec(spec, results, attempt=max(1, task.visible_attempt))
 
 
 def list_task_layers(tx: Transaction, task: TaskRow) -> list[Layer]:
@@ -169,8 +169,8 @@ def list_task_layers(tx: Transaction, task: TaskRow) -> list[Layer]:
 def build_task_inputs(tx: Transaction, task: TaskRow) -> TaskInputsView:
     """Describe what a task gets. Raise `NotFoundError` if its spec cannot be rendered."""
     try:
-        has_attempt_spec = task.attempt and task.templated
-        spec = get_attempt_spec(tx, task, task.attempt) if has_attempt_spec else render_task_spec(tx, task)
+        has_attempt_spec = task.visible_attempt and task.templated
+        spec = get_attempt_spec(tx, task, task.visible_attempt) if has_attempt_spec else render_task_spec(tx, task)
     except TaskFailedError as error:
         raise NotFoundError(f"the task spec of {task.name} cannot be rendered: {error}") from error
     pending = []

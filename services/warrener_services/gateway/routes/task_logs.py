@@ -88,7 +88,7 @@ async def get_log_page(
 
     def read(tx: Transaction) -> tuple[LogSource, LogPage]:
         _, task = find_task(tx, run, name)
-        source = find_log_source(task, query.attempt)
+        source = find_log_source(tx, task, query.attempt)
         if query.tail is not None:
             return source, build_log_tail(tx, task, source, query.tail)
         return source, build_log_page(tx, task, source, starts)
@@ -141,7 +141,7 @@ async def download_log(
 
     def locate(tx: Transaction) -> tuple[str, LogSource, int]:
         row, task = find_task(tx, run, name)
-        source = find_log_source(task, attempt)
+        source = find_log_source(tx, task, attempt)
         return row.id, source, sum(get_log_sizes(tx, source).values())
 
     run_id, source, size = await gateway.read(locate)

@@ -256,6 +256,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"history":{serialize_page(tick, row)}'
     if claim and row.kind == TaskKind.JOB:
         own_fields += _serialize_secrets(tick, row, body)
+        own_fields += f',"uncounted_attempts":{row.uncounted_attempts}' if row.uncounted_attempts else ""
         if not row.spec.has_fast_inputs:
             own_fields += ',"is_fast":false'
         own_fields += _serialize_cache_fields(tick, row)

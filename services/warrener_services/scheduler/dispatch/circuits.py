@@ -11,6 +11,7 @@ from itertools import takewhile
 
 from warrener.core.errors import FailureCause
 from warrener.core.pools import PoolQueue
+from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import TaskState, TaskTransition
 from warrener.db.rows.events import EventProcessorInboxType
 from warrener.db.rows.tasks import TaskRow
@@ -103,6 +104,10 @@ def handle_target_down(tick: Tick, row: TaskRow, message: str) -> bool:
             return False
     is_open = circuit.opened_at is not None
     message = f"its circuit is open: {message}" if is_open else message
-    tick.record_attempt(row, TaskTransition.REPEAT, FailureCause.TARGET_DOWN, message, was_circuit_open=is_open)
+    # A job that finds its target down has not reached it, but a call finds that out by running.
+    has_started = row.kind != TaskKind.JOB
+    tick.record_attempt(
+        row, TaskTransition.REPEAT, FailureCause.TARGET_DOWN, message, was_circuit_open=is_open, has_started=has_started
+    )
     tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now + _FAULT_RETRY_DELAY)
     return True

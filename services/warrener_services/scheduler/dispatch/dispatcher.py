@@ -545,10 +545,12 @@ class _QueueDispatcher:
         has_start_timeout = row.due_at is not None
         if row.policy.auto_memory is not None:
             row.auto_memory_bytes = get_auto_memory_bytes(tick, row, tick.config.get_next_attempt(row))
+        attempt = tick.config.get_next_attempt(row)
         tick.transition(
             row,
             TaskTransition.DISPATCH,
-            attempt=tick.config.get_next_attempt(row),
+            attempt=attempt,
+            uncounted_attempts=row.uncounted_attempts + attempt - row.attempt - 1,  # A restore skips numbers.
             named_pool=None if self._pool == DEFAULT_POOL else self._pool,
             worker=worker,
             instance_id=None,

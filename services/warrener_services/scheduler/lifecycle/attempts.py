@@ -73,7 +73,8 @@ def render_spec(tick: Tick, row: TaskRow, attempt: int, granted: Mapping[str, Js
     """
     unresolved_spec = get_unresolved_spec(row)
     results = tick.get_upstream_results(row.run, unresolved_spec)
-    text = resolve_spec_once(unresolved_spec, results, attempt=attempt, granted=granted)
+    number = max(1, row.visible_attempt + (attempt > row.attempt))
+    text = resolve_spec_once(unresolved_spec, results, attempt=number, granted=granted)
     return _check_size(row, text)
 
 
@@ -430,9 +431,9 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
         tick.fail(row, FailureCause.LOST, f"{message}; it will not be retried automatically")
         return
     tick.tasks.mark_dirty(row)
-    tick.record_attempt(
-        row, TaskTransition.REQUEUE, FailureCause.LOST, reason or "no worker started it in time, or its worker was lost"
-    )
+    reason = reason or "no worker started it in time, or its worker was lost"
+    has_started = row.started_at is not None or (counts and _may_start_unnoticed(row))
+    tick.record_attempt(row, TaskTransition.REQUEUE, FailureCause.LOST, reason, has_started=has_started)
     row.requeues = count
     if row.policy.is_workflow_function and row.started_at is not None:
         tick.update_wait_state(row, driver=replace(row.wait_state.driver or DriverState(), replay_reason="lost"))
@@ -442,6 +443,11 @@ def requeue(tick: Tick, row: TaskRow, reason: str | None = None, *, counts: bool
         tick.make_ready(row, TaskTransition.REQUEUE)
     else:
         tick.schedule_attempt(row, TaskTransition.REPEAT, cap_to_start_deadline(tick, row, due_at))
+
+
+def _may_start_unnoticed(row: TaskRow) -> bool:
+    """Return whether an attempt may be a direct call, whose worker does not tell the scheduler when it starts."""
+    return row.kind == TaskKind.CALL and row.state is TaskState.DISPATCHED and not row.policy.is_dynamic
 
 
 def get_requeue_delay(requeues: int) -> timedelta:

@@ -415,7 +415,7 @@ def _resolve_spec(tick: Tick, row: TaskRow) -> bool:
         resolve_spec(
             unresolved_spec,
             results,
-            attempt=tick.config.get_next_attempt(row),
+            attempt=row.visible_attempt + 1,
         ),
     )
     if not unresolved_spec.get("attempt"):

@@ -463,7 +463,8 @@ def handle_missing_files(tick: Tick, row: TaskRow, report: AttemptReport) -> boo
         return False
     name = to_single_line(report.message, _MAX_REASON_LENGTH)
     record_missing(tick, row, row, tasks, name)
-    tick.record_attempt(row, TaskTransition.REPEAT, None, f"it did not start, because {name} had to be created again")
+    message = f"it did not start, because {name} had to be created again"
+    tick.record_attempt(row, TaskTransition.REPEAT, None, message, has_started=False)
     tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now)
     return True
 
@@ -586,7 +587,7 @@ def _start_recreating(tick: Tick, producer: TaskRow, reader: TaskRow) -> TaskRow
     elif producer.templated:
         results = tick.get_upstream_results(producer.run, spec)
         with tick.cpu.step(producer):
-            spec = resolve_spec(spec, results, attempt=max(1, producer.attempt))
+            spec = resolve_spec(spec, results, attempt=max(1, producer.visible_attempt))
     helper = add_helper(tick, producer, TaskRole.RECREATE, spec or producer.spec.fields, policy, key=key)
     helper.kind = TaskKind.JOB
     helper.templated = is_unmeasured

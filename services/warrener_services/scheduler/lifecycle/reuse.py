@@ -478,7 +478,7 @@ def recall(tick: Tick, row: TaskRow) -> None:
 
 
 def _repeat(tick: Tick, row: TaskRow, reason: str) -> None:
-    tick.record_attempt(row, TaskTransition.REPEAT, None, f"it did not start, because {reason}")
+    tick.record_attempt(row, TaskTransition.REPEAT, None, f"it did not start, because {reason}", has_started=False)
     tick.schedule_attempt(row, TaskTransition.REPEAT, tick.now)
 
 

@@ -285,9 +285,12 @@ class Tick:
 
     def record_attempt(
         self, row: TaskRow, transition: TaskTransition, cause: str | None, message: str, exit_code: int | None = None,
-        *, worker: WorkerName | None = None, was_circuit_open: bool = False,
+        *, worker: WorkerName | None = None, was_circuit_open: bool = False, has_started: bool = True,
     ) -> None:  # fmt: skip
-        """Add a task's current attempt to the history, before the task gets another attempt."""
+        """Add a task's current attempt to the history, before the task gets another attempt.
+
+        Unless it `has_started`, the next attempt takes over the number that users see.
+        """
         if row.state in IN_FLIGHT_STATES:
             self.activity.add_attempt(row, transition, row.started_at, cause, worker or row.worker, exit_code)
         if transition is not TaskTransition.REQUEUE:
@@ -310,8 +313,10 @@ class Tick:
                 row.job_id,
                 row.node,
                 row.in_pilot,
+                row.visible_attempt if has_started else 0,
             )
         )
+        row.uncounted_attempts += not has_started
 
     @property
     def is_idle(self) -> bool:

@@ -40,3 +40,7 @@ CREATE TABLE log_sizes (
 -- A rerun records what a person has chosen after a cleanup, and a run the variables that its tasks use.
 ALTER TABLE runs ADD COLUMN repeats_work BOOLEAN;
 ALTER TABLE runs ADD COLUMN used_variables TEXT;
+
+-- The attempt numbers that users see count only the attempts that have started.
+ALTER TABLE tasks ADD COLUMN uncounted_attempts INTEGER NOT NULL DEFAULT 0;
+ALTER TABLE attempts ADD COLUMN number INTEGER;

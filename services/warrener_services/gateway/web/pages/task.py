@@ -118,9 +118,9 @@ async def show_task(
 
 
 def list_attempts(task: TaskDetailView) -> list[Attempt]:
-    """Return all attempts of a task, oldest first."""
+    """Return the attempts of a task, oldest first, without those that have ended before they started."""
     attempts = {}
-    for ended in task.attempts:
+    for ended in (ended for ended in task.attempts if ended.attempt):
         state, label = _ENDED_ATTEMPT_STATES.get(ended.transition, (TaskState.FAILED, "Failed"))
         attempts[ended.attempt] = Attempt(
             ended.attempt, state, label, ended.worker, ended.started_at, ended.ended_at,
