@@ -255,7 +255,9 @@ class RunFiles:
                 candidates = [
                     file
                     for file in _list_files(sources)
-                    if file.size_bytes <= MAX_SCRIPT_BYTES or file.path.endswith((".py", ".sh", ".R", ".r"))
+                    if file.size_bytes <= MAX_SCRIPT_BYTES
+                    or file.mode & 0o100  # A program of any size may be a script.
+                    or file.path.endswith((".py", ".sh", ".R", ".r"))
                 ]
                 await self.fetch(candidates)
                 known = sources, await run_in_thread(list_scripts, candidates, self.local)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import gc
-import sys
 import threading
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -100,17 +99,6 @@ def find_modules(files: Mapping[str, Path], locate: ModuleLocator, names: Iterab
                 found[name] = LocalModule(path, source, frozenset(iter_imports(parse_source(source), package)))
                 pending.extend(found[name].imports)
     return found
-
-
-def find_local_imports(script: Path, roots: Sequence[Path] = ()) -> list[Path]:
-    """Return the files that a Python script imports, directly or indirectly, from its own directory or from `roots`.
-
-    Raises:
-        OSError: If a file cannot be read.
-    """
-    directories = [script.parent, *roots]
-    found = find_modules({"__main__": script}, lambda name: () if name in sys.builtin_module_names else directories)
-    return sorted({module.path for module in found.values()} - {script})
 
 
 def _find_file(name: str, roots: Sequence[Path]) -> Path | None:

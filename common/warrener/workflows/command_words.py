@@ -10,6 +10,7 @@ import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
+from textwrap import dedent
 from typing import Literal, NamedTuple
 
 _TOKEN_PATTERN = re.compile(
@@ -24,6 +25,10 @@ _VARIABLE_PATTERN = re.compile(r"\$(?:(\w+)|\{(\w+)\})")
 _FRAGMENT_PATTERN = re.compile(r"""[^\s'"`()\[\]{}<>|&;,=:@]+""")
 _SHELL_PATTERN = re.compile(r"(?:.*/)?(?:ba|da|z|k)?sh")
 _PROGRAM_PATTERN = re.compile(r"[\w-]+")
+_PYTHON_PATTERN = re.compile(r"(?:.*/)?python[\d.]*")
+_PYTHON_DOCUMENT_PATTERN = re.compile(
+    r"""\bpython[\d.]* [^\n<]{0,1000}<<-? ?(['"]?)(\w+)\1[^\n]*\n(.*?)(?:^\s*\2$|\Z)""", re.DOTALL | re.MULTILINE
+)
 _MAX_WORD_LENGTH = 4096
 _R_FILE_PATTERN = re.compile(r"""["']([^"'\n*\0]{1,1000}\.[Rr])["']""")
 
@@ -37,8 +42,12 @@ class CommandWord(NamedTuple):
 
     text: str
     is_fragment: bool = False
-    use: Literal["read", "program", "redirect", "append"] = "read"
-    """`redirect` for the target of `>`, `append` for that of only `>>`, and `program` for a name on the search path."""
+    use: Literal["read", "program", "redirect", "append", "python", "module", "literal"] = "read"
+    """`redirect` for the target of `>`, `append` for that of only `>>`, and `program` for a name on the search path.
+
+    `python` is for code that the command gives to Python, `module` for a file that Python code imports, and `literal`
+    for a text in Python or R code.
+    """
 
 
 def list_command_words(argv: Sequence[str], env: Mapping[str, str]) -> list[CommandWord]:
@@ -90,7 +99,9 @@ def list_script_words(script: str, env: Mapping[str, str]) -> list[CommandWord]:
             name = _unquote(token[0], env)
             redirects[name] = CommandWord(name, use="redirect")
         operator = token[0] if kind == "write" else ""
-    return [word for command in commands for word in _split_command(command)] + [*redirects.values()]
+    documents = (dedent(found[3]) for found in _PYTHON_DOCUMENT_PATTERN.finditer(script)) if "<<" in script else ()
+    code = (CommandWord(text, is_fragment=True, use="python") for text in documents)
+    return [*(word for command in commands for word in _split_command(command)), *redirects.values(), *code]
 
 
 def list_sourced_words(code: str, path: str) -> list[CommandWord]:
@@ -119,11 +130,14 @@ def _split_command(argv: Sequence[str]) -> Iterator[CommandWord]:
     yield from list_argument_words(argv[is_on_path:])
     if is_on_path:
         yield CommandWord(argv[0], use="program")
-    for option, module in pairwise(argv):
-        if option == "-m" and "python" in argv[0]:
-            path = module.replace(".", "/")
+    for option, value in pairwise(argv):
+        if option == "-c" and any(map(_PYTHON_PATTERN.fullmatch, argv)):
+            yield CommandWord(value, is_fragment=True, use="python")
+        if option == "-m" and ("python" in argv[0] or any(map(_PYTHON_PATTERN.fullmatch, argv))):
+            yield CommandWord(f"import {value}.__main__", is_fragment=True, use="python")
+            path = value.replace(".", "/")
             yield from (CommandWord(f"{path}.py"), CommandWord(f"{path}/__main__.py"))
-            yield CommandWord(module.partition(".")[0])  # The whole package, which covers its relative imports.
+            yield CommandWord(value.partition(".")[0])  # The whole package, which covers its relative imports.
 
 
 def _unquote(word: str, env: Mapping[str, str]) -> str:

@@ -1,6 +1,6 @@
 """Resolves the inputs of a job. Staging, the result cache and dry runs all use `InputResolver`, so they agree.
 
-A job's inputs are its declared `inputs`, and the files that its command or its function's arguments name. A job that
+A job's inputs are its declared `inputs`, and the files that its command, scripts or arguments name. A job that
 declares no `inputs` and has a private directory also gets the outputs of its upstream tasks. A relative path is looked
 up in those outputs first, then in the files that were uploaded with the workflow, and then in the workflow's directory.
 An absolute path is read in place on the job's host. URLs are left to the job worker.
@@ -16,7 +16,9 @@ This module also runs on the hosts of jobs, where it can import only the standar
 from __future__ import annotations
 
 import errno
+import json
 import os
+import posixpath
 import re
 import stat
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -29,7 +31,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import R_SUFFIXES, is_external_path, is_url, normalize_path
-from warrener.files.base import MAX_SCRIPT_BYTES, AbsoluteInputs, UploadedFiles
+from warrener.files.base import AbsoluteInputs, UploadedFiles
 from warrener.files.digests import DigestCache, is_settled
 from warrener.files.local_access import LocalAccess, OtherDirectoryError
 from warrener.files.manifest import (
@@ -47,7 +49,7 @@ from warrener.files.manifest import (
     may_overlap,
 )
 from warrener.files.workspace import iter_project_files
-from warrener.fs.python_imports import find_local_imports
+from warrener.fs.python_paths import UNKNOWN
 from warrener.fs.safe_io import open_regular_fd, open_regular_file, open_resolved_fd
 from warrener.sdk.encoding import drop_hidden_arguments
 from warrener.workflows.command_words import (
@@ -57,6 +59,7 @@ from warrener.workflows.command_words import (
     list_script_words,
     list_sourced_words,
 )
+from warrener.workflows.script_uses import ScriptRequest, ScriptScanner, ScriptUses
 
 if TYPE_CHECKING:
     from warrener.workflows.spec.task_kinds import JobSpec
@@ -64,6 +67,7 @@ if TYPE_CHECKING:
 _MISSING_MODULE_PATTERN = re.compile(r"No module named '([\w.]+)'")
 _MISSING_URL_PATTERN = re.compile(r"(s3://)|(https?://)(?=\S*: No such file)")
 """A web address counts only as the name of the missing file, because error messages often link to a manual."""
+_OWN_DIRECTORY_PATTERN = re.compile(r"^\$(?:PWD\b|\{PWD\}|\(pwd\))")
 _QUOTED_PATTERN = re.compile(r"""['"‘]([^'"‘’\n]+)['"’]""")
 _STATE_NAMES = frozenset({".warrener"})
 """The only thing that is left out of a directory that a job gets, because it has keys and the jobs' own directories."""
@@ -83,7 +87,7 @@ _NO_FILES = Manifest()
 MIN_FAST_BYTES = 16 * 1024 * 1024
 """The size from which `cache: {inputs: fast}` lets the size and the time of a file stand for its content."""
 
-ProbeKind = Literal["type", "glob", "companions", "imports"]
+ProbeKind = Literal["type", "glob", "companions", "script"]
 Probes = dict[tuple[ProbeKind, str], Sequence[str]]
 """The questions that were asked about paths in the workflow's directory, with the answers of `SourceReader.probe`."""
 
@@ -118,10 +122,12 @@ class SourceReader:
     Args:
         access: The paths that this host may read.
         digests: The remembered digests. Without them, no file is read, and the entries have no digests.
+        env: The variables that jobs inherit, which may tell Python where its modules are.
     """
 
-    def __init__(self, access: LocalAccess, digests: DigestCache | None) -> None:
+    def __init__(self, access: LocalAccess, digests: DigestCache | None, env: Mapping[str, str] | None = None) -> None:
         self.access = access
+        self._env = env or {}
         self._digests = digests
         self._known: dict[str, tuple[int, int, str]] = {}
         """The modification time, size and digest of each file that has been read."""
@@ -129,7 +135,9 @@ class SourceReader:
         self._companions: dict[str, dict[str, list[str]]] = {}
         self._real_dirs: dict[str, str | None] = {}
         self._found: dict[str, tuple[str, os.stat_result] | None] = {}
-        self._imports: dict[tuple[Path, str], list[str]] = {}
+        self._scanners: dict[Path, ScriptScanner] = {}
+        self._script_uses: dict[tuple[Path, str], ScriptUses] = {}
+        self._script_files: dict[tuple[Path, str], list[str]] = {}
         self.script_words: dict[tuple[object, ...], list[CommandWord] | None] = {}
         """The words of each shell script, or None for a Python script. The jobs of a map usually share theirs."""
 
@@ -139,27 +147,46 @@ class SourceReader:
         - `type`: whether it is a `file`, a `directory` or something `other`. The answer is empty if it does not exist.
         - `glob`: the paths that match it.
         - `companions`: see `list_companions`.
-        - `imports`: the local modules that this Python script imports.
+        - `script`: the modules and the existing files that a script uses. `name` is a `ScriptRequest` as JSON.
         """
         if kind == "glob":
             return match_source_paths(directory, name)
         if kind == "companions":
             return self.list_companions(name, directory)
-        if kind == "imports":
-            return self._list_imports(name, directory)
+        if kind == "script":
+            return self._list_script_files(name, directory)
         found = self.find(_join(directory, name))
         if found is None:
             return []
         mode = found[1].st_mode
         return ["file" if stat.S_ISREG(mode) else "directory" if stat.S_ISDIR(mode) else "other"]
 
-    def _list_imports(self, name: str, directory: Path) -> list[str]:
-        if (directory, name) not in self._imports:
-            found = self._imports[directory, name] = []
-            with suppress(OSError):
-                modules = find_local_imports(directory / name, [directory])
-                found += (str(module if name.startswith("/") else module.relative_to(directory)) for module in modules)
-        return self._imports[directory, name]
+    def scan_script(self, request: str, directory: Path, *, is_upload: bool = False) -> ScriptUses:
+        """Return what a script uses, given its `ScriptRequest` as JSON. An upload can use nothing outside itself."""
+
+        def is_allowed(name: str) -> bool:
+            if is_upload:
+                return name == "." or is_inner_path(name)
+            with suppress(TaskFailedError, OSError, ValueError):
+                return bool(self.resolve(_join(directory, name)))
+            return False
+
+        if (directory, request) not in self._script_uses:
+            scanner = self._scanners.setdefault(directory, ScriptScanner(directory, is_allowed, self._env))
+            self._script_uses[directory, request] = scanner.scan(ScriptRequest(*json.loads(request)))
+        return self._script_uses[directory, request]
+
+    def _list_script_files(self, request: str, directory: Path) -> list[str]:
+        def is_file(name: str) -> bool:
+            if is_inner_path(name):
+                return "file" in self.probe("type", name, directory)
+            is_on_this_host = not name.startswith("/") or name.startswith(f"{directory}/")
+            return is_on_this_host and self._is_readable_file(_join(directory, name))
+
+        if (directory, request) not in self._script_files:
+            uses = self.scan_script(request, directory)
+            self._script_files[directory, request] = [*uses.modules, *filter(is_file, uses.paths)]
+        return self._script_files[directory, request]
 
     def resolve_directory(self, directory: str | None, inode: int | None) -> Path:
         """Return the result of `LocalAccess.resolve_workflow_directory`, and raise its errors."""
@@ -318,6 +345,7 @@ class InputResolver:
         self._produced_names = {*spec.produced}
         self._written = PathPatterns((*spec.outputs, *spec.files))
         self._upstream_outputs = PathPatterns(spec.upstream_outputs)
+        self._workflow_outputs = PathPatterns(spec.workflow_outputs)
         self._directory: Path | None = None
         self._directory_error = ""
         try:
@@ -535,14 +563,45 @@ class InputResolver:
             word = pending.pop()
             if word.use in ("redirect", "append"):
                 self._add_redirected(word)
-            for script in self._add_word(word) if word.use == "read" else ():
+            more = list[CommandWord]()
+            name = normalize_path(word.text)
+            if word.use == "python":
+                more += self._list_used_words(ScriptRequest("-c", word.text), seen)
+            elif word.use == "read" and name in self._spec.files and name not in scanned:
+                scanned.add(name)
+                more += self._list_inline_words(name, seen)
+            for script in self._add_any(word):
                 if (script.source or script.store == UPLOAD_STORE) and script.path not in scanned:
                     scanned.add(script.path)
                     self._code.update([script.path] if _is_code(script) else ())
-                    more = [word for word in self._list_script_words(script) if word not in seen]
-                    seen.update(more)
-                    pending += more
+                    more += () if word.use == "module" else self._list_script_words(script, seen)
+            more = [word for word in dict.fromkeys(more) if word not in seen]
+            seen.update(more)
+            pending += more
         return seen
+
+    def _add_any(self, word: CommandWord) -> list[Entry]:
+        if word.use in ("module", "literal"):
+            return self._add_script_file(word)
+        return self._add_word(word) if word.use == "read" else []
+
+    def _add_script_file(self, word: CommandWord) -> list[Entry]:
+        """Add a module, or the regular file that a literal in a script names, unless that is a task's leftover."""
+        name = word.text
+        if name.startswith("/") and not self._is_in_directory(name):
+            self._named += () if name.startswith(_VIRTUAL_DIRECTORIES) else [name]
+            return []
+        if name in self._found:
+            return [self._found[name]] if self._found[name].kind == "file" else []
+        if _IGNORED_NAMES.intersection(name.split("/")) or self._written.overlaps(name):
+            return []
+        if upstream := self._select_upstream(name):
+            return self._add(entry for entry in upstream if entry[:2] == (name, "file"))
+        is_output = word.use == "literal" and name.removeprefix(f"{self._spec.directory}/") in self._workflow_outputs
+        is_uploaded = name in self._uploaded.entries and self._uploaded.entries[name].kind == "file"
+        if is_output or not (is_uploaded or "file" in self._probe("type", name)):
+            return []
+        return self._add_named_source(name, word)
 
     def _add_redirected(self, word: CommandWord) -> None:
         """Add a file to which the job writes, if its earlier content is kept or would hide the new one."""
@@ -635,19 +694,49 @@ class InputResolver:
             self._add([Entry(root, "link", target=path, source=path)])
         return True
 
-    def _list_script_words(self, script: Entry) -> list[CommandWord]:
-        """Return the possible paths in a shell or R script, or the local modules that a Python script imports."""
+    def _list_script_words(self, script: Entry, job_words: Collection[CommandWord]) -> list[CommandWord]:
+        """Return the possible paths in a script, and the local modules that it imports."""
         base = self._upload.scripts_dir if self._upload and not script.source else self._directory
         assert base is not None
         key = script, self._spec.directory, self._spec.code, *self._spec.env.items()
         if key not in self._reader.script_words:
             self._reader.script_words[key] = self._scan_script(script, base)
         words = self._reader.script_words[key]
-        if words is not None:
+        if words is not None and not (script.kind == "file" and script.path.endswith(R_SUFFIXES)):
             return words
-        is_source = bool(script.source)
-        modules = self._probe("imports", script.path) if is_source else self._reader.probe("imports", script.path, base)
-        return [CommandWord(module) for module in dict.fromkeys(modules)]
+        used = self._list_used_words(ScriptRequest(script.path), job_words, is_uploaded=not script.source)
+        return [*(words or ()), *used]
+
+    def _list_inline_words(self, name: str, job_words: Collection[CommandWord]) -> list[CommandWord]:
+        """Return the result of `_list_script_words` for one of the job's own `files`."""
+        text = self._spec.files[name]
+        if name.endswith(".sh"):
+            return list_script_words(text, self._spec.env)
+        return (
+            self._list_used_words(ScriptRequest(name, text), job_words) if name.endswith((".py", *R_SUFFIXES)) else []
+        )
+
+    def _list_used_words(
+        self, request: ScriptRequest, job_words: Collection[CommandWord], *, is_uploaded: bool | None = None
+    ) -> list[CommandWord]:
+        """Return the modules that Python or R code imports, and the files that it names."""
+        is_uploaded = self._upload is not None if is_uploaded is None else is_uploaded
+        base = self._upload.scripts_dir if self._upload and is_uploaded else self._directory
+        if base is None:
+            return []
+        request = request._replace(search_path=_list_search_path(self._spec, job_words))
+        uses = self._reader.scan_script(text := json.dumps(request), base, is_upload=is_uploaded)
+        if uses.is_open:  # The script may be told where its modules are.
+            values = (value for value, _ in _iter_argument_texts([self._spec.params, self._spec.config]))
+            outside = sorted(filter(is_external_path, {*values, *(word.text for word in job_words)}))
+            text = json.dumps(request._replace(search_path=[*request.search_path, *outside]))
+            uses = self._reader.scan_script(text, base, is_upload=is_uploaded)
+        existing = self._uploaded.entries if is_uploaded else {*self._probe("script", text)}
+        paths = (path for path in uses.paths if path in existing or path[0] == "/" or self._upstream.select(path))
+        return [
+            *(CommandWord(path, is_fragment=True, use="literal") for path in paths),
+            *(CommandWord(path, is_fragment=True, use="module") for path in uses.modules),
+        ]
 
     def _scan_script(self, script: Entry, base: Path) -> list[CommandWord] | None:
         """Return the possible paths in a shell or R script, nothing for other files, or None for a Python script."""
@@ -669,6 +758,15 @@ class InputResolver:
         return []
 
 
+def _list_search_path(spec: JobSpec, words: Iterable[CommandWord]) -> list[str]:
+    """Return the entries of `PYTHONPATH` in a job's `env`, and in the assignments among its words."""
+    values = [word.text.partition("=")[2] for word in words if word.text.startswith("PYTHONPATH=")]
+    values += [spec.env["PYTHONPATH"]] if "PYTHONPATH" in spec.env else []
+    entries = {_OWN_DIRECTORY_PATTERN.sub(".", entry) for value in values for entry in value.split(":")}
+    entries -= {"$PYTHONPATH", "${PYTHONPATH}"}
+    return sorted({UNKNOWN if "$" in entry else posixpath.expanduser(entry) or "." for entry in entries})
+
+
 def _read_script(path: str) -> str:
     """Return the text of a script. It ends before any binary data, such as the archive in an installer."""
     with open_regular_file(path) as file:
@@ -679,7 +777,7 @@ def _read_script(path: str) -> str:
 def _is_code(file: Entry) -> bool:
     """Return whether a file that a command names, or that a script imports, is a script or a module."""
     is_program = file.path.endswith(_SCRIPT_SUFFIXES) or bool(file.mode & stat.S_IXUSR and _has_shebang(file.source))
-    return file.kind == "file" and file.size_bytes <= MAX_SCRIPT_BYTES and is_program
+    return file.kind == "file" and is_program
 
 
 def _has_shebang(path: str) -> bool:

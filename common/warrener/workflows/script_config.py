@@ -6,16 +6,16 @@ because a script without a configuration fails when it asks for one.
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import R_SUFFIXES
-from warrener.files.base import MAX_SCRIPT_BYTES
-from warrener.fs.python_imports import find_local_imports
-from warrener.fs.safe_io import read_regular_file
+from warrener.fs.safe_io import open_regular_file
 from warrener.workflows.command_words import list_sourced_words
+from warrener.workflows.script_uses import ScriptRequest, ScriptScanner
 
 _CONFIG_PATTERN = re.compile(r"""[.@]\s*config\b|["']config["']""")
 
@@ -45,7 +45,8 @@ def _may_read_config(script: str, directory: Path) -> bool:
 def _iter_code(script: str, directory: Path) -> Iterator[str]:
     """Yield the text of a script, and of the local files that it imports or sources."""
     if not script.endswith(R_SUFFIXES):
-        yield from map(_read, [directory / script, *find_local_imports(directory / script, [directory])])
+        modules = ScriptScanner(directory, lambda _: True, os.environ).scan(ScriptRequest(script)).modules
+        yield from (_read(directory / name) for name in (script, *modules))
         return
     pending = [script]
     seen = {script}
@@ -59,4 +60,5 @@ def _iter_code(script: str, directory: Path) -> Iterator[str]:
 
 
 def _read(path: Path) -> str:
-    return read_regular_file(path.resolve(), MAX_SCRIPT_BYTES).decode(errors="replace")
+    with open_regular_file(str(path.resolve())) as file:
+        return file.read().decode(errors="replace")

@@ -32,7 +32,15 @@ _MISPLACED_FIELD_MESSAGES = {
         "rule": "cannot be set; a script gets the name of its task",
         "wildcards": "cannot be set; a script gets the variables in the task's outputs",
         **dict.fromkeys(
-            ("directory", "directory_inode", "needs_directory", "results_dir", "published", "awaited_files"),
+            (
+                "directory",
+                "directory_inode",
+                "needs_directory",
+                "results_dir",
+                "published",
+                "awaited_files",
+                "workflow_outputs",
+            ),
             "cannot be set per job; a workflow has one directory, which is set at its top level",
         ),
         "code": "cannot be set per job; submit the code for all jobs with --dir",

@@ -228,7 +228,7 @@ UNRENDERED_CONTEXT = {"unrendered": True}
 """The validation context for a spec whose templates have not been rendered yet."""
 
 DIRECTORY_FIELDS = frozenset(
-    {"directory", "directory_inode", "needs_directory", "results_dir", "published", "awaited_files"}
+    {"directory", "directory_inode", "needs_directory", "results_dir", "published", "awaited_files", "workflow_outputs"}
 )
 """The fields of job and stage specs that say where the workflow's files are. They do not change what a task does."""
 
@@ -252,6 +252,7 @@ LITERAL_FIELDS = {
         "notice",
         "workdir",
         "input_mode",
+        "old_outputs",
         "function",
         "python",
         *DIRECTORY_FIELDS,
@@ -537,6 +538,8 @@ class WorkflowDirectorySpec(TaskKindSpec):
     """For a command without outputs, the paths and patterns that the workflow publishes."""
     awaited_files: SkipJsonSchema[tuple[str, ...]] = ()
     """The paths and patterns for which the workflow's sensors wait. They may change during a run."""
+    workflow_outputs: SkipJsonSchema[tuple[str, ...]] = ()
+    """The fixed paths that other tasks create. A literal in a script does not make a source of them."""
 
 
 def _validate_published_path(value: str, info: ValidationInfo) -> str:
@@ -568,6 +571,8 @@ class PublishSpec(TaskKindSpec):
         OneOrMany(),
     ] = ()
     """The results that may be missing because their tasks were skipped: files, directories, or patterns with `*`."""
+    mirror: bool = False
+    """Whether to remove the results of earlier runs that `files` matches and that this run has not produced."""
 
     @property
     def destination(self) -> str:
@@ -757,6 +762,7 @@ class EnvironmentTaskSpec(SoftwareSpec, TaskKindSpec):
 
 Workdir = Literal["private", "project"]
 InputMode = Literal["copy", "symlink"]
+OldOutputsRule = Literal["replace", "keep"]
 
 
 def prefers_project_dir(workdir: str | None, function: str | None) -> bool:
@@ -842,6 +848,12 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
 
     With `symlink`, each is a symbolic link, through which the job must not write.
     """
+    old_outputs: OldOutputsRule | None = None
+    """What a command with `workdir: project` does about its outputs of an earlier run. Without this, it stops the run.
+
+    With `replace`, the default of a script, it starts without them, and they return if it fails. With `keep`, it finds
+    them, as a command that extends a database must.
+    """
     temporary: _OutputList = ()
     """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `true` for all."""
     optional: _OutputList = ()
@@ -909,6 +921,11 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     def is_in_default_image(self) -> bool:
         """Whether that container has its target's image, which no env task has resolved."""
         return self.is_in_container and self.environment is not None and not self.environment.digest
+
+    @property
+    def old_outputs_rule(self) -> OldOutputsRule | None:
+        """The value of `old_outputs` that applies. A function finds its files, as it does in plain Python."""
+        return "keep" if self.function else self.old_outputs or ("replace" if self.script else None)
 
     @property
     def prefers_project_dir(self) -> bool:

@@ -49,6 +49,7 @@ _SHIPPED_MODULES = {
         "workflows/__init__.py",
         "workflows/command_words.py",
         "workflows/job_inputs.py",
+        "workflows/script_uses.py",
     ),
     "warrener_plugins": (
         "__init__.py",

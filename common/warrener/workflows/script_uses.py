@@ -1,0 +1,201 @@
+"""Finds the local modules that a Python script imports, and the files that a Python or R script names.
+
+The search prefers finding too much, which at worst makes a job run again. If a script computes an entry of `sys.path`
+in a way that its text does not reveal, a module is looked for in every directory of the workflow. If it computes the
+name of a module, all local modules that fit count.
+
+All paths are absolute, or relative to the workflow's directory.
+"""
+
+# ruff: noqa: PTH112, PTH113, PTH118, PTH208 - this is done for every job, and pathlib is slow
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
+
+from warrener.core.shell_and_paths import R_SUFFIXES
+from warrener.fs.python_imports import list_with_parents
+from warrener.fs.python_paths import UNKNOWN, PythonPaths, find_python_paths
+from warrener.fs.python_projects import is_local_path
+from warrener.fs.safe_io import open_regular_file
+
+_MODULE_FILE_PATTERN = re.compile(r"(\w+)(?:\.py|(?:\.[\w-]+)?\.so)")
+_INSTALLATION_MARKERS = frozenset({"pyvenv.cfg", "conda-meta"})
+_SKIPPED_NAMES = frozenset({"__pycache__", "node_modules", "site-packages"})
+_R_STRING = r""""(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'"""
+_R_TOKEN_PATTERN = re.compile(rf"#[^\n]*|file\.path\((?:\s*(?:{_R_STRING})\s*,?)+\)|{_R_STRING}", re.DOTALL)
+_R_WRITER_PATTERN = re.compile(r"\b(?:f?write[\w.]*|save\w*|ggsave|pdf|png|svg|jpeg|sink)\((?:[^()]|\([^()]*\))*$")
+_R_CONTEXT_CHARS = 300
+
+
+class ScriptRequest(NamedTuple):
+    """A script to examine.
+
+    Attributes:
+        path: Its path, which is a placeholder if it is a part of the command.
+        code: Its text, unless it is a file of the workflow's directory.
+        search_path: The entries of the `PYTHONPATH` that the job sets. They may contain `UNKNOWN`.
+    """
+
+    path: str
+    code: str | None = None
+    search_path: Sequence[str] = ()
+
+
+class ScriptUses(NamedTuple):
+    """What a script and its modules use.
+
+    Attributes:
+        modules: The files of the local modules.
+        paths: The texts that may be the paths of files.
+        is_open: Whether its search path has an unknown entry.
+    """
+
+    modules: Sequence[str] = ()
+    paths: Sequence[str] = ()
+    is_open: bool = False
+
+
+class ScriptScanner:
+    """Examines the scripts of one directory, and reads each file once. All methods block on disk I/O.
+
+    Args:
+        directory: The workflow's directory.
+        is_allowed: Says whether a directory or a file may be read.
+        env: The variables that jobs inherit.
+    """
+
+    def __init__(self, directory: Path, is_allowed: Callable[[str], bool], env: Mapping[str, str]) -> None:
+        self._directory = directory
+        self._is_allowed = is_allowed
+        self._env = env
+        self._listings: dict[str, dict[str, list[str]]] = {}
+        self._parsed: dict[tuple[str, str], PythonPaths] = {}
+
+    def scan(self, request: ScriptRequest) -> ScriptUses:
+        """Return what a script uses. Raise `OSError` if one of its files cannot be read."""
+        script = request.path
+        source = self._read(script) if request.code is None else request.code.encode(errors="replace")
+        if script.endswith(R_SUFFIXES):
+            return ScriptUses(paths=_list_paths({script: _list_r_texts(source.decode(errors="replace"))}))
+        found = {script: find_python_paths(source, script, "")}
+        own = [posixpath.dirname(script) or ".", "."]
+        if request.code is None and os.path.islink(full_path := self._join(script)):  # noqa: PTH114
+            own.append(os.path.relpath(Path(full_path).resolve().parent, self._directory))
+        inherited = self._env["PYTHONPATH"].split(":") if self._env.get("PYTHONPATH") else []
+        searched = set[tuple[str, tuple[str, ...]]]()
+        while True:  # A module may extend the search path of all others.
+            entries = {*request.search_path, *inherited, *(one for file in found.values() for one in file.search_path)}
+            is_open = any(UNKNOWN in entry for entry in entries)
+            if is_open:
+                texts = {text for file in found.values() for text in file.texts}
+                entries |= {*self._all_directories, *texts, *(self._env[text] for text in texts & self._env.keys())}
+            added = {posixpath.normpath(entry) for entry in entries if UNKNOWN not in entry}
+            # Of the script's own directories, the first has precedence. The order of the others is not known.
+            groups = [tuple(own), *((root,) for root in sorted(added) if self._list_modules(root))]
+            names = {name for file in found.values() for name in file.imports}
+            if not (pending := {(name, roots) for name in names for roots in groups} - searched):
+                break
+            searched |= pending
+            for module, path in sorted({one for name, roots in pending for one in self._find(name, roots)}):
+                found.setdefault(path, self._parse(module, path))
+        texts_by_file = {path: file.texts for path, file in found.items()}
+        return ScriptUses(sorted(found.keys() - {script}), _list_paths(texts_by_file), is_open)
+
+    def _join(self, path: str) -> str:
+        return os.path.join(self._directory, path)
+
+    def _read(self, path: str) -> bytes:
+        with open_regular_file(os.path.realpath(self._join(path))) as file:
+            return file.read()
+
+    def _parse(self, name: str, path: str) -> PythonPaths:
+        if (name, path) not in self._parsed:
+            package = name if path.endswith("/__init__.py") else name.rpartition(".")[0]
+            source = self._read(path) if path.endswith(".py") and self._is_allowed(path) else b""
+            self._parsed[name, path] = find_python_paths(source, path, package)
+        return self._parsed[name, path]
+
+    def _find(self, name: str, roots: Sequence[str]) -> Iterator[tuple[str, str]]:
+        """Yield the name and the file of a module and of its packages, each from the first root that has it."""
+        known, is_computed, _ = name.partition(UNKNOWN)
+        if is_computed:
+            package, _, prefix = known.rpartition(".")
+            for root in roots:
+                for match in self._iter_names(posixpath.join(root, *package.split(".")), prefix):
+                    yield from self._find(f"{package}.{match}".lstrip("."), [root])
+            return
+        for module in () if name.partition(".")[0] in sys.builtin_module_names else list_with_parents(name):
+            if all(part.isidentifier() or part.isalnum() or "_" in part for part in module.split(".")):
+                files = next(filter(None, (self._list_files(module, root) for root in roots)), ())
+                yield from ((module, path) for path in files)
+
+    def _list_files(self, module: str, root: str) -> list[str]:
+        *parents, last = module.split(".")
+        if module.partition(".")[0] not in self._list_modules(root):
+            return []
+        directory = posixpath.normpath(posixpath.join(root, *parents))
+        package = posixpath.normpath(posixpath.join(directory, last))
+        return self._list_modules(package).get("__init__") or self._list_modules(directory).get(last, [])
+
+    def _iter_names(self, directory: str, prefix: str) -> Iterator[str]:
+        """Yield the modules in a directory and in its packages whose names start with a prefix."""
+        directory = posixpath.normpath(directory)
+        for name, files in self._list_modules(directory).items():
+            inner = posixpath.normpath(f"{directory}/{name}")
+            if name.startswith(prefix) and files:
+                yield name
+            elif name.startswith(prefix) and os.path.isfile(self._join(f"{inner}/__init__.py")):
+                yield from (f"{name}.{module}" for module in self._iter_names(inner, ""))
+
+    def _list_modules(self, directory: str) -> dict[str, list[str]]:
+        """Return the files of each module in a directory. A name without any may be that of a package."""
+        if directory not in self._listings:
+            modules = self._listings[directory] = {}
+            path = self._join(directory)
+            is_local = os.path.isdir(path) and (directory[0] != "/" or is_local_path(Path(path)))
+            with suppress(OSError):
+                for name in sorted(os.listdir(path)) if is_local and self._is_allowed(directory) else ():
+                    if (module := _MODULE_FILE_PATTERN.fullmatch(name)) and os.path.isfile(f"{path}/{name}"):
+                        modules.setdefault(module[1], []).append(posixpath.normpath(f"{directory}/{name}"))
+                    elif name.isidentifier():
+                        modules.setdefault(name, [])
+        return self._listings[directory]
+
+    @cached_property
+    def _all_directories(self) -> list[str]:
+        """The directories of the workflow, without hidden ones and installed software."""
+        found = []
+        for path, directories, files in os.walk(self._directory):
+            if path != str(self._directory) and not _INSTALLATION_MARKERS.isdisjoint([*directories, *files]):
+                directories.clear()
+                continue
+            directories[:] = [name for name in directories if name[0] != "." and name not in _SKIPPED_NAMES]
+            found.append(os.path.relpath(path, self._directory))
+        return found
+
+
+def _list_paths(texts_by_file: Mapping[str, Iterable[str]]) -> list[str]:
+    """Return the paths for which the texts in some files may stand: from the job's directory, or beside the file."""
+    found = set[str]()
+    for path, texts in texts_by_file.items():
+        for text in (text for text in texts if text.isprintable() and "*" not in text and "://" not in text):
+            found.add(posixpath.normpath(text))
+            if not posixpath.isabs(path):
+                found.add(posixpath.normpath(posixpath.join(posixpath.dirname(path), text)))
+    return sorted(path for path in found if path.strip("./"))
+
+
+def _list_r_texts(code: str) -> Iterator[str]:
+    """Yield the strings in R code, and the paths that `file.path` joins from strings, unless it writes to them."""
+    for token in _R_TOKEN_PATTERN.finditer(code):
+        before = code[max(0, token.start() - _R_CONTEXT_CHARS) : token.start()]
+        if token[0][0] != "#" and not _R_WRITER_PATTERN.search(before):
+            yield "/".join(string[1:-1] for string in re.findall(_R_STRING, token[0], re.DOTALL))
