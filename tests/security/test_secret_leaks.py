@@ -20,10 +20,11 @@ def test_symlink_cannot_add_excluded_file_to_package(tmp_path: Path, secret: str
     (tmp_path / secret).write_text("hunter2")
     (tmp_path / ".warrenerignore").write_text("private")
     (tmp_path / "copy").symlink_to(".warrenerignore")
-    assert read_directory(tmp_path).paths == [".warrenerignore", "copy"]
+    upload = read_directory(tmp_path)
+    assert {*upload.paths} - upload.credentials == {".warrenerignore", "copy"}
     (tmp_path / "logo.png").symlink_to(secret)
     with pytest.raises(InvalidRequestError, match=r"logo\.png"):
-        read_directory(tmp_path)
+        read_directory(tmp_path).check_files(is_local=False)
 
 
 @pytest.mark.parametrize(

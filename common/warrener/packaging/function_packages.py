@@ -22,6 +22,7 @@ import types
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from functools import cache, cached_property, partial
 from pathlib import Path
@@ -32,8 +33,9 @@ from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
 from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
 from warrener.fs.python_projects import is_local_path
-from warrener.packaging.source_trees import list_tree_files
-from warrener.packaging.uploads import Upload
+from warrener.packaging.credentials import may_hold_credentials
+from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files
+from warrener.packaging.uploads import CREDENTIALS_REASON, Upload
 from warrener.sdk import pickling
 from warrener.sdk.code_references import reduce_code
 from warrener.sdk.conversion import get_module_name
@@ -45,28 +47,10 @@ from warrener.sdk.storage import ConstantStore
 Function = Callable[..., Any]
 
 MAX_DATA_FILE_BYTES = 4 * 1024 * 1024
-"""The size above which a file in a Python package counts as a data set, and is left out."""
+"""The size above which a file in a Python package counts as a data set, which has to be declared as an input."""
 _OWN_PACKAGES = frozenset({"warrener", "warrener_services", "warrener_plugins"})
-_SECRET_PATTERNS = (
-    "*.pem",
-    "*.key",
-    "*.p12",
-    "*.pfx",
-    "*.env",
-    "id_rsa*",
-    "id_ed25519*",
-    "id_ecdsa*",
-    "*secret*",
-    "*credential*",
-    "*password*",
-    "*.jks",
-    "*.token",
-    "token",
-    "token.json",
-    "kubeconfig",
-    "warrener.toml",
-    ".*",
-)
+_TOOL_FILES = (".git*", ".keep", ".DS_Store", ".ipynb_checkpoints", IGNORE_FILE, ".*.sw?", "*.pyc", "*.ipynb")
+"""Files and directories in a package that belong to the user's tools, and not to the package."""
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
 """Code that uses one of these names may call any function of its module."""
 _DYNAMIC_IMPORT_PATTERN = re.compile(rb"import_module|__import__|pkgutil|entry_points")
@@ -119,6 +103,9 @@ class FunctionPackage:
         try:
             self._modules = modules = find_modules(start, locate, used)
             data = dict(_iter_package_files(modules, directory))
+            reasons = {name: reason for name, path in data.items() if (reason := _find_reason_to_omit(name, path))}
+            omitted = {os.path.relpath(data.pop(name), directory): reason for name, reason in reasons.items()}
+            self._left_out = {path: reason for path, reason in omitted.items() if not is_ignored(directory, path)}
             paths = {_get_archive_name(name, module): module for name, module in modules.items()}
             files = {name: path.read_bytes() for name, path in data.items() if name not in paths}
         except OSError as error:
@@ -187,7 +174,8 @@ class FunctionPackage:
             | {CATALOG_FILE: json.dumps(catalog, sort_keys=True).encode()}
             | (constants.files if constants else {})
         )
-        return Upload.from_contents(files, python=f"{system.get_host_name()}:{python}")
+        upload = Upload.from_contents(files, python=f"{system.get_host_name()}:{python}")
+        return replace(upload, left_out=self._left_out)
 
 
 def _get_import_name(function: Function) -> str | None:
@@ -265,23 +253,28 @@ def _iter_package_files(modules: Mapping[str, LocalModule], directory: Path) -> 
             path = root / file
             if file.endswith(".py") and not all(part.isidentifier() for part in Path(file[:-3]).parts):
                 continue
-            if file.endswith(".py") or _is_package_data(path, file):
+            if file.endswith(".py") or _is_package_data(file):
                 yield f"{name.replace('.', '/')}/{file}", path
 
 
-def _is_package_data(path: Path, name: str) -> bool:
-    parts = Path(name.lower()).parts
-    if "results" in parts[:-1] or any(fnmatchcase(part, pattern) for part in parts for pattern in _SECRET_PATTERNS):
-        return False
+def _is_package_data(name: str) -> bool:
+    parts = Path(name).parts
+    return "results" not in parts[:-1] and not any(fnmatchcase(part, one) for part in parts for one in _TOOL_FILES)
+
+
+def _find_reason_to_omit(name: str, path: Path) -> str:
+    """Return why a file of a Python package cannot be packaged unasked, as the rest of a sentence, or nothing."""
+    inner = name.partition("/")[2]
+    if name.endswith(".py"):
+        return ""
+    if may_hold_credentials(inner):
+        return CREDENTIALS_REASON
+    if "/." in name:
+        return "is a hidden file in a Python package"
     if path.is_symlink() or not path.is_file():
-        return False
-    if (is_large := path.stat().st_size > MAX_DATA_FILE_BYTES) and path.suffix not in (".pyc", ".ipynb"):
-        warnings.warn(
-            f"{path} is left out of the code package, because it is larger than {MAX_DATA_FILE_BYTES >> 20} MiB; "
-            "declare it in the inputs of the tasks that read it, or list it in .warrenerignore",
-            stacklevel=1,
-        )
-    return not is_large and path.suffix not in (".pyc", ".ipynb")
+        return "is in a Python package, but is not a regular file"
+    is_large = path.stat().st_size > MAX_DATA_FILE_BYTES
+    return f"is larger than the {MAX_DATA_FILE_BYTES >> 20} MiB that a Python package allows" if is_large else ""
 
 
 # ── Making sure that the package has the code that was imported ────────────────────────────────────────────────

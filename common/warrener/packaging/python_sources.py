@@ -66,6 +66,14 @@ def list_call_sources(modules: Mapping[str, bytes], directory: str) -> list[Entr
     return [entry for entry in entries if not is_declared(entry.path, written)]
 
 
+def list_call_inputs(modules: Mapping[str, bytes]) -> Iterator[str]:
+    """Yield the literal entries of the option `inputs` in some modules."""
+    for tree in (parse_source(source) for name, source in modules.items() if name.endswith(".py")):
+        constants = {ast.unparse(node.targets[0]): node.value for node in tree.body if isinstance(node, ast.Assign)}
+        options = (node.value for node in ast.walk(tree) if isinstance(node, ast.keyword) and node.arg == "inputs")
+        yield from _iter_texts(options, constants)
+
+
 def _list_names(node: ast.expr) -> set[str]:
     """Return the names in a chain such as `fit.options(…).submit`, without those in the arguments."""
     if isinstance(node, ast.Call):

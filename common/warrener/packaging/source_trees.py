@@ -115,9 +115,6 @@ _MAX_IGNORE_BYTES = 64 * 1024
 _ALWAYS_EXCLUDED = (
     ".git",
     ".hg",
-    ".ssh",
-    ".env",
-    ".env.*",
     ".warrener",
     PARAM_FILES_DIR,
     "__pycache__",
@@ -128,11 +125,23 @@ _EXCLUDED_DIR_MARKERS = ("pyvenv.cfg", "dispatch.key", "keys/dispatch.key")
 """A directory with one of these files is excluded, because it is a venv or holds an installation's keys or state."""
 
 
-def _ignore_lines(path: Path) -> list[str]:
+def _read_ignore_patterns(directory: Path) -> list[str]:
+    path = directory / IGNORE_FILE
     try:
-        return read_bytes(path, _MAX_IGNORE_BYTES).decode(errors="replace").splitlines() if path.is_file() else []
+        lines = read_bytes(path, _MAX_IGNORE_BYTES).decode(errors="replace").splitlines() if path.is_file() else []
     except OSError as error:
         raise InvalidRequestError(f"cannot read {path}: {error.strerror}") from error
+    return [line.strip().rstrip("/") for line in lines if not line.startswith("#")]
+
+
+def is_ignored(directory: Path, name: str) -> bool:
+    """Return whether a `.warrenerignore` in a directory, or on the way from there to a file, excludes that file."""
+    parts = name.split("/")
+    for start in range(len(parts)):
+        patterns = _read_ignore_patterns(directory.joinpath(*parts[:start]))
+        if any(_is_excluded("/".join(parts[start : end + 1]), patterns) for end in range(start, len(parts))):
+            return True
+    return False
 
 
 def list_tree_files(directory: Path, *, skip: Collection[Path] = (), strict: bool = True) -> Iterator[str]:
@@ -143,8 +152,7 @@ def list_tree_files(directory: Path, *, skip: Collection[Path] = (), strict: boo
         skip: Subdirectories to leave out.
         strict: Whether it is an error if git ignores the whole directory, or cannot say what it ignores.
     """
-    lines = _ignore_lines(directory / IGNORE_FILE)
-    patterns = [*_ALWAYS_EXCLUDED, *(line.strip().rstrip("/") for line in lines if not line.startswith("#"))]
+    patterns = [*_ALWAYS_EXCLUDED, *_read_ignore_patterns(directory)]
     ignored = set[str]()
     pending = [directory]
     with nullcontext() if strict else suppress(InvalidRequestError):

@@ -2,6 +2,9 @@
 
 An upload is a manifest with the contents that it lists. It can combine three things: the modules of a Python workflow,
 a whole directory or commit that the user has named, and the files that the workflow reads from its own directory.
+
+A file that may hold credentials is never sent or left out on a guess. It stops the upload until the workflow's `inputs`
+name it, or an ignore file excludes it.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ from __future__ import annotations
 import hashlib
 import os
 import stat
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -30,13 +33,16 @@ from warrener.files.manifest import (
     is_selected,
     iter_parents,
 )
-from warrener.packaging.source_trees import IGNORE_FILE, list_tree_files
+from warrener.packaging.credentials import is_git_config, may_hold_credentials, strip_git_credentials
+from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files
 
 if TYPE_CHECKING:
     from warrener.workflows.planning.definition import WorkflowDefinition
 
 _FIXED_MTIME_NS = 946_684_800 * 10**9
 """The time of files that have none of their own. It is in 2000, because some archive formats reject 1970."""
+_MAX_NAMED_FILES = 5
+CREDENTIALS_REASON = "may hold credentials"
 
 
 @dataclass(frozen=True, eq=False)
@@ -49,6 +55,10 @@ class Upload:
     """The contents that are in memory, by digest."""
     are_variables_stored: bool = field(default=False, kw_only=True)
     """Whether the server's store has the `variables` already, so that they are not sent."""
+    credentials: frozenset[str] = field(default=frozenset(), kw_only=True)
+    """The files of the manifest that may hold credentials, and that the user has not asked to send."""
+    left_out: Mapping[str, str] = field(default_factory=dict, kw_only=True)
+    """Why a Python package lacks some of its files, by their paths in the workflow's directory."""
     source: str = ""
     python: str = ""
     directory: str = ""
@@ -64,6 +74,21 @@ class Upload:
         ]
         contents = {digests[name]: content for name, content in files.items()}
         return cls(Manifest(entries if python else _add_directories(entries)), contents, python=python)
+
+    def check_files(self, *, is_local: bool) -> None:
+        """Raise `InvalidRequestError` if the user has yet to decide about a file.
+
+        With `is_local`, the jobs find the files that are `left_out` in the workflow's directory.
+        """
+        reasons = dict.fromkeys(self.credentials, CREDENTIALS_REASON) | ({} if is_local else {**self.left_out})
+        if reasons:
+            named = [f"{path} {reasons[path]}" for path in sorted(reasons)[:_MAX_NAMED_FILES]]
+            named += [f"and {len(reasons) - len(named):,} more"] if len(reasons) > len(named) else []
+            raise InvalidRequestError(
+                f"nothing was uploaded: {'; '.join(named)}. To leave such a file out, list it in {IGNORE_FILE} in the "
+                "workflow's directory. To send it, name the file itself in inputs; every job of the project can then "
+                "read it, so pass passwords as secrets instead"
+            )
 
     @cached_property
     def manifest_bytes(self) -> bytes:
@@ -104,6 +129,8 @@ def get_digest_cache() -> DigestCache:
 def read_directory(directory: Path, commit: str = "") -> Upload:
     """Return an upload of the files in a directory, except those that git or `.warrenerignore` ignores.
 
+    A client refuses to send it if one of them may hold credentials, unless a workflow's `inputs` name that file.
+
     Args:
         directory: The directory.
         commit: The git source of which it is a temporary checkout, if it is one.
@@ -114,6 +141,7 @@ def read_directory(directory: Path, commit: str = "") -> Upload:
     directory = Path(os.path.realpath(directory))
     entries = list[Entry]()
     contents = dict[str, bytes]()
+    credentials = set[str]()
     try:
         names = {*list_tree_files(directory)}
         for name in sorted(names):
@@ -127,8 +155,10 @@ def read_directory(directory: Path, commit: str = "") -> Upload:
                     f"{name} is neither a file nor a link to another uploaded file; exclude it in {IGNORE_FILE}"
                 )
             mode = real.stat().st_mode
-            if commit:
-                content = real.read_bytes()
+            if may_hold_credentials(name) or may_hold_credentials(str(real.relative_to(directory))):
+                credentials.add(name)
+            if commit or is_git_config(name):
+                content = strip_git_credentials(real.read_bytes()) if is_git_config(name) else real.read_bytes()
                 digest = hashlib.sha256(content).hexdigest()
                 contents[digest] = content
                 mode = 0o755 if mode & stat.S_IXUSR else 0o644
@@ -141,7 +171,32 @@ def read_directory(directory: Path, commit: str = "") -> Upload:
         raise InvalidRequestError(
             f"{commit or directory} has no files to upload; specify the directory that contains the jobs' code"
         )
-    return Upload(Manifest(_add_directories(_add_digests(entries))), contents, commit)
+    return Upload(
+        Manifest(_add_directories(_add_digests(entries))), contents, commit, credentials=frozenset(credentials)
+    )
+
+
+def admit_declared_files(
+    upload: Upload, definition: WorkflowDefinition, param_sets: Iterable[Mapping[str, Json] | None]
+) -> Upload:
+    """Return an upload that no longer stops at the files which the workflow's `inputs` name themselves."""
+    if not (upload.credentials or upload.left_out):
+        return upload
+    declared = _list_declared(definition, param_sets, upload.modules)
+    provided = declared.union(upload.paths)
+    left_out = {path: reason for path, reason in upload.left_out.items() if path not in provided}
+    return replace(upload, credentials=upload.credentials - declared, left_out=left_out)
+
+
+def _list_declared(
+    definition: WorkflowDefinition, param_sets: Iterable[Mapping[str, Json] | None], modules: Mapping[str, bytes]
+) -> set[str]:
+    from warrener.packaging.python_sources import list_call_inputs
+    from warrener.workflows.sources import list_declared_inputs
+
+    paths = {path for params in param_sets for path in list_declared_inputs(definition, params)}
+    paths.update(list_call_inputs(modules))
+    return {normalize_path(path).removeprefix(f"{definition.directory}/") for path in paths}
 
 
 def replace_directory(
@@ -164,11 +219,15 @@ def replace_directory(
 
     directory = str(definition.directory)
     base = upload or Upload(Manifest())
-    sources = Manifest(_add_digests(list_needed_sources(definition, param_sets, base.modules)))
+    contents = dict(base.contents)
+    needed = list_needed_sources(definition, param_sets, base.modules)
+    sources = Manifest(_add_digests(_strip_git_configs(needed, contents)))
+    credentials = base.credentials.union(entry.path for entry in needed if _may_hold_credentials(entry))
     if not (sources or base.paths or definition.definition.get("publish") or list_directory_uses(definition)):
         return definition.definition, upload
     source = base.source or ("--dir" if base.paths else "")
     upload = replace(base, manifest=Manifest([*sources, *base.manifest]), source=source, directory=directory)
+    upload = replace(upload, contents=contents, credentials=credentials)
     fields = update_fields(definition.definition, dict.fromkeys(WORKFLOW_DIRECTORY_FIELDS) | {"code": upload.code})
     fields["directory"] = None  # A linked run would otherwise get that of the earlier run.
     problems = [
@@ -200,6 +259,7 @@ def list_needed_sources(
 
     # With this `code`, parameters that name files in the directory are relative, as they will be on the workers.
     directory = str(definition.directory)
+    param_sets = [*param_sets]
     found = dict[str, Entry]()
     code = {**(definition.definition.get("code") or {}), "digest": "0" * 64, "directory": directory}
     relative = WorkflowDefinition.parse(update_fields(definition.definition, {"code": code}))
@@ -216,7 +276,28 @@ def list_needed_sources(
             advice = "use a path inside it without `..`, which may be a symbolic link"
             raise InvalidWorkflowError([f"a task reads {path}, but the workers cannot read {directory}; {advice}"])
         found[path] = entry._replace(path=path, mtime_ns=entry.mtime_ns if entry.kind == "file" else _FIXED_MTIME_NS)
-    return [*found.values()]
+    credentials = [path for path, entry in found.items() if _may_hold_credentials(entry)]
+    if ignored := {path for path in credentials if is_ignored(Path(directory), path)}:
+        ignored -= _list_declared(definition, param_sets, modules or {})
+    return [entry for path, entry in found.items() if path not in ignored]
+
+
+def _may_hold_credentials(entry: Entry) -> bool:
+    """Return whether a source may hold credentials, also if a link gives it another name."""
+    target = entry.path if entry.source.endswith(f"/{entry.path}") else "/".join(entry.source.split("/")[-2:])
+    return entry.kind == "file" and any(map(may_hold_credentials, {entry.path, target or entry.path}))
+
+
+def _strip_git_configs(entries: Iterable[Entry], contents: dict[str, bytes]) -> Iterator[Entry]:
+    """Yield sources, with Git's settings replaced by copies without credentials, which are added to `contents`."""
+    for entry in entries:
+        original = Path(entry.source).read_bytes() if entry.kind == "file" and is_git_config(entry.path) else b""
+        if (content := strip_git_credentials(original)) == original:
+            yield entry
+        else:
+            digest = hashlib.sha256(content).hexdigest()
+            contents[digest] = content
+            yield entry._replace(size_bytes=len(content), digest=digest, source="")
 
 
 def find_changed_source(needed: Iterable[Entry], uploaded: Manifest, directory: Path) -> str | None:
@@ -230,8 +311,9 @@ def find_changed_source(needed: Iterable[Entry], uploaded: Manifest, directory: 
         path = directory / entry.path
         if not path.is_file():
             return entry.path
-        [current] = _add_digests([Entry(entry.path, "file", path.stat().st_mode & 0o777, source=str(path.resolve()))])
-        if current.identity != entry.identity:
+        current = Entry(entry.path, "file", path.stat().st_mode & 0o777, source=str(path.resolve()))
+        # An upload of version 0.3 has Git's settings as they were.
+        if entry.identity not in {one.identity for one in _add_digests([current, *_strip_git_configs([current], {})])}:
             return entry.path
     return None
 

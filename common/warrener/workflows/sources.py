@@ -104,6 +104,14 @@ def list_sources(definition: WorkflowDefinition, params: Mapping[str, Json] | No
     return [*found.values()]
 
 
+def list_declared_inputs(definition: WorkflowDefinition, params: Mapping[str, Json] | None) -> set[str]:
+    """Return the entries of all `inputs`, and the paths that stage tasks and maps read, as far as they are known."""
+    run = KnownRun(definition, params)
+    jobs = (task for task in run.templates if task.kind is TaskKind.JOB)
+    specs = (run.render(job, item) for job in jobs for item in run.list_items(job.n))
+    return {*run.iter_copied_and_listed_paths(), *(path for spec in specs for path in list_paths(spec.get("inputs")))}
+
+
 def estimate_copied_sources(definition: WorkflowDefinition, params: Mapping[str, Json], *, with_cached: bool) -> int:
     """Return roughly how many bytes of source files the private directories of a run's jobs get.
 

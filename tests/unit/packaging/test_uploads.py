@@ -12,7 +12,13 @@ import pytest
 
 from warrener.client.endpoints.uploads import prepare_attachments
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
-from warrener.packaging.uploads import Upload, read_directory, replace_directory
+from warrener.packaging.uploads import (
+    Upload,
+    admit_declared_files,
+    find_changed_source,
+    read_directory,
+    replace_directory,
+)
 from warrener.workflows.loader import set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
 
@@ -34,7 +40,7 @@ def test_secrets_and_ignored_files_are_excluded(tmp_path: Path) -> None:
         tmp_path, "a", ".env", "v/pyvenv.cfg", "state/keys/dispatch.key", "state/db", "x/b.log", "out/c", "x/secret"
     )
     create_files(tmp_path, ".uploads/0123/sheet.csv")
-    (tmp_path / ".warrenerignore").write_text("*.log\n/out/\n.*ignore\n")
+    (tmp_path / ".warrenerignore").write_text("*.log\n/out/\n.*ignore\n.env\n")
     (tmp_path / ".gitignore").write_text("secret\n")
     (tmp_path / "link").symlink_to("a")
     git(tmp_path, "init")
@@ -146,3 +152,48 @@ def test_use_of_the_directory_that_no_upload_can_replace_is_rejected(
     task = json.loads(json.dumps(task).replace("ROOT", str(tmp_path / "project")))
     with pytest.raises(InvalidWorkflowError, match=f"{problem}.*the workers cannot read"):
         replace_directory(define(tmp_path / "project", task, **fields), [{}], None)
+
+
+def prepare(directory: Path, task: dict[str, Any]) -> Upload:
+    definition = define(directory, task)
+    _, upload = replace_directory(definition, [{}], None)
+    assert upload is not None
+    upload = admit_declared_files(upload, definition, [{}])
+    upload.check_files(is_local=False)
+    return upload
+
+
+@pytest.mark.parametrize("name", [".env", "conf/secrets.yaml", ".ssh/config", "tls.key", "db_password.txt"])
+def test_file_that_may_hold_credentials_stops_the_upload_of_its_directory(tmp_path: Path, name: str) -> None:
+    create_files(tmp_path / "tool", name)
+    with pytest.raises(InvalidRequestError, match=f"tool/{name} may hold credentials"):
+        prepare(tmp_path, {"shell": "true", "inputs": "tool/"})
+    with pytest.raises(InvalidRequestError, match=f"tool/{name} may hold credentials"):
+        read_directory(tmp_path).check_files(is_local=False)
+
+
+def test_file_that_may_hold_credentials_is_not_sent_because_a_script_names_it(tmp_path: Path) -> None:
+    (create_files(tmp_path, ".env") / "a.py").write_text("load_dotenv('.env')")
+    with pytest.raises(InvalidRequestError, match=r"\.env may hold credentials"):
+        prepare(tmp_path, {"shell": "python a.py"})
+
+
+def test_inputs_send_and_the_ignore_file_leaves_out_what_may_hold_credentials(tmp_path: Path) -> None:
+    create_files(tmp_path / "tool", ".env", ".env.example", "ca.pem", "secretome.csv")
+    (tmp_path / ".warrenerignore").write_text(".env\n*.pem\n*.csv\n")
+    upload = prepare(tmp_path, {"shell": "true", "inputs": ["tool/", "tool/ca.pem"]})
+    assert sorted(upload.paths) == ["tool/.env.example", "tool/ca.pem", "tool/secretome.csv"]
+
+
+@pytest.mark.parametrize("name", ["tool/.git/config", "tool/.git/modules/lib/config"])
+def test_git_settings_are_uploaded_without_credentials(tmp_path: Path, name: str) -> None:
+    (create_files(tmp_path, name) / name).write_text(
+        '[remote "a"]\n\turl = https://hush@example.org/a\n\tpushurl = ssh://git:hush@example.org/a\n'
+        "[http]\n\textraHeader = Authorization: hush\n[credential]\n\thelper = !echo password=hush\n"
+    )
+    upload = prepare(tmp_path, {"shell": "true", "inputs": "tool/"})
+    assert upload.contents[upload.manifest.entries[name].digest] == (
+        b'[remote "a"]\n\turl = https://example.org/a\n\tpushurl = ssh://git@example.org/a\n'
+        b"[http]\n\t\n[credential]\n\t\n"
+    )
+    assert find_changed_source([], upload.manifest, tmp_path) is None
