@@ -103,6 +103,20 @@ def test_miss_names_what_changed(harness: CacheHarness, change: Any, request_fie
     assert harness.run({"a": ONE_JOB["a"] | change}, **request_fields) == {"a": reason}
 
 
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"resources": {"memory": "{{ 200 * attempt }}MiB"}},
+        {"timeout": "{{ 10 * attempt }}m"},
+        {"timeout": "{{ 10 * attempt }}m", "cache": True},
+    ],
+)
+def test_attempt_in_a_request_leaves_the_cache_on(harness: CacheHarness, fields: Any) -> None:
+    tasks = {"a": ONE_JOB["a"] | fields}
+    harness.run(tasks)
+    assert harness.run(tasks) == {}
+
+
 def test_results_survive_a_move_and_a_new_name_and_do_not_expire(harness: CacheHarness) -> None:
     harness.run(ONE_JOB)
     harness.write("copy/genome", "1")

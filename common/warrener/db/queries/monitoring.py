@@ -521,7 +521,9 @@ class MonitoringQueries(BaseQueries):
         end = func.coalesce(type_coerce(tasks.c.finished_at, BigInteger), to_microseconds(now))
         query = (
             select(
-                *tasks.c["run", "workflow", "name", "state", "attempt", "worker"],
+                *tasks.c["run", "workflow", "name", "state"],
+                tasks.c.attempt - tasks.c.uncounted_attempts,
+                tasks.c.worker,
                 type_coerce(since, tasks.c.started_at.type),
                 tasks.c.finished_at,
             )

@@ -254,7 +254,7 @@ def _announce_datasets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, A
         context = {
             **build_context(unresolved_spec, tick.get_upstream_results(row.run, unresolved_spec)),
             "output": json.loads(output),
-            "attempt": row.attempt,
+            "attempt": row.visible_attempt,
         }
         run = tick.runs.read(row.run)
         budget = TemplateOutputBudget()
@@ -263,7 +263,7 @@ def _announce_datasets(tick: Tick, row: TaskRow, unresolved_spec: Mapping[str, A
             "run": row.run,
             "root": run.id,
             "task": row.name,
-            "attempt": row.attempt,
+            "attempt": row.visible_attempt,
         }
         produced = [
             {**producer, **render_announcement(product, context, budget, f"produces[{n}]")}

@@ -19,6 +19,8 @@ from warrener.core.task_states import TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.messages.reports import AttemptOutcome
+from warrener_services.gateway.queries.runs import find_log_source
+from warrener_services.gateway.queries.tasks import get_attempt_spec
 from warrener_services.gateway.routes import run_commands
 
 CHAIN = {"a": call(), "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"}), "c": call(needs=["b"]), "d": call()}
@@ -194,3 +196,24 @@ def test_unstorable_task_name_in_command_does_not_crash_scheduler(
     assert send_command(harness, run, "skip", tasks=["\ud800\0"]) == "it has no task ?\N{REPLACEMENT CHARACTER}"
     succeed(harness, call_worker, "a")
     assert harness.get_run(run).state == RunState.SUCCEEDED
+
+
+def test_attempt_that_a_pause_has_withdrawn_does_not_count(harness: SchedulerHarness) -> None:
+    worker = FakeWorker("job-a", TaskKind.JOB)
+    harness.add_workers(worker)
+    run = harness.submit({"a": {"argv": ["run", "{{ attempt }}"], "retries": {"count": 1, "delay": 0}}})
+    harness.advance(seconds=1)
+    send_command(harness, run, "pause")
+    harness.deliver(worker.claim(harness.last_dispatch()))
+    assert harness.get_task(run).visible_attempt == 0
+    harness.crash()
+    harness.add_workers(worker)
+    send_command(harness, run, "resume")
+    first = harness.last_dispatch()
+    harness.deliver(worker.report(harness.grant(worker, first), AttemptOutcome.FAILED, cause=FailureCause.EXIT))
+    harness.advance(seconds=1)
+    dispatches = (first, harness.last_dispatch())
+    assert [(one.attempt - one.uncounted_attempts, one.body["argv"][1]) for one in dispatches] == [(1, "1"), (2, "2")]
+    row = harness.get_task(run)
+    assert harness.transact(lambda tx: [find_log_source(tx, row, number).ref.attempt for number in (1, 2)]) == [2, 3]
+    assert harness.transact(lambda tx: get_attempt_spec(tx, row, 1))["argv"] == ["run", "1"]
