@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from warrener.client.async_client import AsyncClient
     from warrener.client.sync_client import Client
     from warrener.core.errors import (
+        ChoiceRequiredError,
         ClientClosedError,
         ConflictError,
         ForbiddenError,
@@ -64,6 +65,7 @@ if TYPE_CHECKING:
 __all__ = [
     "AsyncClient",
     "CancelledError",
+    "ChoiceRequiredError",
     "Client",
     "ClientClosedError",
     "ConflictError",
@@ -113,6 +115,7 @@ _EXPORT_MODULES = {
     **dict.fromkeys(("last_progress", "progress"), "warrener.sdk.progress"),
     **dict.fromkeys(
         (
+            "ChoiceRequiredError",
             "ClientClosedError", "ConflictError", "ForbiddenError", "GatewayUnavailableError", "InvalidRequestError",
             "UnauthenticatedError",
             "InvalidSettingsError", "InvalidWorkflowError", "NotFoundError", "OverloadedError", "TargetDownError",

@@ -241,3 +241,19 @@ async def test_theme_and_time_zone_are_remembered(browser: Browser, ui_server: U
 
         await page.get_by_role("button", name="Copy the run's ID").click()
         await wait_until(lambda: page.evaluate("navigator.clipboard.readText()"), lambda text: text == run)
+
+
+async def test_rerun_after_a_cleanup_offers_both_choices(page: Page, ui_server: UiServer, problems: BrowserProblems):
+    problems.allow("HTTP 409")
+    tasks = {"load": {"shell": "true"}, "query": {"needs": ["load"], "shell": "false"}, "drop": {"shell": "true"}}
+    run = (await ui_server.client.submit({"workflow": "scratch", "tasks": tasks, "finally": ["drop"]})).id
+    await wait_for_run(ui_server.client, run, "failed")
+    await page.goto(f"runs/{run}")
+    await open_dialog(page, "Rerun")
+    dialog = page.get_by_role("dialog")
+    await dialog.get_by_role("button", name="Rerun", exact=True).click()
+    await expect(dialog.get_by_role("alert")).to_contain_text("the cleanup drop has run after load")
+    await expect(dialog.locator(".choice button")).to_have_text(["Keep the finished work", "Repeat the finished work"])
+    await dialog.get_by_role("button", name="Repeat the finished work").click()
+    linked = await ui_server.client.get_status(await follow_linked_run(page, ui_server, run))
+    assert [entry.detail["choose"] for entry in linked.audit_log] == [["repeat-work"]]

@@ -130,7 +130,7 @@ class Execution:
     def rerun(self, tasks: list[str]) -> bool:
         """Continue the finished run, and return whether that was possible."""
         try:
-            self.run = self.cluster.request_rerun(self.run, *tasks)
+            self.run = self.cluster.request_rerun(self.run, *tasks, choose=["keep-work"])
         except InvalidRequestError:
             return False
         self.cluster.settle(SchedulerWakeupMessage(shards=[*self.cluster.epochs]))

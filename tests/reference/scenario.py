@@ -280,7 +280,7 @@ class Scenario:
         run.reusable -= {task for task in run.reusable if {task, task.partition("[")[0]} & {*selected}}
         for name in selected:
             self._expect_repetition_downstream(run, name)
-        if not (response := await self._request("POST", f"/runs/{run.id}/rerun", body)):
+        if not (response := await self._request("POST", f"/runs/{run.id}/rerun", body | {"choose": ["keep-work"]})):
             return False
         self._locate(response["id"])
         run.is_overridden |= bool(body.get("skip_downstream"))

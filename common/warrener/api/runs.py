@@ -22,7 +22,7 @@ from warrener.core.durations import format_elapsed
 from warrener.core.field_types import Int64, LongString, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import DEFAULT_PROJECT
 from warrener.core.json_utils import Json
-from warrener.core.run_states import FINAL_RUN_STATES, get_display_run_state
+from warrener.core.run_states import FINAL_RUN_STATES, RerunChoice, get_display_run_state
 from warrener.messages.base import MAX_PARALLEL, MAX_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 from warrener.scheduling.alerts import summarize_params
 
@@ -41,7 +41,51 @@ class RunCommandRequest(RequestModel):
     name: Annotated[ActorName, SanitizeForStorage] = Field(default="", max_length=100)
 
 
-class RerunRequest(RunCommandRequest):
+_PathText = Annotated[str, Field(max_length=4096)]
+_CHOOSE_FIELD = Field(
+    default=[],
+    max_length=10,
+    description="What to do if continuing the run has two readings. The response with status 409 lists the choices.",
+)
+
+
+class ContinueRequest(RunCommandRequest):
+    """The base of requests that continue a finished run, with the answers to its possible questions."""
+
+    choose: list[RerunChoice] = _CHOOSE_FIELD
+    variables: dict[
+        Annotated[str, Field(max_length=200)], Annotated[str, Field(max_length=100_000, pattern=r"^[^\x00]*$")]
+    ] = Field(
+        default={},
+        max_length=1_000,
+        repr=False,
+        description="Values for variables of the run's local command that are no longer known. They are never stored.",
+    )
+    config_texts: dict[_PathText, Annotated[str, Field(max_length=64 * 2**20)]] = Field(
+        default={},
+        max_length=1_000,
+        description="Set by clients: the present texts of the run's configuration files, by their paths.",
+    )
+
+
+class ParamsSource(RequestModel):
+    """The files from which a client has read parameters."""
+
+    paths: list[_PathText] = Field(max_length=1_000, description="Their absolute paths.")
+    values: dict[str, Json] = Field(description="Their merged values, with the `overrides`.")
+    overrides: dict[str, Json] = Field(default={}, description="The values that take precedence over the files.")
+
+
+class ChoiceView(ResponseModel):
+    """One way to repeat a request that has two readings."""
+
+    label: LongString = Field(description="What it does.")
+    command: LongString = Field(description="The shell command that makes this choice.")
+    choose: ResponseList[LongString] = Field(description="The value for the request's field `choose`.")
+    variables: ResponseList[LongString] = Field(description="The names that need a value in its field `variables`.")
+
+
+class RerunRequest(ContinueRequest):
     """A request to start a linked run, which continues a finished one."""
 
     tasks: list[TaskNameText] = Field(
@@ -55,6 +99,7 @@ class RerunRequest(RunCommandRequest):
     )
     workflow: dict[str, Json] | None = Field(default=None, description="An edited definition.")
     params: dict[str, Json] = Field(default={}, description="New values for some parameters.")
+    params_source: ParamsSource | None = Field(default=None, description="Set by clients: the files of `params`.")
     key: KeyText | None = Field(default=None, description="An idempotency key for the linked run.")
     max_parallel: int | None = Field(
         default=None, ge=1, le=MAX_PARALLEL, description="Replaces the `max_parallel` of the earlier run."
@@ -89,7 +134,7 @@ class DriveRunRequest(RunCommandRequest):
     )
 
 
-class SkipTaskRequest(RunCommandRequest):
+class SkipTaskRequest(ContinueRequest):
     """A request to skip a task."""
 
     task: TaskNameText
@@ -257,6 +302,12 @@ class BulkCommandRequest(BulkRunsRequest, RunCommandRequest):
     dry_run: bool = Field(default=False, description="Only report which runs would be affected.")
 
 
+class BulkRerunRequest(BulkCommandRequest):
+    """A request to rerun several runs."""
+
+    choose: list[RerunChoice] = _CHOOSE_FIELD
+
+
 class RunResult(ResponseModel):
     """The result of a finished run. If it has not succeeded, the cause is that of its first unsuccessful task."""
 
@@ -379,6 +430,7 @@ class BulkCommandResult(ResponseModel):
 
     run: LongString
     problem: LongString = Field(default="", description="Why the request has no effect on this run.")
+    choices: ResponseList[ChoiceView] = Field(default=[], description="If a rerun has two readings, the ways to go on.")
     linked_run: LongString | None = Field(
         default=None,
         description="For a rerun, the run that has been started. "
@@ -412,7 +464,6 @@ class RunCommandResponse(RunView):
     pending: LongString = Field(default="", description="Why the command has not been executed yet. Empty if it has.")
     ticket: LongString = Field(default="", description="The ID of the command in the run's audit log.")
     changes: LongString = Field(default="", description="For a rerun, why finished tasks run again.")
-    warning: LongString = Field(default="", description="For a rerun, why a reused result may no longer hold.")
 
 
 class ChainMemberView(RunView):
@@ -516,6 +567,21 @@ class DryRunTaskView(ResponseModel):
     output: Json = Field(default=None, description="The result of a Python workflow's call, if it is cached.")
 
 
+class EarlierFilesView(ResponseModel):
+    """Some files at the destination of `publish`."""
+
+    paths: ResponseList[LongString] = Field(description="The first few of them.")
+    count: Int64
+
+
+class PublishingForecastView(ResponseModel):
+    """What a run would do to the earlier results that it does not certainly produce again."""
+
+    staying: EarlierFilesView = Field(description="Those that stay, such as the results of other items.")
+    removed: EarlierFilesView = Field(description="Those that go, because a job's output no longer has them.")
+    replaced: EarlierFilesView = Field(description="Those that go unless a job that would run makes them again.")
+
+
 class DryRunView(ResponseModel):
     """What a run would do, with each task after its dependencies. A map is listed as its items if they are known."""
 
@@ -528,6 +594,9 @@ class DryRunView(ResponseModel):
     )
     stopped_at: LongString | None = Field(
         default=None, description="Where and why a Python workflow's function could not go on without running a task."
+    )
+    publishing: PublishingForecastView | None = Field(
+        default=None, description="It is null unless the run publishes to a directory that a job worker can see."
     )
 
     def count(self, action: DryRunAction) -> int:

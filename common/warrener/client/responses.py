@@ -13,6 +13,8 @@ from warrener.client.requests import HttpRequest
 from warrener.core.errors import (
     PROXY_ERROR_MARKER,
     UNTRUSTED_CERTIFICATE,
+    Choice,
+    ChoiceRequiredError,
     ConflictError,
     FailureCause,
     ForbiddenError,
@@ -189,7 +191,7 @@ def parse_response(response: HttpResponse, address: GatewayAddress) -> Json:
         case 404:
             raise NotFoundError(text)
         case 409:
-            raise ConflictError(text)
+            raise _parse_choices(response) or ConflictError(text)
         case 400 | 422:
             raise InvalidWorkflowError(problems)
         case 429:
@@ -200,6 +202,15 @@ def parse_response(response: HttpResponse, address: GatewayAddress) -> Json:
             raise GatewayUnavailableError(text)
         case status:
             raise GatewayUnavailableError(f"the gateway at {address.display_name} returned status {status}: {text}")
+
+
+def _parse_choices(response: HttpResponse) -> ChoiceRequiredError | None:
+    try:
+        body = json.loads(response.body)
+        choices = [Choice(*(choice[name] for name in Choice._fields)) for choice in body["choices"]]
+        return ChoiceRequiredError(body["cause"], choices)
+    except (ValueError, KeyError, TypeError):
+        return None
 
 
 def _parse_retry_after_s(response: HttpResponse) -> float:

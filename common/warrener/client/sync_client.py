@@ -19,7 +19,7 @@ thread and inside a running event loop, and Ctrl-C interrupts it like any other 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from threading import Lock
@@ -86,9 +86,12 @@ class Run(BlockingWrapper[AsyncRun]):
     cancel = blocking(AsyncRun.cancel)
     explain = blocking(AsyncRun.explain)
 
-    def rerun(self) -> RunCommandResponse:
-        """Run the failed and cancelled tasks again in a linked run, to which this handle then refers."""
-        response = get_result(self._wrapped.rerun())
+    def rerun(self, *, choose: Sequence[str] = (), variables: Mapping[str, str] | None = None) -> RunCommandResponse:
+        """Run the failed and cancelled tasks again in a linked run, to which this handle then refers.
+
+        The arguments are those of `Client.rerun`.
+        """
+        response = get_result(self._wrapped.rerun(choose=choose, variables=variables))
         self.id = response.id
         self.key = response.key
         return response

@@ -50,6 +50,8 @@ class LoadedWorkflow:
     """The root of its project, if that is not to be looked for from `directory`."""
     local_tasks: tuple[str, ...] = ()
     """The lines of a Python workflow's decorators that have `target="local"`."""
+    configuration: tuple[Json, ...] = ()
+    """The files from which its values have come; see `warrener.workflows.configuration_files`."""
 
 
 def load_workflow_file(
@@ -105,10 +107,12 @@ def load_workflow_file(
         selected = definition if select is None else select(definition, params)
         return [*check(definition), *check_inputs(selected, params, code.paths if code else (), is_remote=is_remote)]
 
-    definition = load_workflow(path, check=check_run, overrides=overrides)
+    config_paths: list[str] = []
+    definition = load_workflow(path, check=check_run, overrides=overrides, on_config=config_paths.extend)
     if name not in (None, definition.name):
         raise InvalidWorkflowError([f"{path}: there is no workflow {name!r}; the file defines {definition.name}"])
-    return LoadedWorkflow(selected or definition, None, path.absolute().parent, params)
+    configuration = ({"paths": config_paths},) if config_paths else ()
+    return LoadedWorkflow(selected or definition, None, path.absolute().parent, params, configuration=configuration)
 
 
 def check_inputs(

@@ -10,6 +10,7 @@
     │   ├── ForbiddenError              the caller's role does not allow the request
     │   ├── NotFoundError               the run, task, worker or dead letter does not exist
     │   └── ConflictError               the object's current state does not allow the request
+    │       └── ChoiceRequiredError     the request has two readings; repeat it with one of the listed choices
     ├── UnavailableError                a component is down; retry later, no accepted work is lost
     │   ├── OverloadedError             too many requests; nothing was done, so retry at a lower rate
     │   ├── BrokerUnavailableError
@@ -34,6 +35,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum
+from typing import NamedTuple
 
 
 class WarrenerError(Exception):
@@ -97,6 +99,55 @@ class NotFoundError(InvalidRequestError):
 
 class ConflictError(InvalidRequestError):
     """The current state of the run, task or worker does not allow this request."""
+
+
+class Choice(NamedTuple):
+    """One way to repeat a request that has two readings.
+
+    Attributes:
+        label: What it does, such as `Keep the finished work`.
+        command: The shell command that makes this choice.
+        choose: The value of the request's field `choose`.
+        variables: The names for which the request's field `variables` needs a value.
+    """
+
+    label: str
+    command: str
+    choose: list[str]
+    variables: list[str]
+
+    @classmethod
+    def build(cls, label: str, words: Sequence[str], choose: Sequence[str], variables: Sequence[str]) -> Choice:
+        """Return a choice whose command consists of `words`, and of the options in `choose` that these lack."""
+        import shlex
+
+        end = words.index("--") if "--" in words else len(words)
+        new = [name for name in choose if name not in words and f"--choose={name}" not in words]
+        options = [word for name in new for word in ("--choose", name)]
+        command = "".join(f"{name}=VALUE " for name in variables) + shlex.join([*words[:end], *options, *words[end:]])
+        return cls(label, command, [*choose], [*variables])
+
+
+class ChoiceRequiredError(ConflictError):
+    """Continuing a run has two readings that give different results, so nothing was started.
+
+    Attributes:
+        cause: Why there are two readings.
+        choices: The ways to repeat the request.
+    """
+
+    def __init__(self, cause: str, choices: Sequence[Choice]) -> None:
+        super().__init__(cause, choices)
+        self.cause = cause
+        self.choices = tuple(choices)
+
+    def __str__(self) -> str:
+        return "\n".join([f"{self.cause}. Choose one:", *(f"{one.label}: {one.command}" for one in self.choices)])
+
+    def for_command(self, words: Sequence[str]) -> ChoiceRequiredError:
+        """Return the error with choices that repeat the command which the user has typed."""
+        choices = [Choice.build(one.label, words, one.choose, one.variables) for one in self.choices]
+        return ChoiceRequiredError(self.cause, choices)
 
 
 class UnavailableError(WarrenerError):

@@ -34,6 +34,21 @@ class RunTransition(StrEnum):
     CONFIRM_CANCEL = "confirm_cancel"  # All tasks have finished, and some of them were cancelled.
 
 
+class RerunChoice(StrEnum):
+    """What a person can choose if continuing a run has two readings."""
+
+    KEEP_WORK = "keep-work"
+    """Reuse the finished work, although a cleanup has run since."""
+    REPEAT_WORK = "repeat-work"
+    """Repeat the finished work that is not cached."""
+    OLD_CONFIG = "old-config"
+    """Keep the run's values, although their file has been edited."""
+    NEW_CONFIG = "new-config"
+    """Take the values from the edited file."""
+    WITHOUT_VARIABLES = "without-variables"
+    """Go on without the variables that are no longer known."""
+
+
 class RerunMode(StrEnum):
     """What a linked run does with the tasks that a user has selected."""
 

@@ -16,7 +16,7 @@ from types import FrameType
 from typing import Any
 
 from warrener.client.workflow_files import load_python_workflow
-from warrener.core.errors import InvalidWorkflowError, TaskFailedError
+from warrener.core.errors import ChoiceRequiredError, InvalidWorkflowError, TaskFailedError
 from warrener.local.embedded import is_target_remote
 from warrener.local.results import load_run_exception, load_run_result
 from warrener.local.run_progress import ProgressCallback, ProgressPrinter, RunProgress
@@ -99,6 +99,12 @@ def _run_on_server(
             if not finished.summary.has_succeeded:
                 raise finished.summary.build_error() from load_run_exception(finished.client, finished.id)
             return load_run_result(finished.client, finished.id)
+    except ChoiceRequiredError as error:
+        error.add_note(
+            "Those commands continue only the run. To continue this program too, repeat it with the choice, as in "
+            f"{workflow.__name__}.options(choose={error.choices[0].choose!r}).run(…)."
+        )
+        raise error.with_traceback(None) from None
     except (InvalidWorkflowError, TaskFailedError) as error:
         cause = error.__cause__ if isinstance(error, TaskFailedError) else None
         raise error.with_traceback(None) from cause  # The message says where the problem is in the user's code.

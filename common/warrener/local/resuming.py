@@ -37,7 +37,7 @@ from warrener.client.gateway_address import get_default_owner
 from warrener.client.state_directory import STATE_DIR_NAME
 from warrener.client.sync_client import Run
 from warrener.client.workflow_files import LoadedWorkflow
-from warrener.core.errors import ConflictError, WarrenerError
+from warrener.core.errors import ChoiceRequiredError, ConflictError, WarrenerError
 from warrener.core.ids import WORK_TAG_PREFIX, get_creation_key
 from warrener.core.json_utils import Json
 from warrener.core.run_states import FINAL_RUN_STATES, INTERRUPTED, RunState
@@ -157,6 +157,7 @@ class RunStarter:
         target_description: str = "",
         host: str = "",
         supply_env: Callable[[str], None] = lambda _: None,
+        choose: Sequence[str] = (),
     ) -> None:
         """Create a starter.
 
@@ -169,7 +170,9 @@ class RunStarter:
             target_description: What messages call that target, instead of its name.
             host: The SSH host of the server, for messages.
             supply_env: Gives a run this command's variables, if the server has lost its own.
+            choose: The choices for `Client.rerun`, if an interrupted run is resumed.
         """
+        self._choose = choose
         self._supply_env = supply_env
         self._host = host
         self._is_target_chosen = is_target_chosen
@@ -229,6 +232,8 @@ class RunStarter:
                     if not (obstacle := self._find_obstacle(previous) or self._stop_if_changed(previous)):
                         try:
                             return self._continue(previous, jobs, detach=detach)
+                        except ChoiceRequiredError:
+                            raise
                         except ConflictError as error:
                             self._locks.release()
                             self._client.check_inputs(previous.id)  # If that is impossible, keep the run for later.
@@ -424,7 +429,9 @@ class RunStarter:
         self._locks.hold(key)
         self._locks.remove(run.key)
         try:
-            resumed = self._client.rerun(run.id, key=key, max_parallel=max_parallel, reason="its command was repeated")
+            resumed = self._client.rerun(
+                run.id, key=key, max_parallel=max_parallel, choose=self._choose, reason="its command was repeated"
+            )
         except ConflictError:
             self._locks.release()
             self._locks.remove(key)
@@ -437,8 +444,6 @@ class RunStarter:
         self._follower.notify(f"It continues as run {resumed.id}.")
         if resumed.changes:
             self._follower.notify(f"Finished work is repeated, because {resumed.changes}.")
-        if resumed.warning:
-            self._follower.notify(f"warning: {resumed.warning}")
         return resumed
 
     def _submit(self, key: str, jobs: int | None, *, force: bool, detach: bool) -> Run:

@@ -115,7 +115,8 @@ def run_to_end(
         link_stream: The stream to which `on_progress` prints, if the updates are to link to the run's page. Only a
             terminal gets a login code.
         **options: `profile`, `target`, `batch_options`, `pilots` and `on` for `connect`, and further arguments for
-            `Client.submit`, such as `priority` and `tags`. The latter apply only to a new run.
+            `Client.submit`, such as `priority` and `tags`. The latter apply only to a new run. `choose` is for
+            `Client.rerun`, if an interrupted run is resumed.
 
     Yields:
         The finished run. An embedded server stays up until the context ends, so that results can be fetched.
@@ -249,6 +250,7 @@ def _create_starter(
     workflow = _store_variables(connection, workflow, options.get("project"))
     state_dir = connection.state_dir or Settings.read().state
     options = options | {"target": connection.target}
+    choose = options.pop("choose", ())
     return RunStarter(
         follower,
         workflow,
@@ -258,6 +260,7 @@ def _create_starter(
         target_description=connection.target_description,
         host=connection.location.host if connection.location else "",
         supply_env=connection.supply_env,
+        choose=choose,
     )
 
 

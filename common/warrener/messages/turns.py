@@ -93,6 +93,8 @@ class NewCall(MessageModel):
     """Those on whose side effects it depends; see `default_cache.py`."""
     is_hidden: bool = False
     """Whether it is only a timer, such as that of a timeout."""
+    is_cleanup: bool = False
+    """Whether the function was handling an exception when it made the call."""
     may_reuse: bool = False
     """Whether it may take its result from the run that this one continues."""
     lost_file: _Text = ""
@@ -113,7 +115,7 @@ class FunctionEnd(MessageModel):
     failed_calls: list[Count] = Field(default=[], max_length=1_000)
     """The tasks from which the error comes."""
     cleanup: _CallName = ""
-    """The first call that the function has made while the error was propagating."""
+    """The first call that the function has made while the error was propagating, or else in a `finally` block."""
 
 
 class TurnReport(MessageModel):

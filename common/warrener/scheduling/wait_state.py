@@ -122,6 +122,7 @@ class CallState:
     lost_file: str = ""
     repeats: str = ""
     """If it only repeats the work of an earlier run, the state in which that has ended. The scheduler sets this."""
+    is_cleanup: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +141,8 @@ class DriverState:
         holds_state: Whether other runs must wait for its run before they can use the workflow's state.
         is_cancelled: Whether the history has the cancellation of the run.
         cancel_reason: The reason for that.
-        cleanup: The first call that the function has made while it was failing or being cancelled.
+        cleanup: The first call that the function has made while it was failing or being cancelled. If it has succeeded,
+            the first in a `finally` block.
         state: The workflow's state when the function returned, as JSON.
         builders: The numbers of the tasks that build the environments of its calls, by name.
     """

@@ -214,6 +214,7 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
         force: bool | None = None,
         check_inputs: bool | None = None,
         in_process: bool | None = None,
+        choose: str | list[str] | None = None,
     ) -> Self:
         """Return the same workflow with options of `warrener run`, as in `sweep.options(target="slurm").run(10)`.
 
@@ -230,9 +231,11 @@ class WorkflowFunction(DecoratedFunction[P, R_co]):
             check_inputs: Whether to run every task under `strace`, and fail those that use undeclared files.
             in_process: Whether to make all calls in this process, one after another, so that breakpoints and mocks
                 work. Nothing is recorded.
+            choose: What to do if resuming an interrupted run has two readings, such as `keep-work` or `repeat-work`.
         """
         given: dict[str, object] = {"target": target, "batch_options": batch_options, "pilots": pilots, "jobs": jobs}
         given |= {"on": on, "profile": profile, "force": force, "check_inputs": check_inputs, "in_process": in_process}
+        given["choose"] = choose
         result = _bind(self, self._instance)
         result.run_options = self.run_options | {name: value for name, value in given.items() if value is not None}
         return result

@@ -40,7 +40,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar, copy_context
 from copy import deepcopy
 from datetime import datetime, timedelta, timezone
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 
 from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost, to_relative
@@ -219,6 +219,7 @@ class Call:
         self.previous = owner.last
         self.effects = owner.effects
         self.follows_new_work = owner.follows_new_work
+        self.is_cleanup = False
         self.conflict = ""
         self.builder: FieldBuilder | None = None
         self.window: _Window | None = None
@@ -354,6 +355,7 @@ class Driver:
         self._map_states: dict[tuple[str, bool], tuple[dict[str, Any], dict[str, Any]]] = {}
         self._worker_states: dict[str, dict[str, str]] = {}
         self._cleanups: list[tuple[BaseException, str]] = []
+        self._first_teardown = ""
         values.provide_path = self._provide_path
 
     # ── The host's side ─────────────────────────────────────────────────────────────────────────────────────
@@ -401,6 +403,8 @@ class Driver:
             chain = [*_iter_chain(error)]
             cleanup = next((name for handled, name in self._cleanups if any(handled is one for one in chain)), "")
             end = {"failed_calls": failed[:_MAX_EDGES], "cleanup": cleanup}
+        elif self._first_teardown:
+            end["cleanup"] = self._first_teardown
         return end, error
 
     def find_outputs(self, pattern: str) -> list[Call]:
@@ -818,6 +822,9 @@ class Driver:
             self._prepare(call)
         if (handled := sys.exc_info()[1]) is not None and call.kind != "wait":
             self._cleanups.append((handled, name))
+            call.is_cleanup = True
+        if not self._first_teardown and call.kind != "wait" and _is_in_teardown():
+            self._first_teardown = name
         self._calls[name] = call
         me.outstanding[call] = None
         self._held += 1
@@ -1235,6 +1242,8 @@ class Driver:
         described: dict[str, Any] = {"name": call.name, "signature": call.signature, "summary": call.summary}
         if variables := _get_changed_variables(call):
             described["variables"] = variables
+        if call.is_cleanup:
+            described["is_cleanup"] = True
         if call.is_cancelled or not call.fields:  # The scheduler ends it at once.
             return described
         if call.is_hidden:
@@ -1350,6 +1359,32 @@ def _list_patterns(calls: Iterable[Call]) -> list[str]:
 
 def _has_ended(call: Call) -> bool:
     return call.end is not None
+
+
+def _is_in_teardown() -> bool:
+    """Return whether the user's code is executing a `finally` block, or is leaving a `with` block."""
+    frame: Any = sys._getframe(1)  # noqa: SLF001
+    while frame is not None and frame.f_code is not Driver._execute.__code__:  # noqa: SLF001
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("warrener", "asyncio", "threading"):
+            code = frame.f_code
+            if code.co_name in ("__exit__", "__aexit__") or frame.f_lineno in _list_finally_lines(code.co_filename):
+                return True
+        frame = frame.f_back
+    return False
+
+
+@cache
+def _list_finally_lines(filename: str) -> frozenset[int]:
+    import ast
+    import linecache
+
+    source = "".join(linecache.getlines(filename))
+    try:
+        nodes = ast.walk(ast.parse(source if "finally" in source else ""))
+    except (SyntaxError, ValueError):
+        return frozenset()
+    blocks = (block for node in nodes if (block := getattr(node, "finalbody", None)))
+    return frozenset(line for block in blocks for line in range(block[0].lineno, block[-1].end_lineno + 1))
 
 
 def _iter_chain(error: BaseException | None) -> Iterator[BaseException]:

@@ -172,6 +172,7 @@ def load_workflow(
     source: str | None = None,
     check: Callable[[WorkflowDefinition], Iterable[ValidationProblem]] = lambda _: (),
     overrides: Mapping[str, Json] | None = None,
+    on_config: Callable[[list[str]], None] = lambda _: None,
 ) -> WorkflowDefinition:
     """Load and validate a workflow.
 
@@ -180,6 +181,7 @@ def load_workflow(
         source: The file name to use in error messages. Defaults to the path as given.
         check: An additional check, which is applied only if the workflow is otherwise valid.
         overrides: Values that replace top-level fields of the workflow.
+        on_config: Receives the absolute paths of the files in `config`.
 
     Raises:
         InvalidWorkflowError: If the workflow is invalid. The error lists all problems in the form `source:line: field:
@@ -206,6 +208,7 @@ def load_workflow(
             locate = includer.locate
         if isinstance(value.get("config"), (str, list)):
             config, locate = _read_config(value["config"], directory, Path(name).parent, locate)
+            on_config([str(path_or_text.absolute().parent / file) for file in ensure_list(value["config"])])
             value = {**value, "config": config}
         value = inline_software_files(value, directory, problems)
         if problems:

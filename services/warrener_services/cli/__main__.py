@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
-from warrener.core.errors import InvalidRequestError, NotificationWarning, WarrenerError
+from warrener.core.errors import ChoiceRequiredError, InvalidRequestError, NotificationWarning, WarrenerError
 from warrener_services.cli.command_groups import ExtensibleCommandGroup, load_command_app
 from warrener_services.cli.core_commands import CORE_COMMANDS
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
@@ -145,6 +145,9 @@ def main(early_start: AbstractContextManager[object] | None = None) -> None:
     warnings.showwarning = _show_warning
     try:
         app(obj=early_start)
+    except ChoiceRequiredError as error:
+        print_error(error.for_command(["warrener", *sys.argv[1:]]))
+        sys.exit(2)
     except WarrenerError as error:
         print_error(error)
         sys.exit(2 if isinstance(error, InvalidRequestError) else 1)

@@ -79,7 +79,8 @@ def read_workflow(
         checks_inputs: Whether the inputs of a sweep must exist. Those of a linked run may be in the earlier upload.
         select: Reduces the workflow of a YAML file to what the run needs.
     """
-    read = partial(read_params, pairs=pairs, files=params_files)
+    sources: list[Json] = []
+    read = partial(read_params, pairs=pairs, files=params_files, on_source=sources.append)
     with prepare_attachments(code_dir, env) as attachments:
         uploaded = attachments.package.paths if attachments.package else ()
 
@@ -88,7 +89,8 @@ def read_workflow(
 
         if file == "-":
             definition = read_definition(file, check, attachments)
-            return LoadedWorkflow(definition, attachments.package, Path.cwd(), read(definition.params))
+            params = read(definition.params)
+            return LoadedWorkflow(definition, attachments.package, Path.cwd(), params, configuration=(*sources,))
         path, name = split_workflow_name(file)
         workflow = load_workflow_file(
             path,
@@ -102,7 +104,8 @@ def read_workflow(
         )
     if is_sweep:
         workflow = replace(workflow, params=read(workflow.definition.params))
-    return replace(workflow, package=attachments.package or workflow.package)
+    configuration = (*workflow.configuration, *sources[-1:])
+    return replace(workflow, package=attachments.package or workflow.package, configuration=configuration)
 
 
 def read_stdin() -> str:
@@ -157,14 +160,24 @@ def _add_duration(moment: datetime, duration: str, option: str) -> datetime:
         raise InvalidRequestError(f"{option}: {error}") from None
 
 
-def read_params(declared: Mapping[str, ParamSpec], pairs: Sequence[str], files: Sequence[Path] = ()) -> dict[str, Json]:
+def read_params(
+    declared: Mapping[str, ParamSpec],
+    pairs: Sequence[str],
+    files: Sequence[Path] = (),
+    on_source: Callable[[Json], None] = lambda _: None,
+) -> dict[str, Json]:
     """Merge the parameters in some files and in `name=value` pairs, in that order. Warn about likely misspellings.
+
+    `on_source` receives the `ConfigurationSource` of the files, if they can be read again.
 
     Raises:
         InvalidRequestError: If a file or a pair is invalid.
     """
     layers = [parse_params_file(_read_text(str(file), f"--params {file}"), str(file))[0] for file in files]
-    params = merge_params(*layers, _parse_declared_pairs(declared, pairs, "-p", "a parameter"))
+    overrides = _parse_declared_pairs(declared, pairs, "-p", "a parameter")
+    params = merge_params(*layers, overrides)
+    if files and all(file.is_file() and not file.absolute().is_relative_to("/dev") for file in files):
+        on_source({"paths": [str(file.absolute()) for file in files], "values": params, "overrides": overrides})
     for warning in _find_similar_keys(declared, fill_defaults(declared, {}), params, ("params",)):
         print_stderr(f"warning: {warning}")
     return params
@@ -221,10 +234,16 @@ def read_answer(client: Client, run: str, task: str, pairs: Sequence[str], *, ma
     return ask_for_values(declared) if asks else _parse_declared_pairs(declared, pairs, "--answer", "a value")
 
 
-def read_run_params(client: Client, run: str, pairs: Sequence[str], files: Sequence[Path] = ()) -> dict[str, Json]:
+def read_run_params(
+    client: Client,
+    run: str,
+    pairs: Sequence[str],
+    files: Sequence[Path] = (),
+    on_source: Callable[[Json], None] = lambda _: None,
+) -> dict[str, Json]:
     """Read new values for the parameters of a run. A value that is text stays text, such as `1.10`."""
     current = client.get_params(run) if pairs else {}
-    return read_params({name: _declare_like(value) for name, value in current.items()}, pairs, files)
+    return read_params({name: _declare_like(value) for name, value in current.items()}, pairs, files, on_source)
 
 
 def _declare_like(value: Json) -> ParamSpec:

@@ -15,6 +15,7 @@ import typer
 
 from warrener.core.errors import InvalidRequestError
 from warrener.core.gc_tuning import skip_collection_at_exit
+from warrener.core.run_states import RerunChoice
 from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
@@ -76,6 +77,14 @@ PilotsOption = Annotated[
 ProjectOption = Annotated[str | None, typer.Option(help="The project.")]
 CountOption = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many entries to show.")]
 RunReasonOption = Annotated[str, typer.Option(help="A reason to record in the run's audit log.")]
+ChooseOption = Annotated[
+    list[RerunChoice] | None,
+    typer.Option(
+        metavar="CHOICE",
+        help="If continuing the run has two readings: keep-work or repeat-work, old-config or new-config, "
+        "without-variables. Repeatable.",
+    ),
+]
 PublicReasonOption = Annotated[str, typer.Option(help="A reason to show to other users.")]
 KeyOption = Annotated[str | None, typer.Option(help="Idempotency key: repeating it returns the same run.")]
 WatchOption = Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")]

@@ -180,6 +180,7 @@ class ParameterSweep:
     run: RunRequest
     owner: str | None = None
     package: Upload | None = None
+    configuration: tuple[Json, ...] = ()
 
     def submit(self, *, as_json: bool = False) -> None:
         """Validate all rows, then submit their runs.
@@ -196,7 +197,7 @@ class ParameterSweep:
         try:
             with open_client(self.definition.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
                 definition = client.upload_workflow(
-                    LoadedWorkflow(self.definition, self.package, Path.cwd(), {}),
+                    LoadedWorkflow(self.definition, self.package, Path.cwd(), {}, configuration=self.configuration),
                     (row.params for row in self._read_rows()),
                     project=self.run.project,
                     on_progress=print_stderr,

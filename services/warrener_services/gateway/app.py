@@ -26,9 +26,9 @@ from starlette.middleware.gzip import GZipMiddleware
 from starlette.routing import Match
 
 from warrener.api.links import API_PREFIX
-from warrener.api.runs import PollResultsRequest, RunResult
+from warrener.api.runs import ChoiceView, PollResultsRequest, RunResult
 from warrener.client.requests import HttpRequest
-from warrener.core.errors import InvalidSettingsError, WarrenerError
+from warrener.core.errors import ChoiceRequiredError, InvalidSettingsError, WarrenerError
 from warrener.core.json_utils import parse_json_object
 from warrener.plugins import PluginError, PluginGroup
 from warrener_services.gateway.context import GatewayContext, LocalServer
@@ -96,6 +96,10 @@ class ErrorResponse(BaseModel):
     """An error response, with one message for each problem."""
 
     problems: list[str]
+    cause: str = ""
+    """With `choices`, why the request has two readings."""
+    choices: list[ChoiceView] = []
+    """If the request has two readings, the ways to repeat it."""
 
 
 _ERROR_DESCRIPTIONS = {
@@ -359,6 +363,9 @@ def _build_problem_response(
 
 def build_error_response(error: Exception, path: str) -> JSONResponse:
     """Build the HTTP response for an exception."""
+    if isinstance(error, ChoiceRequiredError):
+        choices = [choice._asdict() for choice in error.choices]
+        return JSONResponse({"problems": [str(error)], "cause": error.cause, "choices": choices}, 409)
     return _build_problem_response(*describe_error(error, path))
 
 

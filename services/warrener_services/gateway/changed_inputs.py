@@ -27,7 +27,9 @@ from warrener.messages.files import InputQuery, parse_task_files
 from warrener.workflows.embedded_files import check_embedded_files, suggest_linked_run
 from warrener.workflows.source_digests import get_local_path
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS
+from warrener_services.gateway.command_variables import list_unknown_variables
 from warrener_services.gateway.context import GatewayContext
+from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.queries.tasks import render_task_spec
 from warrener_services.gateway.site_files import NoWorkerError, SiteFileClient
 
@@ -57,8 +59,12 @@ async def describe_changed_inputs(
     await check_definition(gateway, run, check_files=not only)
     checks = await gateway.read(lambda tx: [*_iter_checks(tx, run)])
     checks = [check for check in checks if not only or check.query.n in only]
-    is_lost = bool(run.env_id and gateway.local_server and not gateway.local_server.has_env(run.env_id))
+    is_lost = bool(run.env_id and gateway.local_server and gateway.local_server.find_env(run.env_id) is None)
     env_id = env_id if env_id and run.env_id and (is_lost or run.is_finished) else run.env_id
+    if (server := gateway.local_server) is not None and run.used_variables and not (run.is_finished or only):
+        supplied = await server.wait_for_env(env_id) if env_id and env_id != run.env_id else server.find_env(env_id)
+        if unknown := list_unknown_variables(run, supplied):
+            return f"the value of {format_list([f'${name}' for name in unknown])} from its command is no longer known"
     queues = sorted({check.task_queue for check in checks if check.task_queue})
     local = get_job_queue(None)
     fallback = local if local in queues or gateway.local_server or not queues else queues[0]

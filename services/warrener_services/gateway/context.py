@@ -101,8 +101,14 @@ class LocalServer(Protocol):
     def has_scheduler(self) -> bool:
         """Whether the process is using its scheduler and workers at the moment. Idle ones do not count."""
 
-    def has_env(self, env_id: str) -> bool:
-        """Return whether the server has the variables of a command. It loses them when it restarts."""
+    def find_env(self, env_id: str | None) -> Mapping[str, str] | None:
+        """Return the variables of a command, if the server has them. It loses them when it restarts."""
+
+    async def wait_for_env(self, env_id: str) -> Mapping[str, str]:
+        """Return the variables that a command has just sent. Raise `ConflictError` if they do not arrive."""
+
+    async def derive_env(self, env_id: str | None, changes: Mapping[str, str | None]) -> str:
+        """Keep a changed copy of a command's or else the server's variables, and return its ID. None removes one."""
 
     def find_permissions(self, env_id: str | None) -> FilePermissions:
         """Return the umask and the group of a command, or the server's own if it does not have them."""

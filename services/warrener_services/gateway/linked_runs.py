@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from warrener.api.runs import RerunRequest, RunCommandResponse, SkipTaskRequest
+from warrener.api.runs import ContinueRequest, RerunRequest, RunCommandResponse, SkipTaskRequest
 from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.ids import WORK_TAG_PREFIX, RunId, TaskRef, new_run_id
 from warrener.core.json_utils import Json, dump_json
-from warrener.core.run_states import RerunMode, RunState
-from warrener.core.task_kinds import TaskKind
+from warrener.core.run_states import RerunChoice, RerunMode, RunState
 from warrener.core.task_queues import LOCAL_TARGET
 from warrener.core.task_states import HELPER_ROLES, TaskState
 from warrener.db.base import Transaction
@@ -27,13 +25,13 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.timetables.schedule import EPSILON
-from warrener.workflows.param_layers import update_params
+from warrener.workflows.configuration_files import CONFIGURATION_FIELD, parse_configuration_sources
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener_services.gateway.changed_inputs import check_definition, check_requested_files, describe_changed_inputs
 from warrener_services.gateway.context import GatewayContext
-from warrener_services.gateway.explanation_formatting import format_list
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_run_view, check_task_names, find_run, get_task
+from warrener_services.gateway.rerun_choices import Continuation, decide_continuation
 from warrener_services.gateway.run_commands import format_actor
 from warrener_services.gateway.submission_admission import admit_submission, check_cluster_account, validate_submission
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
@@ -43,11 +41,21 @@ FileKeeper = Callable[[GatewayContext, str, Json, Json, Json], Awaitable[Json]]
 
 
 class _Selection(NamedTuple):
-    """The fields `rerun_mode` and `skip_output` of a linked run, and the detail of its audit entry."""
+    """What a user has asked of a linked run.
+
+    Attributes:
+        mode: Its `rerun_mode`.
+        detail: The detail of its audit entry.
+        command: The words of the command that asks for the same.
+        skip_output: The field of its row.
+        needs_new_config: Whether it has nothing to do, unless a configuration file has been edited.
+    """
 
     mode: RerunMode | None
     detail: dict[str, Json]
+    command: Sequence[str]
     skip_output: str | None = None
+    needs_new_config: bool = False
 
 
 async def rerun_in_linked_run(
@@ -71,17 +79,17 @@ async def rerun_in_linked_run(
         await check_definition(gateway, old, check_files=not request.skip_downstream)
     if request.workflow is None and not request.skip_downstream:
         await check_requested_files(gateway, old)
-    changes = "" if request.tasks else _describe_cleanup(driver)
-    if old.state == RunState.SUCCEEDED and not (request.tasks or request.workflow or request.params):
-        changes = "" if driver else await describe_changed_inputs(gateway, old)
-        if not changes:
-            raise ConflictError(f"run {old.id} has succeeded, so there is nothing to rerun; {_suggest_from(old)}")
     mode = RerunMode.ONLY if request.skip_downstream else RerunMode.FROM
     detail: dict[str, Json] = {"tasks": request.tasks, "skip_downstream": request.skip_downstream}
-    selection = _Selection(mode if request.tasks else None, detail)
-    warning = "" if request.tasks else await gateway.read(lambda tx: _describe_finally_tasks(tx, old))
+    command = ["warrener", "rerun", old.id, *(word for task in request.tasks for word in (f"--{mode}", task))]
+    selection = _Selection(mode if request.tasks else None, detail, command)
+    changes = ""
+    is_edited = request.tasks or request.workflow or request.params or RerunChoice.REPEAT_WORK in request.choose
+    if old.state == RunState.SUCCEEDED and not is_edited:
+        changes = "" if driver else await describe_changed_inputs(gateway, old)
+        selection = selection._replace(needs_new_config=not changes)
     response = await _start_linked_run(gateway, old, request, selection, keep_files)
-    return response.model_copy(update={"changes": changes, "warning": warning})
+    return response.model_copy(update={"changes": changes})
 
 
 async def skip_in_linked_run(
@@ -100,8 +108,10 @@ async def skip_in_linked_run(
     await gateway.read(lambda tx: _check_selected_names(tx, old, [task.name]))
     await check_definition(gateway, old)
     detail: dict[str, Json] = {"tasks": [task.name], "succeeded": request.succeeded, "output": output}
-    selection = _Selection(RerunMode.SKIP, detail, dump_json(output) if request.succeeded else None)
-    rerun = RerunRequest(tasks=[task.name], name=request.name, reason=request.reason)
+    command = ["warrener", "tasks", "skip", old.id, task.name]
+    command += ["--as", "succeeded", "--output", dump_json(output)] if request.succeeded else []
+    selection = _Selection(RerunMode.SKIP, detail, command, dump_json(output) if request.succeeded else None)
+    rerun = RerunRequest(tasks=[task.name], **{name: getattr(request, name) for name in ContinueRequest.model_fields})
     return await _start_linked_run(gateway, old, rerun, selection)
 
 
@@ -112,19 +122,31 @@ async def _start_linked_run(
     selection: _Selection,
     keep_files: FileKeeper | None = None,
 ) -> RunCommandResponse:
-    submission = await _validate_linked_run(gateway, old, request, keep_files)
+    text = await gateway.read(lambda tx: tx.runs.require_definition(old.digest))
+    earlier = await asyncio.to_thread(json.loads, text)
+    definition = earlier if request.workflow is None else _merge_edited_definition(earlier, request.workflow)
+    continuation = await decide_continuation(
+        gateway, old, request, definition, mode=selection.mode, command=selection.command,
+        needs_new_config=selection.needs_new_config,
+    )  # fmt: skip
+    if continuation is None:
+        raise ConflictError(f"run {old.id} has succeeded, so there is nothing to rerun; {_suggest_from(old)}")
+    submission = await _validate_linked_run(gateway, old, request, continuation, earlier=earlier, keep_files=keep_files)
     (row,) = submission.rows
     _link(gateway, row, old)
+    row.env_id = continuation.env_id
+    row.repeats_work = continuation.repeats_work
     row.rerun_mode = selection.mode
     row.selected_tasks = dump_json(request.tasks) if request.tasks else None
     row.skip_output = selection.skip_output
+    answers = {"choose": [*dict.fromkeys(request.choose)], "variables": sorted(request.variables)}
     entry = RunAuditEntry(
         row.id,
         action="skip" if selection.mode is RerunMode.SKIP else "rerun",
         at=row.accepted_at,
         actor=format_actor(request.name),
         reason=request.reason or None,
-        detail=dump_json(selection.detail),
+        detail=dump_json(selection.detail | {name: value for name, value in answers.items() if value}),
     )
     occurrences = await gateway.read(lambda tx: _list_occurrences(tx, old))
     submission = replace(
@@ -142,18 +164,18 @@ async def _start_linked_run(
 
 
 async def _validate_linked_run(
-    gateway: GatewayContext, old: RunRow, request: RerunRequest, keep_files: FileKeeper | None
-) -> ValidatedSubmission:
+    gateway: GatewayContext, old: RunRow, request: RerunRequest, continuation: Continuation, *, earlier: Json,
+    keep_files: FileKeeper | None,
+) -> ValidatedSubmission:  # fmt: skip
     """Validate the submission of a linked run, which has the owner and the settings of the run that it continues."""
-    is_same_work = request.workflow is None and not request.params
+    is_same_work = request.workflow is None and not request.params and not continuation.has_new_config
     if not is_same_work:
         await check_cluster_account(gateway, old.owner)
-    text = await gateway.read(lambda tx: tx.runs.require_definition(old.digest))
-    earlier = await asyncio.to_thread(json.loads, text)
-    definition = earlier if request.workflow is None else _merge_edited_definition(earlier, request.workflow)
+    definition = continuation.definition
     sections = (definition.get("params"), definition.get("config"))
     declared = {name for section in sections if isinstance(section, dict) for name in section}
-    params = update_params(declared, json.loads(old.params), request.params)
+    dropped = json.loads(old.params).keys() - declared - request.params.keys()  # An edit has removed them.
+    params = {name: value for name, value in continuation.params.items() if name not in dropped}
     annotations = await gateway.read(lambda tx: tx.runs.list_annotations(old.id))
     tags = [annotation.text for annotation in annotations if annotation.n]
     fields: dict[str, Json] = {
@@ -183,7 +205,7 @@ def _link(gateway: GatewayContext, row: RunRow, old: RunRow) -> None:
     row.continues = old.id
     row.first_run = old.chain_id
     row.first_accepted_at = old.first_accepted_at or old.accepted_at
-    row.env_id = old.env_id  # A local command has just given the old run its own variables.
+    row.used_variables = old.used_variables
     row.trigger_chain = old.trigger_chain
     row.when_full = None  # Old work waits for its turn, and neither replaces newer work nor is replaced by it.
     row.origin = old.origin
@@ -231,38 +253,6 @@ def _suggest_from(run: RunRow) -> str:
     return f"to repeat a task and those after it, use `warrener rerun {run.id} --from TASK`"
 
 
-def _describe_cleanup(driver: TaskRow | None) -> str:
-    """Say why no call of an earlier run is reused, if that is so."""
-    if driver is None or (state := driver.wait_state.driver) is None or not state.cleanup:
-        return ""
-    return (
-        f"the cleanup call {state.cleanup} may have undone it. To keep the calls before TASK instead, stop the new run "
-        f"and use `warrener rerun {driver.run} --from TASK`"
-    )
-
-
-def _describe_finally_tasks(tx: Transaction, run: RunRow) -> str:
-    """Warn if `finally` tasks may have undone the work of tasks that a linked run reuses, and a new run would repeat.
-
-    A workflow does not say what a `finally` task undoes, so only the user can decide.
-    """
-    latest = next((member for member in reversed(tx.runs.list_chain(run)) if member.tasks), run)
-    rows = tx.tasks.list_top_level(latest.id)
-    commands = [row for row in rows if row.kind in (TaskKind.JOB, TaskKind.CALL)]
-    cleanups = [row.name for row in commands if row.policy.is_finally and (row.has_executed or row.has_failed)]
-    if not cleanups:
-        return ""
-    succeeded = [row for row in commands if row.state is TaskState.SUCCEEDED and not row.policy.is_finally]
-    reused = [row.name for row in succeeded if row.spec.cache is None]
-    if not reused:
-        return ""
-    first = shlex.quote(reused[0]) if len(reused) == 1 else "TASK"
-    return (
-        f"`finally` has already run {format_list(cleanups)}. If that has undone the work of {format_list(reused)}, "
-        f"which is not repeated, cancel the new run and use `warrener rerun {run.id} --from {first}`"
-    )
-
-
 def _check_selected_names(tx: Transaction, run: RunRow, names: Sequence[str]) -> None:
     """Raise an error unless each name is that of a task, or of a map of calls, in some run of a chain."""
     unknown = {*names}
@@ -289,6 +279,9 @@ def _merge_edited_definition(old: Mapping[str, Json], edited: Mapping[str, Json]
         del definition["code"]  # Those files were uploaded only in place of the directory.
     if definition.get("code"):  # The client did not know that the files it saw will come from the run's upload.
         definition.pop("source_paths", None)
+    # The run keeps its parameters, but `config` has been read again.
+    if kept := [source for source in old.get(CONFIGURATION_FIELD, ()) if source.get("values") is not None]:
+        definition[CONFIGURATION_FIELD] = [*kept, *parse_configuration_sources(edited)]
     return definition
 
 

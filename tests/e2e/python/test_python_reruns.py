@@ -11,12 +11,13 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from textwrap import dedent, indent
+from typing import Any
 
 import pytest
 
 from tests.support.terminal import Terminal
 from warrener.client.sync_client import Client, Run
-from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.errors import ChoiceRequiredError, ConflictError, NotFoundError
 
 HEADER = """
 import os, time
@@ -203,11 +204,56 @@ def test_calls_before_a_given_start_are_reused_despite_cleanup(project: Project)
 
 
 @pytest.mark.slow
-def test_cleanup_prevents_reuse(project: Project) -> None:
+@pytest.mark.parametrize(("choice", "expected"), [("keep-work", "work stop"), ("repeat-work", "start work stop")])
+def test_cleanup_needs_a_choice(project: Project, choice: str, expected: str) -> None:
     run = project.fail('step("start")\ntry:\n    step("work")\nfinally:\n    step("stop")', "work")
-    assert "the cleanup call step-3 may have undone it" in project.terminal.check_output("rerun", run.id)
-    project.client.get_run("last").result(60)
-    assert project.take_log() == "start work stop"
+    with pytest.raises(ChoiceRequiredError, match="the cleanup step-3 has run after step,") as raised:
+        run.rerun()
+    assert [one.choose for one in raised.value.choices] == [["keep-work"], ["repeat-work"]]
+    assert project.rerun("--choose", choice) == expected
+
+
+@pytest.mark.slow
+def test_cleanup_runs_again_after_the_same_failure(project: Project) -> None:
+    run = project.fail('try:\n    step("work")\nfinally:\n    step("stop")\n    step("tell")', "work")
+    (project.root / "break-work").touch()
+    run.rerun()  # No work has finished, so there is nothing to choose.
+    assert (run.wait(60).state, project.take_log()) == ("failed", "work stop tell")
+
+
+@pytest.mark.slow
+def test_cleanup_after_cached_calls_needs_no_choice(project: Project) -> None:
+    body = 'step.options(cache=True)("kept")\ntry:\n    step("work")\nfinally:\n    step("stop")'
+    project.fail(body, "work")
+    assert project.rerun() == "work stop"
+
+
+@pytest.mark.slow
+def test_finally_block_of_a_succeeded_run_needs_a_choice(project: Project) -> None:
+    project.write('step("start")\ntry:\n    step(extra)\nfinally:\n    step("stop")')
+    project.terminal.check_output("run", "flow.py")
+    project.take_log()
+    assert "the cleanup step-3 has run after step" in project.terminal.run("rerun", "last", "-p", "extra=y").stderr
+    assert project.rerun("-p", "extra=y", "--choose", "repeat-work") == "start y stop"
+
+
+@pytest.mark.slow
+def test_interrupted_script_resumes_only_with_a_choice(project: Project) -> None:
+    project.write('step("start")\ntry:\n    step("hold")\nfinally:\n    step("stop")')
+    (project.root / "hold-hold").touch()
+    argv = [sys.executable, "-c", "import os, flow; flow.flow.options(choose=os.getenv('CHOICE')).run()"]
+    options: dict[str, Any] = {"cwd": project.terminal.directory, "stderr": subprocess.PIPE, "text": True}
+    with subprocess.Popen(argv, env=project.terminal.environment, **options) as process:
+        assert process.stderr is not None
+        assert any("holding" in line for line in process.stderr)
+        process.send_signal(signal.SIGINT)
+        process.stderr.read()
+    (project.root / "hold-hold").unlink()
+    assert project.take_log() == "start hold stop"
+    refused = subprocess.run(argv, env=project.terminal.environment, check=False, **options)
+    assert "flow.options(choose=['keep-work'])" in refused.stderr
+    subprocess.run(argv, env=project.terminal.environment | {"CHOICE": "keep-work"}, check=True, **options)
+    assert project.take_log() == "hold stop"
 
 
 @pytest.mark.slow

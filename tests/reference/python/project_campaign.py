@@ -333,7 +333,7 @@ class _Script:
         return observe(self._directory, self._probe, None, _ERROR_PATTERN.split(output)[-1])
 
     def _rerun(self) -> Observation:
-        with self._start(_WARRENER, "rerun", self._probe.run_id, "--json") as process:
+        with self._start(_WARRENER, "rerun", self._probe.run_id, "--json", "--choose", "keep-work") as process:
             if process.wait(_TIMEOUT_S):
                 return observe(self._directory, self._probe, None, self._log.read_text())
         run_id = json.loads(self._log.read_text())[0]["id"]

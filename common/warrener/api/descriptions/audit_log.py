@@ -28,7 +28,9 @@ def format_audit_action(entry: AuditEntryView) -> str:
 
 
 def _format_options(detail: Mapping[str, Json]) -> str:
-    return "".join(f" {label}" for option, label in _OPTION_LABELS.items() if detail.get(option))
+    options = "".join(f" {label}" for option, label in _OPTION_LABELS.items() if detail.get(option))
+    chosen = [*detail.get("choose", ()), *(f"supplied ${name}" for name in detail.get("variables", ()))]
+    return f"{options} ({', '.join(chosen)})" if chosen else options
 
 
 def _format_changes(detail: Mapping[str, Json]) -> Iterator[str]:

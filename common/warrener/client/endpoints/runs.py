@@ -9,6 +9,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar
 
@@ -57,7 +58,7 @@ from warrener.client.requests import (
     validate_run_request,
 )
 from warrener.client.responses import build_run_error, parse_view
-from warrener.core.errors import NotFoundError, UnavailableError
+from warrener.core.errors import ForbiddenError, NotFoundError, UnavailableError
 from warrener.core.ids import LAST_RUN_NAME
 from warrener.core.json_utils import Json
 from warrener.core.run_states import RunState
@@ -256,7 +257,7 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         return await self._post(list[BulkCommandResult], "/runs/cancel", body, idempotent=LAST_RUN_NAME not in names)
 
     async def rerun_many(
-        self, runs: Sequence[str | HasRunId], *, reason: str = "", dry_run: bool = False
+        self, runs: Sequence[str | HasRunId], *, choose: Sequence[str] = (), reason: str = "", dry_run: bool = False
     ) -> list[BulkCommandResult]:
         """Rerun the failed and cancelled tasks of up to 10,000 runs in one request.
 
@@ -265,13 +266,15 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
 
         Args:
             runs: The IDs of the runs, or the handles that `submit` returned.
+            choose: The choices for all of the runs, as for `rerun`.
             reason: The reason to record in the audit logs of the runs.
             dry_run: Whether to only report what would happen.
 
         Returns:
-            One result per run. Its `problem` field is set if the run has nothing to rerun.
+            One result per run. Its `problem` field is set if the run has nothing to rerun, or needs one of `choices`.
         """
         body = {"runs": _get_run_ids(runs), "name": self._owner, "reason": reason, "dry_run": dry_run}
+        body |= {"choose": as_list(choose)} if choose else {}
         return await self._post(list[BulkCommandResult], "/runs/rerun", body, idempotent=dry_run)
 
     async def rerun(
@@ -284,6 +287,9 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         params: Mapping[str, Json] | None = None,
         key: str | None = None,
         max_parallel: int | None = None,
+        choose: Sequence[str] = (),
+        variables: Mapping[str, str] | None = None,
+        params_source: Mapping[str, Json] | None = None,
         reason: str = "",
     ) -> RunCommandResponse:
         """Start a linked run that continues a finished one, and return the new run.
@@ -299,9 +305,14 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             params: New values for some parameters. Mappings are merged, and all other values are kept.
             key: An idempotency key for the linked run.
             max_parallel: Replaces the `max_parallel` with which the earlier run was submitted.
+            choose: What to do if there are two readings: `keep-work` or `repeat-work` after a cleanup, `old-config` or
+                `new-config` after an edit of a configuration file, and `without-variables`.
+            variables: Values for those variables of the run's local command that are no longer known.
+            params_source: The files from which `params` were read, so that a later rerun notices an edit.
             reason: The reason to record in the run's audit log.
 
         Raises:
+            ChoiceRequiredError: If there are two readings, and none was chosen. It lists the `choices`.
             ConflictError: If the run has not finished, or there is nothing to rerun.
         """
         from warrener.workflows.param_layers import merge_params, update_params
@@ -330,7 +341,37 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             params=as_dict("params", params),
             key=key,
             max_parallel=max_parallel,
+            **({"params_source": dict(params_source)} if params_source else {}),
+            **await self._build_answers(run, choose, variables),
         )
+
+    async def _build_answers(self, run: str, choose: Sequence[str], variables: Mapping[str, str] | None) -> Json:
+        """Return the fields of a `ContinueRequest` that are not empty."""
+        texts = {} if self._connection.is_embedded else await self._read_configuration(run)
+        fields = {"choose": as_list(choose), "variables": as_dict("variables", variables), "config_texts": texts}
+        return {name: value for name, value in fields.items() if value}
+
+    async def _read_configuration(self, run: str) -> dict[str, str]:
+        """Return the texts of a run's configuration files on this host, which a server elsewhere cannot see."""
+        from warrener.api.users import IdentityView
+        from warrener.workflows.configuration_files import (
+            CONFIGURATION_FIELD,
+            list_configuration_paths,
+            read_configuration_files,
+        )
+
+        try:
+            current = await self.get_status(run, max_tasks=0)
+            path = build_path("workflows", current.workflow)
+            query = {"project": current.project, "source_run": current.latest_run or current.id}
+            workflow = await self._get(api.workflows.WorkflowDetailView, path, **query)
+        except (ForbiddenError, NotFoundError):  # The request itself reports that, if it matters.
+            return {}
+        paths = list_configuration_paths((workflow.definition or {}).get(CONFIGURATION_FIELD, ()))
+        # Another user's definition could name any of this user's files.
+        if not paths or current.owner != (await self._find_run_owner() or (await self._get(IdentityView, "/me")).user):
+            return {}
+        return await self._connection.run_blocking(partial(read_configuration_files, paths))
 
     async def check_inputs(self, run: str, tasks: Sequence[int] = ()) -> str:
         """Return a text that names the changed inputs of a run's succeeded and running tasks, or an empty string.
@@ -400,7 +441,15 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
         return await self._send_command("drive", run, reason, tasks=dict(tasks or {}), code=code, result=result)
 
     async def skip(
-        self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
+        self,
+        run: str,
+        task: str,
+        *,
+        succeeded: bool = False,
+        output: Json = None,
+        choose: Sequence[str] = (),
+        variables: Mapping[str, str] | None = None,
+        reason: str = "",
     ) -> RunCommandResponse:
         """Skip a waiting task of an active run, or continue a finished run without one of its failed tasks.
 
@@ -411,9 +460,12 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
             task: The name of the task.
             succeeded: Whether the run continues as if the task had succeeded.
             output: The task's output, if `succeeded` is true.
+            choose: As for `rerun`, if the run has finished.
+            variables: Likewise.
             reason: The reason to record in the run's audit log.
         """
-        return await self._send_command("skip", run, reason, task=task, succeeded=succeeded, output=output)
+        answers = await self._build_answers(run, choose, variables)
+        return await self._send_command("skip", run, reason, task=task, succeeded=succeeded, output=output, **answers)
 
     async def approve(
         self, run: str, task: str, answer: Mapping[str, Json] | None = None, *, rejected: bool = False, reason: str = ""
@@ -717,9 +769,14 @@ class AsyncRun:
         """
         return await self._client.cancel(self.id)
 
-    async def rerun(self) -> RunCommandResponse:
-        """Run the failed and cancelled tasks again in a linked run, to which this handle then refers."""
-        response = await self._client.rerun(self.id)
+    async def rerun(
+        self, *, choose: Sequence[str] = (), variables: Mapping[str, str] | None = None
+    ) -> RunCommandResponse:
+        """Run the failed and cancelled tasks again in a linked run, to which this handle then refers.
+
+        The arguments are those of `Client.rerun`.
+        """
+        response = await self._client.rerun(self.id, choose=choose, variables=variables)
         self.id = response.id
         self.key = response.key
         return response

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -10,10 +12,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.client.remote.locations import remember_linked_run
-from warrener.core.errors import ConflictError, InvalidRequestError
+from warrener.core.errors import ChoiceRequiredError, ConflictError, InvalidRequestError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_error, print_json, print_line, print_stderr
 from warrener_services.cli.options import (
+    ChooseOption,
     CodeDirOption,
     EnvOption,
     JsonOption,
@@ -65,6 +68,7 @@ def rerun(
     params_files: ParamsFileOption = None,
     code_dir: CodeDirOption = None,
     env: EnvOption = None,
+    choose: ChooseOption = None,
     reason: RunReasonOption = "",
     watch: WatchOption = False,
     as_json: JsonOption = False,
@@ -72,7 +76,8 @@ def rerun(
     """Run the failed or selected tasks of a finished run again.
 
     Without --from or --only, the failed and cancelled tasks run again. Succeeded tasks keep their results, unless
-    their inputs have changed.
+    their inputs have changed. After a cleanup, an edit of a configuration file or the loss of a variable, nothing
+    starts until you say with --choose how to go on.
 
     A new, linked run does the work. It keeps the first run's `run.id` and logical time, and `warrener runs` lists the
     chain once.
@@ -93,7 +98,8 @@ def rerun(
 
     def send(client: Client, name: str) -> RunCommandResponse:
         run = _get_latest_run(client, name).id
-        workflow, params = edits.get(name) or (None, read_run_params(client, run, pairs, files))
+        sources: list[Json] = []
+        workflow, params = edits.get(name) or (None, read_run_params(client, run, pairs, files, sources.append))
         if workflow is None:
             _check_upload(client, run, params)
             _check_embedded_files(client, run, is_skipped=bool(only))
@@ -103,6 +109,8 @@ def rerun(
             skip_downstream=bool(only),
             workflow=workflow,
             params=params,
+            choose=choose or (),
+            params_source=next(iter(sources), None),
             reason=reason,
         )
         remote = client._connection.remote  # noqa: SLF001
@@ -119,7 +127,6 @@ def rerun(
         with open_client() as client:
             run = send(client, runs[0])
             print_stderr(describe(run))
-            _print_warning(run)
             raise typer.Exit(watch_run(client, run.id, as_json=as_json))
     accepted, problems = _send_concurrently(send, runs)
     for problem in problems:
@@ -129,13 +136,7 @@ def rerun(
     else:
         for run in accepted:
             print_line(f"{describe(run)} To follow it: warrener status {run.id} --watch")
-            _print_warning(run)
     raise typer.Exit(2 if problems else 0)
-
-
-def _print_warning(run: RunCommandResponse) -> None:
-    if run.warning:
-        print_stderr(f"warning: {run.warning}")
 
 
 def _get_latest_run(client: Client, name: str) -> RunDetailView:
@@ -158,8 +159,10 @@ def _read_for_runs(
     from warrener.workflows.param_layers import update_params
     from warrener_services.cli.input_parsing import read_params, read_workflow
 
+    sources: list[Json] = []
+
     def read(earlier: Mapping[str, Json], declared: Mapping[str, ParamSpec]) -> dict[str, Json]:
-        return update_params(declared, earlier, read_params(declared, pairs, files))
+        return update_params(declared, earlier, read_params(declared, pairs, files, sources.append))
 
     edited = None  # A Python workflow is loaded for each run, with that run's parameters.
     if not is_python_workflow(file):
@@ -173,6 +176,7 @@ def _read_for_runs(
             current = _get_latest_run(client, run)
             read_own = partial(read, current.params)
             loaded = edited or load_workflow_file(path, name or current.workflow, read_params=read_own)
+            loaded = replace(loaded, configuration=(*loaded.configuration, *sources[-1:]))
             params = update_params(edited.definition.params, current.params, edited.params) if edited else loaded.params
             definition = client.upload_workflow(
                 loaded, [params], project=current.project, target=current.target or None, on_progress=print_stderr
@@ -235,13 +239,16 @@ def _send_concurrently(
     from concurrent.futures import ThreadPoolExecutor
 
     accepted = []
-    problems = []
+    problems: list[InvalidRequestError] = []
     with open_client() as client:
         pool = ThreadPoolExecutor(_MAX_CONCURRENT_COMMANDS)
         try:
-            for future in [pool.submit(send, client, run) for run in dict.fromkeys(runs)]:
+            for run, future in [(run, pool.submit(send, client, run)) for run in dict.fromkeys(runs)]:
                 try:
                     accepted.append(future.result())
+                except ChoiceRequiredError as error:  # Its commands must not start the other runs again.
+                    words = [word for word in sys.argv[1:] if word == run or word not in runs]
+                    problems.append(error.for_command(["warrener", *words]))
                 except InvalidRequestError as error:
                     problems.append(error)
         finally:

@@ -29,6 +29,7 @@ from warrener_services.cli.commands.submit import (
 from warrener_services.cli.formatting.terminal import print_json, print_line, print_stderr
 from warrener_services.cli.options import (
     BatchOptionsOption,
+    ChooseOption,
     CodeDirOption,
     EnvOption,
     JsonOption,
@@ -107,6 +108,7 @@ def run(
     in_process: Annotated[
         bool, typer.Option("--in-process", help="Call a Python workflow and its tasks directly, for debugging.")
     ] = False,
+    choose: ChooseOption = None,
     on: OnOption = None,
     target: TargetOption = None,
     batch_options: BatchOptionsOption = None,
@@ -182,6 +184,7 @@ def run(
         return
     print_schedule_hint(workflow)
     options |= {"jobs": jobs, "profile": profile}
+    options |= {"choose": choose} if choose else {}
     if detach:
         from warrener.local.run_progress import ProgressPrinter
         from warrener.local.runner import start_detached
@@ -325,6 +328,5 @@ def _format_retry_hint(workflow: LoadedWorkflow, run: str) -> str:
         return "To try again, repeat the command. Cached results are reused."
     return (
         f"To continue after the finished calls: warrener rerun {run} --watch (add --with FILE after an edit)\n"
-        "If calls have run in `finally` or `except` since the failure, also add --from TASK.\n"
         "Repeating the command starts again, and reuses only cached results."
     )

@@ -140,7 +140,8 @@ def submit(
     from warrener_services.cli.sweep import ParameterSweep
 
     request = build_run_request(workflow.params, **options)
-    ParameterSweep(workflow.definition, param_file, request, owner, workflow.package).submit(as_json=as_json)
+    sweep = ParameterSweep(workflow.definition, param_file, request, owner, workflow.package, workflow.configuration)
+    sweep.submit(as_json=as_json)
 
 
 def _submit_one_run(

@@ -25,6 +25,7 @@ from warrener_services.cli.formatting.terminal import (
     print_table,
 )
 from warrener_services.cli.options import (
+    ChooseOption,
     JsonOption,
     RunArgument,
     RunOrTaskArgument,
@@ -229,6 +230,7 @@ def skip(
         SkippedTaskState, typer.Option("--as", metavar="skipped|succeeded", help="The state to give the task.")
     ] = SkippedTaskState.SKIPPED,
     output: Annotated[str | None, typer.Option(metavar="JSON", help="The task's output, with --as succeeded.")] = None,
+    choose: ChooseOption = None,
     reason: RunReasonOption = "",
     as_json: JsonOption = False,
 ) -> None:
@@ -249,7 +251,7 @@ def skip(
         ) from error
     effect = "as if the task had succeeded" if succeeded else "without the task, and also skips the tasks that need it"
     send_run_command(
-        lambda client: client.skip(name, task, succeeded=succeeded, output=value, reason=reason),
+        lambda client: client.skip(name, task, succeeded=succeeded, output=value, choose=choose or (), reason=reason),
         f"{{}} continues {effect}. To follow it: warrener status {{}} --watch", as_json=as_json,
     )  # fmt: skip
 

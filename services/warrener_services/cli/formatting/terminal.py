@@ -268,6 +268,7 @@ def print_error(error: Exception) -> None:
         print_stderr(f"warrener: {first}")
         return
     is_single = len(getattr(error, "problems", rest * 2)) == 1  # It has a traceback, for example.
+    is_single |= hasattr(error, "choices")
     print_stderr(f"warrener: {first}" if is_single else f"warrener: {len(rest) + 1} problems")
     for line in rest if is_single else (first, *rest):
         print_stderr(f"  {line}")

@@ -8,6 +8,7 @@ server's process, and look the variables up here.
 
 A new server has no variables. It therefore pauses the runs that need them, so that their jobs do not occupy slots while
 they wait. Such a run continues when its command reconnects, or when another command acts on it and so supplies its own.
+It stays paused if those lack a variable that its tasks use.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class CommandEnvStore:
 
         def resume(tx: Transaction) -> None:
             for run in tx.runs.list_waiting_for_env(env_id):
-                _assign(tx, run, env_id, resume=True)
+                self._assign(tx, run, env_id, resume=True)
 
         if await self._store.read(lambda tx: tx.runs.list_waiting_for_env(env_id)):
             await self._store.transact(resume)
@@ -94,20 +95,35 @@ class CommandEnvStore:
             for reference in references:
                 with suppress(NotFoundError, ConflictError):  # The gateway reports this.
                     runs.append(find_latest_run(tx, reference))
-            return [
-                run
-                for run in runs
-                if run.env_id not in (None, env_id) and (run.env_id not in self._envs or (env_id and run.finished_at))
-            ]
+            return [run for run in runs if run.env_id != env_id and needs_other(run)]
+
+        def needs_other(run: RunRow) -> bool:
+            if run.env_id is None:  # The server's variables have stood in, or no command has started it.
+                return bool(run.used_variables and (run.finished_at or self._lacks_variables(run, None)))
+            if run.env_id not in self._envs:
+                return True
+            return bool(env_id and (run.finished_at or self._lacks_variables(run, run.env_id)))
 
         def write(tx: Transaction) -> None:
             for run in find(tx):
-                _assign(tx, run, env_id, resume=resume)
+                self._assign(tx, run, env_id, resume=resume)
 
         if await self._store.read(find):
             await self._store.transact(write)
             self._env_ids = {}
             self._announce_change()
+
+    def _assign(self, tx: Transaction, run: RunRow, env_id: str | None, *, resume: bool) -> None:
+        is_complete = not self._lacks_variables(run, env_id)
+        tx.runs.set_env(run.id, env_id, is_waiting=bool(run.waits_for_env) and not is_complete)
+        if resume and is_complete and run.waits_for_env and run.paused_at is not None:
+            _add_command(tx, run.id, "resume", "a command has supplied the run's variables")
+
+    def _lacks_variables(self, run: RunRow, env_id: str | None) -> bool:
+        from warrener_services.gateway.command_variables import list_unknown_variables
+
+        context = self._envs.get(env_id or "")
+        return bool(list_unknown_variables(run, None if context is None else context.variables))
 
     def find(self, env_id: str) -> CommandContext | None:
         """Return the variables with an ID, if they are known. They outlast their command while its runs need them."""
@@ -162,12 +178,6 @@ async def start_command_envs(store: Store) -> CommandEnvStore:
 def _read_env_id(run: RunId, tx: Transaction) -> str | None:
     row = tx.runs.load([run]).get(run)
     return None if row is None else row.env_id
-
-
-def _assign(tx: Transaction, run: RunRow, env_id: str | None, *, resume: bool) -> None:
-    tx.runs.set_env(run.id, env_id, is_waiting=False)
-    if resume and run.waits_for_env and run.paused_at is not None:
-        _add_command(tx, run.id, "resume", "a command has supplied the run's variables")
 
 
 def _add_command(tx: Transaction, run: RunId, action: CommandAction, reason: str) -> None:

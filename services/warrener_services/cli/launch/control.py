@@ -292,8 +292,26 @@ class ControlServer:
                 self._claim.release()
             os._exit(1)
 
-    def has_env(self, env_id: str) -> bool:
-        return self.envs is not None and self.envs.find(env_id) is not None
+    def find_env(self, env_id: str | None) -> Mapping[str, str] | None:
+        context = self.envs.find(env_id) if self.envs is not None and env_id else None
+        return None if context is None else context.variables
+
+    async def wait_for_env(self, env_id: str) -> Mapping[str, str]:
+        for _ in range(_ENV_POLLS):  # They are sent first, but on another socket.
+            sent = next((envs[env_id].variables for envs in self._client_envs.values() if env_id in envs), None)
+            if (variables := self.find_env(env_id) if sent is None else sent) is not None:
+                return variables
+            await asyncio.sleep(_ENV_POLL_S)
+        raise ConflictError("the server has not received the environment variables of this command; try again")
+
+    async def derive_env(self, env_id: str | None, changes: Mapping[str, str | None]) -> str:
+        if self.envs is None:
+            raise GatewayUnavailableError("the server is stopping, so the request was not processed; try again")
+        context = self.envs.find(env_id or "") or CommandContext.read()
+        variables = {name: value for name, value in {**context.variables, **changes}.items() if value is not None}
+        derived = os.urandom(16).hex()
+        await self.envs.add(derived, context._replace(variables=variables), {derived, *self._list_client_env_ids()})
+        return derived
 
     def find_permissions(self, env_id: str | None) -> FilePermissions:
         context = self.envs.find(env_id) if self.envs is not None and env_id else None
@@ -303,13 +321,8 @@ class ControlServer:
         self, targets: TargetWorkers, task_queue: str, env_id: str | None, request: RunFileRequest
     ) -> RunFileResponse:
         """Answer a request about the jobs of a command, with the variables that this command has sent."""
-        for _ in range(_ENV_POLLS):  # They are sent first, but on another socket.
-            sent = next((envs[env_id] for envs in self._client_envs.values() if env_id in envs), None)
-            env = self.envs.find(env_id) if sent is None and env_id and self.envs is not None else sent
-            if env is not None or env_id is None:
-                return await targets.examine_jobs(task_queue, None if env is None else env.variables, request)
-            await asyncio.sleep(_ENV_POLL_S)
-        raise ConflictError("the server has not received the environment variables of this command; try again")
+        variables = None if env_id is None else await self.wait_for_env(env_id)
+        return await targets.examine_jobs(task_queue, variables, request)
 
     async def serve_target_requests(self, workers: TargetWorkers) -> None:
         """Register the targets that clients ask for, until cancelled."""

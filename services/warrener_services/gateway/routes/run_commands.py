@@ -52,6 +52,9 @@ async def rerun(run: RunIdParam, request: RerunRequest, gateway: GatewayDep) -> 
 
     If no tasks are named, the failed and cancelled tasks run again. Succeeded tasks keep their results, unless
     their inputs have changed. `skip_downstream` omits that check.
+
+    After a cleanup, an edit of a configuration file or the loss of a variable, there may be two readings. The response
+    then has the status 409, and lists the `choices` with which the request can be repeated.
     """
     found = await gateway.read(lambda tx: find_latest_run(tx, run))
     return await rerun_in_linked_run(gateway, found, request, keep_param_files)

@@ -14,6 +14,8 @@ from warrener.api.base import MAX_PAGE_SIZE, RequestModel
 from warrener.api.runs import (
     BulkCommandRequest,
     BulkCommandResult,
+    BulkRerunRequest,
+    ChoiceView,
     DeletedRunView,
     PollResultsRequest,
     RerunRequest,
@@ -25,7 +27,13 @@ from warrener.api.runs import (
     SubmitResponse,
 )
 from warrener.api.tasks import DependencyPage, DependencyView, RunExplanationView
-from warrener.core.errors import ConflictError, ForbiddenError, InvalidRequestError, OverloadedError
+from warrener.core.errors import (
+    ChoiceRequiredError,
+    ConflictError,
+    ForbiddenError,
+    InvalidRequestError,
+    OverloadedError,
+)
 from warrener.core.field_types import MAX_RESPONSE_ITEMS, SanitizeForStorage, UtcDatetime
 from warrener.core.ids import RunId, is_run_id
 from warrener.core.json_utils import Json, parse_json_object
@@ -361,16 +369,19 @@ async def cancel_many(
 
 
 @router.post("/runs/rerun", status_code=202, summary="Rerun the failed and cancelled tasks of several runs")
-async def rerun_many(request: BulkCommandRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
+async def rerun_many(request: BulkRerunRequest, gateway: GatewayDep) -> list[BulkCommandResult]:
     """Continue each of several failed or cancelled runs in a linked run.
 
     The result for a run contains either the `linked_run`, or the `problem` that has kept it from being started.
     """
     from warrener_services.gateway.linked_runs import rerun_in_linked_run
 
-    async def rerun(run: RunRow) -> dict[str, str]:
+    async def rerun(run: RunRow) -> dict[str, object]:
+        fields = RerunRequest(name=request.name, reason=request.reason, choose=request.choose)
         try:
-            linked = await rerun_in_linked_run(gateway, run, RerunRequest(name=request.name, reason=request.reason))
+            linked = await rerun_in_linked_run(gateway, run, fields)
+        except ChoiceRequiredError as error:
+            return {"problem": str(error), "choices": [ChoiceView(**choice._asdict()) for choice in error.choices]}
         except (InvalidRequestError, ForbiddenError, OverloadedError) as error:
             return {"problem": str(error)}
         return {"linked_run": linked.id}

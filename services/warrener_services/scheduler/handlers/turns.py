@@ -96,7 +96,9 @@ def _add_calls(tick: Tick, run: RunRow, driver: TaskRow, calls: list[NewCall]) -
                     call.name, call.task, needs=call.needs, after=call.after, group=group, is_cleanup=is_cleanup
                 )
                 tick.tasks.set_flag(row, TaskFlag.UNCOUNTED, value=call.is_hidden or call.task.keys() == {"wait"})
-                state = CallState(call.signature, call.manifest, call.may_reuse, call.lost_file)
+                state = CallState(
+                    call.signature, call.manifest, call.may_reuse, call.lost_file, is_cleanup=call.is_cleanup
+                )
                 tick.update_wait_state(row, call=state)
                 n = row.n
             except InvalidWorkflowError as error:

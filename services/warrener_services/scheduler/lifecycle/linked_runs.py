@@ -12,7 +12,7 @@ upstream result. `resolve` then treats a predecessor's result like a cached one,
     has failed otherwise, or was cancelled               runs, with its checkpoint and its approval
 
 Any other task goes on to the result cache as usual. A `finally` task gets only a success, and only if no regular task
-has run since.
+has run since. If a user has chosen to repeat the finished work, no uncached task before that run is a predecessor.
 
 A user can select tasks (`RerunMode`). They are *forced*: they neither reuse anything nor take a cached result. Unless
 the mode is `only`, so are the tasks downstream. The other tasks keep their results, and do not run if they have none.
@@ -43,6 +43,7 @@ from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
+from warrener.scheduling.cleanups import list_cleanup_calls
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import is_pickled_output
 from warrener.workflows.planning.default_cache import is_incoming_stage
@@ -51,7 +52,6 @@ from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener.workflows.source_digests import list_sources
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.files import get_dependency_graph, get_item_needs
-from warrener_services.scheduler.lifecycle.python import get_driver_state
 from warrener_services.scheduler.lifecycle.reuse import get_pickle_scope, get_result_ticket, request_input_digests
 from warrener_services.scheduler.lifecycle.sites import pin_like_run
 from warrener_services.scheduler.lifecycle.waits import succeed_from_cache
@@ -114,7 +114,7 @@ def check_selected(tick: Tick, row: TaskRow) -> bool:
     run = tick.runs.read(row.run)
     if run.rerun_mode is None or TaskFlag.FORCED in row.flags or row.policy.is_dynamic or not _is_reusable(row):
         return True
-    if (history := _find_history(tick, row)) is None:
+    if run.repeats_work or (history := _find_history(tick, row)) is None:
         return True
     earlier = history.predecessor
     if earlier is not None and earlier.state is TaskState.SUCCEEDED:
@@ -423,12 +423,15 @@ def _find_history(tick: Tick, row: TaskRow) -> _History | None:
     if call is not None and not call.may_reuse:
         return _History([], selected_by=selected_by)
     rows: list[TaskRow] = []
+    repeats_work = run.repeats_work
     for earlier_run, numbers in _list_earlier_runs(tick, run):
         earlier = tick.tasks.find(earlier_run.id, numbers.get(row.name if call is None else call.signature))
         if earlier is not None and earlier.kind == row.kind:
             rows.append(earlier)
             if _is_predecessor(earlier, earlier_run):
-                return _History(rows, None if selected_by else earlier, selected_by)
+                is_void = repeats_work and earlier.spec.cache is None and TaskFlag.OVERRIDDEN not in earlier.flags
+                return _History(rows, None if selected_by or is_void else earlier, selected_by)
+        repeats_work = repeats_work or earlier_run.repeats_work
         if selected_by is None and _is_selected(earlier_run, row):
             selected_by = earlier_run
     return _History(rows, selected_by=selected_by)
@@ -466,13 +469,13 @@ def _iter_earlier_runs(tick: Tick, run: RunRow) -> Iterator[EarlierRun]:
         if driver is None or not driver.policy.is_workflow_function:
             yield EarlierRun(earlier, tick.tx.tasks.get_all_numbers(earlier.id))
         else:
-            # The calls of a `finally` or `except` block may have undone the earlier ones, such as the start of a
-            # cluster. None is reused then, unless the user has said where to start.
-            selected = later.selected_names
-            if driver.name in selected if selected else get_driver_state(driver).cleanup:
+            if driver.name in later.selected_names:
                 return
             rows = tick.tx.tasks.list_top_level(earlier.id)
-            keys = {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in rows}
+            # Like `finally` tasks, the calls that have cleaned up after a failure belong to their run.
+            own = set() if earlier.state == RunState.SUCCEEDED else {row.n for row in list_cleanup_calls(driver, rows)}
+            reusable = (row for row in rows if row.n not in own)
+            keys = {row.wait_state.call.signature if row.wait_state.call else row.name: row.n for row in reusable}
             yield EarlierRun(earlier, keys)
             if any(row.attempt for row in rows if row.policy.is_dynamic):
                 return  # The calls of older runs may depend on side effects that these have replaced.

@@ -24,6 +24,7 @@ def stub_client_responses(monkeypatch: pytest.MonkeyPatch, **more: Any) -> list[
     monkeypatch.setattr("warrener_services.cli.commands.rerun._get_latest_run", lambda _, run: SimpleNamespace(id=run))
     for check in ("_check_upload", "_check_embedded_files"):
         monkeypatch.setattr(f"warrener_services.cli.commands.rerun.{check}", lambda *_, **__: None)
+    monkeypatch.setattr("warrener.client.endpoints.runs.RunApi._read_configuration", AsyncMock(return_value={}))
     monkeypatch.setattr(
         BlockingGatewayConnection, "send", AsyncMock(side_effect=lambda sent: requests.append(sent) or response)
     )

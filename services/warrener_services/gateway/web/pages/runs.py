@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from fastapi import APIRouter, Request, Response
 
-from warrener.api.runs import BulkCommandRequest, BulkCommandResult
+from warrener.api.runs import BulkCommandResult, BulkRerunRequest
 from warrener.core.durations import parse_duration
 from warrener.core.run_states import FINAL_RUN_STATES, RunState
 from warrener_services.gateway.context import GatewayContext
@@ -128,7 +128,7 @@ async def _show_preview(request: Request, gateway: GatewayContext, action: Liter
     results: list[BulkCommandResult] = []
     if ids:
         submit = runs.cancel_many if action == "cancel" else runs.rerun_many
-        results = await submit(parse_query(BulkCommandRequest, {"runs": ids, "dry_run": True}), gateway)
+        results = await submit(parse_query(BulkRerunRequest, {"runs": ids, "dry_run": True}), gateway)
     if action == "cancel":
         results = [_exclude_if_cancelling(result) for result in results]
     return render(

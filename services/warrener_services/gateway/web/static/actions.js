@@ -26,6 +26,8 @@
  * - `data-problem-key`: how the API's problems with this field begin, such as `params.day`. They appear next to it.
  * - `data-label`: the name of the field in messages, and of the item in the results of `data-each`.
  *
+ * If the API answers that a request has two readings, each choice becomes a button that submits the form again.
+ *
  * `<button data-dialog="ID">` opens a dialog, and `<button data-dialog-close>` closes the one that it is in.
  *
  * Forms are read with `getAttribute`, because a field hides the form's property of the same name, such as `dataset`.
@@ -96,6 +98,7 @@ function listEntries(form, submitter) {
   for (const field of form.elements) {
     if (!field.name || field.matches(":disabled, fieldset, output")) continue;
     if (field.matches("button, [type=submit]") && field !== submitter) continue;
+    if (field.closest(".choice") && !field.closest(".choice").contains(submitter)) continue;
     let texts = [field.value];
     if (isSwitch(field)) texts = [String(field.checked)];
     else if (field.type === "checkbox" || field.type === "radio") texts = field.checked ? texts : [];
@@ -236,7 +239,8 @@ async function send({ method, url, body }) {
     return { state: "error", messages: [message] };
   }
   if (!response.ok) {
-    return { state: "error", messages: result?.problems ?? [`The server responded with status ${response.status}.`] };
+    const messages = result?.problems ?? [`The server responded with status ${response.status}.`];
+    return { state: "error", messages, body: result };
   }
   if (typeof result?.pending === "string" && result.pending) {
     return { state: "pending", messages: [result.pending], body: result };
@@ -310,6 +314,31 @@ function showResult(form, state, summary, items = []) {
   if (form.isConnected) (form.querySelector("[data-result]") ?? form).append(result);
   else announce([summary, ...items].join(" "));
   return result;
+}
+
+/** Offer the choices of a request that has two readings. Its buttons replace the form's own until it is sent again. */
+function showChoices(form, { cause, choices }) {
+  const result = showResult(form, "pending", `${cause[0].toUpperCase()}${cause.slice(1)}.`);
+  result.classList.add("has-choices");
+  result.setAttribute("role", "alert");
+  const rows = choices.map(({ label, choose, variables }) => {
+    const fields = variables.map((name) => {
+      const input = createElement("input", { name: `variables.${name}`, autocomplete: "off", "data-send-empty": "" });
+      return createElement("label", { class: "field" }, createElement("span", {}, name), input);
+    });
+    const attributes = { class: "button", name: "choose", value: JSON.stringify(choose), "data-type": "json" };
+    const row = createElement("div", { class: "choice" }, ...fields, createElement("button", attributes, label));
+    // Enter would otherwise press the form's first button, which is another choice.
+    row.addEventListener("keydown", (event) => {
+      if (event.key !== "Enter" || !event.target.matches("input")) return;
+      event.preventDefault();
+      row.lastChild.click();
+    });
+    return row;
+  });
+  result.append(...rows);
+  result.tabIndex = -1;
+  result.focus(); // Neither choice is the default.
 }
 
 /** Show a line for each item of a `data-each` form, with the failures first. */
@@ -428,6 +457,7 @@ async function submit(form, submitter) {
     clearResult(form);
   }
   const requests = buildRequests(form, submitter);
+  clearResult(form);
   if (!requests.length) {
     showResult(form, "error", "Select at least one item.");
     return false;
@@ -442,6 +472,7 @@ async function submit(form, submitter) {
   const [{ state, body, messages: allMessages }] = outcomes;
   const messages = state === "error" ? showFieldProblems(form, allMessages) : allMessages;
   if (each) showItemResults(form, requests, outcomes);
+  else if (state === "error" && body?.choices) showChoices(form, body);
   else if (messages.length === 1) showResult(form, state, messages[0]);
   else if (messages.length) showResult(form, state, `The request has ${messages.length} problems:`, messages);
 
@@ -474,7 +505,7 @@ document.addEventListener("submit", async (event) => {
   if (!getOption(form, submitter, "method") || submitter?.getAttribute("formmethod")) return;
   event.preventDefault();
   if (busyForms.has(form)) return;
-  clearResult(form);
+  if (!submitter?.closest(".choice")) clearResult(form); // A choice has to stay until its fields have been read.
   setBusy(form, submitter, true);
   let isLeaving = false;
   try {
