@@ -1,8 +1,9 @@
 """Copies files into a directory of the user without losing anything that the user has written there.
 
-A file that still has the content in the `DeliveryRecord` can be replaced or removed. Any other file that is in the way
-is first moved to a backup directory, and the caller tells the user about it. All new files are copied before the first
-one is renamed to its place, so a full disk leaves the earlier ones as they were. Repeating a delivery completes it.
+A file that still has the content in the `DeliveryRecord` can be replaced, and can be removed if the store has a copy.
+Any other file that has to go is moved to a backup directory, and the caller tells the user about it. All new files are
+copied before the first one is renamed to its place, so a full disk leaves the earlier ones as they were. Repeating a
+delivery completes it.
 
     <project>/.warrener/delivered/<hash of the destination>.json    the record, with a `.lock` beside it
     <project>/.warrener/backups/<time>/                             the files that were in the way
@@ -70,6 +71,7 @@ class Delivery:
     Attributes:
         changed: The paths of the files and links that have been written.
         removed: The paths of the earlier results that have been removed.
+        retired: The new path of each of those that was moved to the backups.
         backups: The new path of each file of the user that was in the way.
         superseded: For each path that was left alone, the newer run whose results are there.
     """
@@ -81,7 +83,7 @@ class Delivery:
         self._access = access
         self._record_name = f"{name}.json"
         self._temporary_name = f".warrener-{name}"
-        self._backup_name = _new_backup_name()
+        self._backup_name = new_backup_name()
         self._record = DeliveryRecord()
         self._saved = b""
         self._real_dirs: dict[str, Path | None] = {"": directory}
@@ -89,6 +91,7 @@ class Delivery:
         self._descriptors = ExitStack()
         self.changed: list[str] = []
         self.removed: list[str] = []
+        self.retired: dict[str, Path] = {}
         self.backups: dict[str, Path] = {}
         self.superseded: dict[str, str] = {}
 
@@ -196,7 +199,7 @@ class Delivery:
             self._save()
             system.sync_filesystem(temporary)
             for name in plan.stale:
-                self._remove(name)
+                self._remove(name, is_orphan=name in plan.orphans)
             self.close()
             self._real_dirs = {"": self._directory}  # A directory may have been removed under another spelling.
             for number, entry in enumerate(changes):
@@ -255,12 +258,16 @@ class Delivery:
                 self._store.digests.remember(stats, entry.digest)
         self.changed.append(entry.path)
 
-    def _remove(self, name: str) -> None:
+    def _remove(self, name: str, *, is_orphan: bool) -> None:
         """Remove an earlier result, and the directories that this leaves empty."""
         found = self._inspect(name, is_followed=True)
         if found is not None and found.kind != "directory":
             self._check_allowed(found)
-            self._clear(found, is_replaceable=self._record.has_written(found))
+            is_own = self._record.has_written(found)
+            is_spare = found.kind == "link" or (not is_orphan and self._store.has_copy(found.key))
+            self._clear(found, is_replaceable=is_own and is_spare)
+            if is_own and not is_spare:
+                self.retired[name] = self.backups.pop(name)
             self.removed.append(name)
         parents = takewhile(lambda parent: not self._record.is_published(parent), iter_parents(name))
         with suppress(OSError):
@@ -292,9 +299,9 @@ class Delivery:
         for state_dir, path in ((self._state_dir, found.path), (nearby, name)):
             # A backup never replaces another, such as that of a file from this directory.
             while os.path.lexists(backup := state_dir / self._backup_name / path):
-                self._backup_name = _new_backup_name()
+                self._backup_name = new_backup_name()
             try:
-                _create_private_subdirectory(state_dir, "backups")
+                create_private_subdirectory(state_dir, "backups")
                 with _open_path(backup.parent, create=True) as backup_fd:
                     os.rename(name, backup.name, src_dir_fd=dir_fd, dst_dir_fd=backup_fd)
             except OSError as error:
@@ -391,7 +398,7 @@ def open_delivery(
     state_dir = project_dir / STATE_DIR_NAME
     state_dir = state_dir.resolve() if access.trusts_workflows else state_dir
     name = _get_record_name(directory, project_dir)
-    _create_private_subdirectory(state_dir, "delivered")
+    create_private_subdirectory(state_dir, "delivered")
     with _open_path(state_dir, create=True) as dir_fd:
         create_ignore_file(".gitignore", dir_fd=dir_fd)
     with _open_path(state_dir / "delivered", create=True) as dir_fd:
@@ -406,6 +413,14 @@ def open_delivery(
             yield delivery
 
 
+def read_record(directory: Path, project_dir: Path) -> DeliveryRecord:
+    """Return the record of a destination as it is now, without locking it. Both paths must be resolved."""
+    with suppress(OSError):
+        name = _get_record_name(directory, project_dir)
+        return DeliveryRecord((project_dir / STATE_DIR_NAME / f"delivered/{name}.json").read_bytes())
+    return DeliveryRecord()
+
+
 def has_deliveries(project_dir: Path) -> bool:
     """Return whether anything has been delivered to a project's own directory."""
     return (project_dir / STATE_DIR_NAME / f"delivered/{_get_record_name(project_dir, project_dir)}.json").exists()
@@ -415,16 +430,13 @@ def find_publisher(file: Path, project_dirs: Iterable[Path]) -> tuple[str, str] 
     """Return the run of one of some projects that last published a file, and the file's path among its outputs."""
     found = []
     for project_dir, directory in product(project_dirs, file.parents):
-        name = _get_record_name(directory.resolve(), project_dir.resolve())
         path = str(file.relative_to(directory))
-        with suppress(OSError):
-            record = DeliveryRecord((project_dir / STATE_DIR_NAME / f"delivered/{name}.json").read_bytes())
-            run = record.get_publisher(path)
-            found += [(run, path)] if run else []
+        if run := read_record(directory.resolve(), project_dir.resolve()).get_publisher(path):
+            found.append((run, path))
     return max(found, key=lambda pair: get_creation_key(pair[0]), default=None)
 
 
-def _create_private_subdirectory(state_dir: Path, name: str) -> None:
+def create_private_subdirectory(state_dir: Path, name: str) -> None:
     """Keep colleagues, who may enter the state directory of a personal server, out of one of its subdirectories.
 
     Any other `.warrener` follows the umask, because a worker writes it for people who are other Unix users.
@@ -434,7 +446,8 @@ def _create_private_subdirectory(state_dir: Path, name: str) -> None:
             os.mkdir(name, 0o700, dir_fd=dir_fd)
 
 
-def _new_backup_name() -> str:
+def new_backup_name() -> str:
+    """Return the path of a new directory of backups in a state directory."""
     return f"backups/{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(2)}"
 
 

@@ -265,23 +265,26 @@ class FileView:
     """The files that a sequence of manifests leaves, each of which is paired with the number of its task.
 
     A large manifest is searched in place, so that the cost of a selection does not depend on its size.
+
+    Attributes:
+        layers: The manifests, of which successive small ones are combined.
     """
 
     def __init__(self, layers: Iterable[tuple[int, Manifest]] = ()) -> None:
-        self._layers: list[tuple[int, Manifest]] = []
+        self.layers: list[tuple[int, Manifest]] = []
         for is_small, group in groupby(layers, lambda layer: len(layer[1]) <= _MAX_MERGED_ENTRIES):
             found = [*group]
-            self._layers += [(NO_TASK, overlay(starmap(_assign, found)))] if is_small else found
+            self.layers += [(NO_TASK, overlay(starmap(_assign, found)))] if is_small else found
 
     def select(self, pattern: str) -> list[Entry]:
         """Return what `Manifest.select` would for the combined manifests, with the `task` of each entry."""
         found: list[Entry] = []
-        for task, manifest in self._layers:
+        for task, manifest in self.layers:
             # `overlay` replaces the files that are written again, because it must see both versions.
             found = found and [entry for entry in found if not _is_removed(entry.path, manifest)]
             found = found and [e for e in found if e.kind == "directory" or e.path not in manifest.parents]
             found += _assign(task, manifest.select(pattern))
-        return [*overlay([found])] if len(self._layers) > 1 and len(found) > 1 else found
+        return [*overlay([found])] if len(self.layers) > 1 and len(found) > 1 else found
 
     def select_with_targets(self, patterns: Iterable[str]) -> Manifest:
         """Return the entries that any pattern selects, and those to which the symbolic links among them point."""
@@ -316,7 +319,7 @@ class FileView:
 
     def is_replaced(self, path: str) -> bool:
         """Return whether a task has written or removed a path, or replaced a directory that contains it."""
-        return any(_is_replaced(path, manifest) or _is_removed(path, manifest) for _, manifest in self._layers)
+        return any(_is_replaced(path, manifest) or _is_removed(path, manifest) for _, manifest in self.layers)
 
     def is_left_over(self, path: str, outputs: PathPatterns) -> bool:
         """Return whether the tasks would not have left a path, because they have removed it or own its form."""
@@ -325,12 +328,12 @@ class FileView:
     @cached_property
     def project_dirs(self) -> set[str]:
         """The output directories that tasks have written in the workflow's directory."""
-        found = (manifest.entries.get(path) for _, manifest in self._layers for path in manifest.removed)
+        found = (manifest.entries.get(path) for _, manifest in self.layers for path in manifest.removed)
         return {entry.path for entry in found if entry and entry.is_in_project and entry.kind == "directory"}
 
     def find_project_dir(self, path: str) -> Entry | None:
         """Return the one of the `project_dirs` that has a path, unless a task has since replaced the path elsewhere."""
-        for task, manifest in reversed(self._layers):
+        for task, manifest in reversed(self.layers):
             for name in (path, *iter_parents(path)):
                 entry = manifest.entries.get(name)
                 if name in manifest.removed and entry and entry.is_in_project and entry.kind == "directory":
@@ -341,7 +344,7 @@ class FileView:
 
     def combine(self) -> Manifest:
         """Return one manifest that has the same effect as all of them."""
-        return overlay(starmap(_assign, self._layers))
+        return overlay(starmap(_assign, self.layers))
 
 
 def _assign(task: int, entries: Iterable[Entry]) -> Iterable[Entry]:

@@ -128,7 +128,7 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
     from warrener.files.local_access import LocalAccess
     from warrener.files.manifest import is_inner_path
     from warrener.packaging.uploads import get_digest_cache
-    from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches
+    from warrener.workflows.published_outputs import RESULT_LIST, ResultList, build_result, list_matches
 
     download = scratch / "download"
     client.download_file(run, RESULT_LIST, download)
@@ -151,11 +151,8 @@ def _deliver(client: Client, run: str, directory: Path, scratch: Path, notify: C
                 store.adopt(digest, download)
             except DigestMismatchError:
                 raise OSError(f"{entry.path} has been replaced among the run's files") from None
-    backups = {name: str(path) for name, path in delivery.backups.items()}
     others = list_matches(destination, results.run.patterns, LocalAccess(trusts_workflows=True))
-    result = PublishResult(
-        str(destination), results.entries, delivery.changed, delivery.removed, backups, delivery.superseded, others
-    )
+    result = build_result(destination, results.entries, delivery, others)
     paths = [str(destination / entry.path) for entry in result.list_files()]
     leftovers = result.list_leftovers()
     shown = [str(destination / name) for name in leftovers[:5]]

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.shell_and_paths import normalize_path
+from warrener.files.delivery import Delivery
 from warrener.files.delivery_record import Publication
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import (
@@ -21,6 +22,7 @@ from warrener.files.manifest import (
     is_selected,
     parse_entry,
 )
+from warrener.files.output_units import Lineage
 from warrener.files.workspace import format_names
 from warrener.sdk.file_access import list_file_versions
 from warrener.workflows.job_inputs import match_source_paths
@@ -69,6 +71,7 @@ class PublishResult(NamedTuple):
         backups: The absolute path or URL to which each of the user's files was moved that was in the way.
         superseded: For each result that was not published, the newer run whose results are there.
         others: The visible files that `publish` matches at the destination, whoever has written them.
+        retired: The absolute path or URL to which each of the `removed` results was moved, unless it was deleted.
     """
 
     destination: str
@@ -78,6 +81,7 @@ class PublishResult(NamedTuple):
     backups: dict[str, str]
     superseded: dict[str, str]
     others: set[str]
+    retired: dict[str, str]
 
     def list_files(self) -> list[Entry]:
         """Return the files and links that are at the destination now."""
@@ -91,9 +95,11 @@ class PublishResult(NamedTuple):
         """Return what the summary of the run must say."""
         warnings = []
         if self.backups:
-            places = {path.removesuffix(name).removesuffix(Path(name).name) for name, path in self.backups.items()}
-            names = format_names([*self.backups])
-            warnings.append(f"moved your version of {names} to {format_names([*places])}")
+            warnings.append(f"moved your version of {_describe_moves(self.backups)}")
+        if self.retired:
+            warnings.append(f"moved what is no longer a result: {_describe_moves(self.retired)}")
+        if deleted := sorted({*self.removed} - self.retired.keys() - self.backups.keys()):
+            warnings.append(f"removed what is no longer a result: {format_names(deleted)}; its run still has a copy")
         if self.superseded:
             warnings.append(
                 f"did not publish {format_names([*self.superseded])}, because the newer run "
@@ -101,6 +107,19 @@ class PublishResult(NamedTuple):
                 "to replace its results, start a new run that has no earlier logical time"
             )
         return warnings
+
+
+def _describe_moves(moves: dict[str, str]) -> str:
+    places = {path.removesuffix(name).removesuffix(Path(name).name) for name, path in moves.items()}
+    return f"{format_names(sorted(moves))} to {format_names([*places])}"
+
+
+def build_result(destination: Path, entries: Sequence[Entry], delivery: Delivery, others: set[str]) -> PublishResult:
+    """Return what a delivery to a directory has published."""
+    backups, retired = ({name: str(path) for name, path in m.items()} for m in (delivery.backups, delivery.retired))
+    return PublishResult(
+        str(destination), entries, delivery.changed, delivery.removed, backups, delivery.superseded, others, retired
+    )
 
 
 def list_requested(spec: StageTaskSpec, outputs: FileView) -> StageTaskSpec:
@@ -150,7 +169,16 @@ def describe_publication(spec: StageTaskSpec, workflow: str, run: str) -> Public
         logical_time,
         variants,
         may_be_empty=spec.may_be_empty,
+        is_mirror=spec.publish.mirror,
     )
+
+
+def add_lineage(run: Publication, outputs: FileView, results: Iterable[Entry]) -> Publication:
+    """Return a publication with the units among the outputs of its run, and with the lineage of its results."""
+    lineage = Lineage(outputs)
+    units = {unit: [entry.path for entry in outputs.select(unit)] for unit in sorted(lineage.list_units())}
+    found = ((entry.path, (lineage.get_unit(entry), lineage.list_origins(entry))) for entry in results if units)
+    return run._replace(units=units, lineage={path: facts for path, facts in found if any(facts)})
 
 
 def select_published(outputs: FileView, patterns: Sequence[str], *, has_links: bool = True) -> list[Entry]:

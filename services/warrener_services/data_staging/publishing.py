@@ -31,7 +31,15 @@ from warrener.files.transfers.base import ObjectStoreTransfer, TransferObserver,
 from warrener.fs.threads import run_in_thread
 from warrener.sdk.journal import Journal
 from warrener.workflows.job_inputs import SourceReader, list_current
-from warrener.workflows.published_outputs import RESULT_LIST, PublishResult, ResultList, list_matches, select_published
+from warrener.workflows.published_outputs import (
+    RESULT_LIST,
+    PublishResult,
+    ResultList,
+    add_lineage,
+    build_result,
+    list_matches,
+    select_published,
+)
 from warrener.workflows.source_versions import SourceVersions
 from warrener.workflows.spec.task_kinds import StageTaskSpec
 from warrener_services.data_staging.directory_copy import MAX_CONCURRENT_FILES
@@ -69,12 +77,8 @@ async def publish_to_directory(
 
     def deliver() -> PublishResult:
         with open_delivery(destination, files.local, project_dir, access) as delivery:
-            delivery.place(entries, run)
-        backups = {name: str(path) for name, path in delivery.backups.items()}
-        others = list_matches(destination, run.patterns, access)
-        return PublishResult(
-            str(destination), entries, delivery.changed, delivery.removed, backups, delivery.superseded, others
-        )
+            delivery.place(entries, add_lineage(run, outputs, entries))
+        return build_result(destination, entries, delivery, list_matches(destination, run.patterns, access))
 
     try:
         destination, project_dir, entries = await run_in_thread(locate)
@@ -101,7 +105,7 @@ async def offer_to_client(to: str, run: Publication, outputs: FileView, task: Ta
 
     def store() -> list[Entry]:
         entries = select_published(outputs, run.patterns)
-        data = ResultList(to, run, entries).to_bytes()
+        data = ResultList(to, add_lineage(run, outputs, entries), entries).to_bytes()
         digest = task.files.local.add_bytes(data)
         task.outputs[RESULT_LIST] = Entry(RESULT_LIST, "file", 0o644, time.time_ns(), len(data), digest)
         return entries
@@ -131,6 +135,7 @@ class BucketPublisher:
         """Upload the files that differ, and remove the stale ones. Raises `TaskFailedError` and `OSError`."""
         selected = await run_in_thread(select_published, outputs, run.patterns, has_links=False)
         entries = [entry for entry in selected if entry.kind == "file"]
+        run = await run_in_thread(add_lineage, run, outputs, selected)
         async with self._lock():
             saved = await self._read_record()
             record = DeliveryRecord(saved)
@@ -151,7 +156,10 @@ class BucketPublisher:
 
             replaced = (*(entry.path for entry in changes if entry.path in found), *removed)
             foreign = [name for name in replaced if not record.has_written(found[name])]
-            await map_concurrently(self._back_up, foreign, MAX_CONCURRENT_FILES)
+            own = [name for name in removed if record.has_written(found[name])]
+            absent = await run_in_thread(self._list_only_copies, [found[name] for name in own])
+            retired = sorted({*own}.intersection([*absent, *plan.orphans]))
+            await map_concurrently(self._back_up, [*foreign, *retired], MAX_CONCURRENT_FILES)
             for entry in plan.entries:
                 record.begin(entry, found.get(entry.path), run)
             saved = await self._save_record(record, saved) if changes else saved
@@ -161,7 +169,11 @@ class BucketPublisher:
             await self._save_record(record, saved)
         changed = [entry.path for entry in changes]
         others = await self._list_matches(run.patterns, entries)
-        return PublishResult(self._url[:-1], entries, changed, removed, self._backups, plan.superseded, others)
+        moved = {name: self._backups.pop(name) for name in retired}
+        return PublishResult(self._url[:-1], entries, changed, removed, self._backups, plan.superseded, others, moved)
+
+    def _list_only_copies(self, files: Sequence[Entry]) -> list[str]:
+        return [entry.path for entry in files if not self._files.files.local.has_copy(entry.key)]
 
     async def _read_record(self) -> bytes:
         if await self._bucket.compute_checksums(self._url, [_RECORD_NAME]) == [None]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import stat
@@ -49,9 +50,11 @@ class Project:
         return [describe(*item) for item in tree.items()]
 
     def publish(self, tree: Tree | list[Entry], second: int, workflow: str = "w", **fields) -> Delivery:
-        """Publish `out` as a run that was created at this second."""
+        """Publish `out`, which one job has made, as a run that was created at this second."""
         run = new_run_id(datetime.fromtimestamp(second, UTC), 0, Random(second))
         entries = self.describe(tree) if isinstance(tree, dict) else tree
+        if members := [entry.path for entry in entries if entry.path.startswith("out") and entry.kind != "removed"]:
+            fields = {"units": {"out": members}, "lineage": dict.fromkeys(members, ("out", ())), **fields}
         with open_delivery(self.results, self.store, self.directory, self.access) as delivery:
             delivery.place(entries, Publication(workflow, run, **{"patterns": ["out"], **fields}))
         return delivery
@@ -99,14 +102,14 @@ TREES = st.dictionaries(PATHS, st.sampled_from(["1", "2", "/", "-> a", "-> b"]),
 STEPS = st.lists(st.tuples(TREES, st.none() | st.integers(0, 20)), max_size=4)
 
 
-@given(steps=STEPS, last=TREES)
-def test_results_equal_those_of_first_delivery_after_any_history(steps, last: Tree) -> None:
+@given(steps=STEPS, last=TREES, is_mirror=st.booleans())
+def test_results_equal_those_of_first_delivery_after_any_history(steps, last: Tree, *, is_mirror: bool) -> None:
     with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other:
         used, fresh = Project(Path(one)), Project(Path(other))
         for second, (tree, lifetime) in enumerate([*steps, (last, None)]):
             entries = [*overlay([used.describe(tree)])]
             with kill_after(lifetime):
-                used.publish(entries, second)
+                used.publish(entries, second, is_mirror=is_mirror)
         entries = [*overlay([fresh.describe(last)])]
         with kill_after(None):
             fresh.publish(entries, 0)
@@ -238,6 +241,28 @@ def test_workflows_keep_each_others_files(project: Project) -> None:
     assert read(project.results) == {"out/one": "1", "out/both": "b", "out/old": "o", "out/two": "2"}
     project.publish({"out/one": "1"}, 4, "one")
     assert read(project.results) == {"out/one": "1", "out/two": "2"}
+
+
+def test_results_of_other_jobs_stay_even_if_their_run_is_older(project: Project) -> None:
+    for name, second in (("b", 2), ("a", 1), ("c", 3)):
+        project.publish({f"out/{name}": name}, second, units={}, lineage={})
+    assert read(project.results) == {"out/a": "a", "out/b": "b", "out/c": "c"}
+
+
+def test_vanished_result_goes_to_the_backups_if_it_is_the_only_copy(project: Project) -> None:
+    project.publish({"out/a": "1", "out/b": "2"}, 1)
+    shutil.rmtree(project.store.root)
+    assert project.publish({"out/a": "1"}, 2).retired["out/b"].read_text() == "2"
+
+
+def test_result_of_an_unknown_unit_goes_to_the_backups_if_its_directory_is_replaced(
+    project: Project,
+) -> None:
+    project.publish({"out/a": "1", "out/b": "2"}, 1)
+    (record,) = project.directory.glob("**/delivered/*.json")
+    record.write_text(json.dumps({path: fields[:2] for path, fields in json.loads(record.read_text()).items()}))
+    assert project.publish({"out/a": "1"}, 2, units={}, lineage={}).removed == []
+    assert [*project.publish({"out/a": "1"}, 3).retired] == ["out/b"]
 
 
 def test_pattern_without_results_keeps_the_earlier_ones(project: Project) -> None:
