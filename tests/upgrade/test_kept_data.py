@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import json
 import shutil
 import zlib
 from pathlib import Path
@@ -89,3 +90,25 @@ def test_two_gateways_move_whole_uploads_and_keep_a_damaged_one(upgrade, databas
     stored = {path.parts[-3]: path.read_bytes() for path in tmp_path.glob(f"contents/store/*/*/{digest}")}
     assert stored == {"whole": content}
     assert [*tmp_path.glob("contents/store/*/incoming/*")] == []
+
+
+def test_deployed_commands_in_the_project_keep_their_old_outputs(upgrade) -> None:
+    tasks = {
+        "z": {"shell": 'echo "é" >> db', "outputs": "db"},
+        "private": {"shell": "true", "workdir": "private"},
+        "files": {"script": "a.py", "outputs": ["table"]},
+        "directory": {"script": "a.py", "outputs": "days/"},
+        "short": "true",
+    }
+    definition = {"workflow": "daily", "defaults": {"workdir": "project"}, "tasks": tasks}
+    text = json.dumps(definition, separators=(",", ":"))
+    url = upgrade(
+        "0.3.0",
+        f"""INSERT INTO workflows (digest, definition, is_selection) VALUES ('{"a" * 64}', '{text}', FALSE);
+        INSERT INTO deployed VALUES ('default/daily', 1, '{"a" * 64}', NULL, 0, 'ann', 'ann', 0);""",
+    )
+    [(stored,)] = query(url, "SELECT definition FROM workflows JOIN deployed USING (digest) WHERE owner = 'ann'")
+    assert query(url, f"SELECT definition FROM workflows WHERE digest = '{'a' * 64}'") == [(text,)]
+    for name in ("z", "directory"):
+        tasks[name]["old_outputs"] = "keep"
+    assert json.dumps(json.loads(stored)) == json.dumps(definition)

@@ -42,7 +42,7 @@ class RunCommandRequest(RequestModel):
 
 
 _PathText = Annotated[str, Field(max_length=4096)]
-_CHOOSE_FIELD = Field(
+_CHOOSE_FIELD: list[RerunChoice] = Field(
     default=[],
     max_length=10,
     description="What to do if continuing the run has two readings. The response with status 409 lists the choices.",
@@ -53,9 +53,7 @@ class ContinueRequest(RunCommandRequest):
     """The base of requests that continue a finished run, with the answers to its possible questions."""
 
     choose: list[RerunChoice] = _CHOOSE_FIELD
-    variables: dict[
-        Annotated[str, Field(max_length=200)], Annotated[str, Field(max_length=100_000, pattern=r"^[^\x00]*$")]
-    ] = Field(
+    variables: dict[Annotated[str, Field(max_length=200)], Annotated[str, Field(max_length=100_000)]] = Field(
         default={},
         max_length=1_000,
         repr=False,

@@ -33,6 +33,7 @@ _IGNORED_FIELDS = frozenset(
         "resources",
         "notice",
         "index_hint",
+        "old_outputs",
         "target_options",
         "timeout",
         "checkpoint",

@@ -10,7 +10,7 @@
     <site>/work/<attempt>/trace.*     with `--check-inputs`, what `strace` has recorded for each of its commands
     <site>/work/<attempt>/oldest      an empty file that any purge by age deletes, because its times are in 1970
     <site>/work/<attempt>/failed/     what the previous attempt wrote, which is removed together with this directory
-    <site>/failed/<run>/<n>/          what the task's latest attempt wrote, if it failed
+    <site>/failed/<run>/<n>/          what the task's latest attempt wrote, if it failed, or else its undeclared files
 
 The record starts with the paths of the inputs, which the runner checks before it starts the job (see `Job.input_list`).
 A line of JSON with the plan follows. The result of collecting the outputs is appended before the first one is moved.
@@ -49,6 +49,7 @@ from warrener.files.manifest import (
     iter_parents,
     parse_entry,
 )
+from warrener.files.undeclared_files import make_room, replace_undeclared
 from warrener.fs.safe_io import (
     Descriptor,
     open_for_append,
@@ -90,6 +91,7 @@ class WorkspacePlan(NamedTuple):
         support: The entries of `support/`.
         context: A text that `collect` returns unchanged.
         stores_manifests: Whether `collect` also stores the manifests, because the host's store is the run's own.
+        job: A file name that is the same in every run for a job with a private directory and these outputs.
     """
 
     inputs: Sequence[Entry] = ()
@@ -103,6 +105,7 @@ class WorkspacePlan(NamedTuple):
     writable: Sequence[str] = ()
     optional: Sequence[str] = ()
     stores_manifests: bool = False
+    job: str = ""
 
     @classmethod
     def from_json(cls, fields: Sequence[Any]) -> WorkspacePlan:
@@ -253,6 +256,7 @@ class Workspace:
         self._taken = {key for key, count in uses.items() if count == 1 and takes_contents}
         self._linked = self._select_linked(inner, plan)
         copied = [entry for entry in files if entry not in self._linked and entry.key not in self._taken]
+        make_room(self._site, 2 * sum(entry.size_bytes for entry in copied))
         with reserve_space(self._path, copied, self._store):
             missing = self._place(inner, "files", nesting, placed)
             missing |= self._place(plan.support, "support", "", _Placed(WorkspacePlan(), {}))
@@ -375,6 +379,8 @@ class Workspace:
         if placed.plan.stores_manifests:
             collected = self._store_manifests(placed.plan, collected)
         self._store.sync(filter(None, [*(entry.key for entry in files), collected.output_manifest]))
+        if placed.plan.job:
+            replace_undeclared(self._site, placed.plan.job, self._ref, has_files=bool(collected.discarded))
         return collected
 
     def _store_manifests(self, plan: WorkspacePlan, collected: CollectedOutputs) -> CollectedOutputs:
@@ -424,7 +430,7 @@ class Workspace:
                 raise TaskFailedError(FailureCause.LOST, message) from None
 
     def keep_failed(self, tails: Collection[str] = ()) -> FailedOutputs:
-        """Keep a failed job's exception and its files in a private directory, and read the ends of `tails`."""
+        """Keep a job's exception and its files that `collect` has not stored, and read the ends of `tails`."""
         if (record := self._read_record()) is None:
             return FailedOutputs()
         placed = record.placed
@@ -435,10 +441,12 @@ class Workspace:
         job_dir = Path(self._get_job_dir(placed.plan))
         kept_dir = self._site.get_failed_dir(self._ref)
         given = {signature.rpartition(" ")[0] for signature in placed.signatures.values()}
+        collected = record.collected.entries if record.collected else ()
+        stored = {entry.path for entry in collected if entry.kind == "file" and self._store.has_copy(entry.key)}
         sizes = {
             name: stats.st_size
             for name, stats in _walk(job_dir, is_lenient=True)
-            if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files
+            if stat.S_ISREG(stats.st_mode) and name not in placed.plan.inline_files and name not in stored
             if get_signature(stats).rpartition(" ")[0] not in given  # The job may have renamed an input.
         }
         is_kept = False
@@ -450,7 +458,7 @@ class Workspace:
                 (kept_dir / name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 _link_or_copy(job_dir / name, kept_dir / name)
                 is_kept = True
-        ends = {name: _read_end(job_dir / name) for name in tails if name in sizes}
+        ends = {name: _read_end(job_dir / name) for name in tails if name in sizes or name in stored}
         return FailedOutputs(
             str(kept_dir.absolute()) if is_kept else "",
             sorted(sizes)[:_MAX_LISTED_NAMES],

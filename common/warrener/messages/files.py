@@ -30,6 +30,7 @@ MAX_LAYERS = 4_000
 """The maximum number of manifests in one dispatch. More are first combined by a `MergeRequest`."""
 MAX_MISSING_TASKS = 5_000
 MAX_COPIED_BYTES = 2**53 - 1
+MAX_PLANNED_PATHS = 2_000
 MAX_QUERIES = 200
 """The maximum number of `InputQuery` objects in one message."""
 MAX_TRACE_CHARS = 4_000
@@ -166,6 +167,8 @@ class InputQuery(MessageModel):
     """With `time_s`, what a succeeded task has read. The upstream outputs among those files replace `layers`."""
     is_linked: bool = False
     """With both, asks for the digests of a new job with its own `layers`: the recorded one if nothing has changed."""
+    lacks_script_files: bool = False
+    """Whether `recorded` lacks the files that the job's scripts name. They are then no change."""
     chain: RunIdText | None = None
     """With `time_s`, the first run of the task's chain. What the jobs of that chain have written is no change."""
     is_size_only: bool = False
@@ -174,6 +177,10 @@ class InputQuery(MessageModel):
     """Asks only for the `problem` that would keep the job's outputs from being accepted. No file is read."""
     needs_total_size: bool = False
     """Asks only for `size_bytes`."""
+    task: MessageText = ""
+    """In a dry run, the name of the workflow, a slash, and the name of the task or item."""
+    planned: list[str] = Field(default=[], max_length=MAX_PLANNED_PATHS)
+    """In a dry run, the paths and patterns that upstream tasks would write first."""
 
 
 class InputDigests(MessageModel):

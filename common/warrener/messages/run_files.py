@@ -76,6 +76,7 @@ class RunFileRequest(MessageBody):
     - `inputs` answers the first few `queries`.
     - `items` returns a page of the glob or the files that list the items of a map.
     - `deleted` lists the tasks of those layers whose temporary outputs have been deleted.
+    - `forecast` returns as `page` what publishing the files of `layers` would do to earlier results.
     - `survey` lists the runs that have directories at the worker's site or on its job host.
     - `clean` deletes what `cleanup` allows.
     - `measure` returns as `freed` what the runs in `owners` keep, with their numbers as the `kind`, and as `size_bytes`
@@ -89,8 +90,9 @@ class RunFileRequest(MessageBody):
     """Stays the same when the gateway asks again for a result that was pending."""
     project: ProjectText
     action: Literal[
-        "find", "fetch", "view", "list", "inputs", "items", "deleted", "survey", "clean", "measure", "remember"
-    ]
+        "find", "fetch", "view", "list", "inputs", "items", "deleted", "forecast", "survey", "clean", "measure",
+        "remember",
+    ]  # fmt: skip
     run: RunIdText | None = None
     run_site: LongString = ""
     """The site of the run, if that is not the worker's."""
@@ -106,7 +108,7 @@ class RunFileRequest(MessageBody):
     """Whether `fetch` must neither verify the file nor get it from another host. It may then send nothing."""
     queries: list[InputQuery] = Field(default=[], max_length=MAX_QUERIES)
     listing: dict[str, Json] | None = None
-    """A `ListingSpec`."""
+    """A `ListingSpec`, or a `ForecastRequest`."""
     code_address: UploadDownloadLink | None = None
     cleanup: CleanupOrder | None = None
     owners: dict[RunIdText, LayerTask] = Field(default={}, max_length=MAX_CLEANED_RUNS)

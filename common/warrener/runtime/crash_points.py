@@ -21,6 +21,7 @@ CRASH_POINTS: dict[str, str] = {
     "worker.inputs-staged": "a job's inputs are in its own directory, but the job has not started",
     "worker.started": "a runner has the job, with `before`, `after` and its checkpoint, "
     "but the worker is not monitoring it yet",
+    "worker.outputs-collected": "the outputs of a job are in a store, but its old ones are still aside",
     "worker.outputs-stored": "the outputs of a job are in a store, but have not been reported",
     "worker.executed": "a claimed attempt has ended, but its report is not in the spool",
     "worker.spooled": "the report is in the spool, but has not been sent",

@@ -221,6 +221,7 @@ class FieldBuilder:
             "env": map_leaves(env, escape) | secrets,
             "resources": to_json({name: get(name) for name in ("cpus", "memory", "gpus", "disk")}),
             **{name: to_json(get(name)) for name in ("target", "target_options", "workdir", "input_mode")},
+            "old_outputs": get("old_outputs"),
         })  # fmt: skip
 
     def build_script(self, command: str) -> str:

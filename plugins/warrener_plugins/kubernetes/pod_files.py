@@ -121,6 +121,8 @@ def stage_out(values: dict[str, Any], *, may_have_succeeded: bool, may_have_fail
             report = report._replace(error=(getattr(error, "cause", FailureCause.ERROR), str(error)))
             report = report if may_have_failed else _keep_failed(report, workspace, store, files)
         else:
+            if outputs.discarded and not may_have_failed:
+                report = _keep_failed(report, workspace, store, files)
             report = report._replace(outputs=outputs)
             files |= {entry.key: store.get_path(entry.key) for entry in outputs.entries if entry.kind == "file"}
     key = store.add_bytes(json.dumps(report).encode())

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 from pydantic import ValidationError
 
-from warrener.api.runs import DryRunAction, DryRunTaskView, DryRunView
+from warrener.api.runs import DryRunAction, DryRunTaskView, DryRunView, PublishingForecastView
 from warrener.cache.cache_keys import (
     PickleScope,
     WorkKey,
@@ -63,6 +63,7 @@ from warrener.files.manifest import matches_glob
 from warrener.messages.files import (
     MAX_COPIED_BYTES,
     MAX_LAYERS,
+    MAX_PLANNED_PATHS,
     MAX_QUERIES,
     InputDigests,
     InputQuery,
@@ -190,13 +191,17 @@ class _Touched(NamedTuple):
 
 
 class _Job(NamedTuple):
-    """A job that may get copies of its inputs. `layers` has the outputs of its cached upstream tasks."""
+    """A job that may get copies of its inputs, or find old outputs.
+
+    `layers` has the outputs of its cached upstream tasks. `planned` has what the others write, if it is in the project.
+    """
 
     prediction: _Prediction
     queue: str
     body: dict[str, Json]
     layers: list[Layer]
     has_explicit_needs: bool
+    planned: list[str] | None
 
 
 @dataclass(slots=True)
@@ -293,7 +298,7 @@ async def predict_run(
     tasks = [
         DryRunTaskView.from_row(one, output=parse_output(one.output) if has_calls else None) for one in predictor.listed
     ]
-    return DryRunView(workflow=plan.name, tasks=tasks, copied_bytes=copied_bytes)
+    return DryRunView(workflow=plan.name, tasks=tasks, copied_bytes=copied_bytes, publishing=predictor.publishing)
 
 
 class _RunPredictor:
@@ -306,6 +311,7 @@ class _RunPredictor:
         self._run = run
         self._files = SiteFileClient(gateway, run.project, run.env_id)
         self.listed: list[_Prediction] = []
+        self.publishing: PublishingForecastView | None = None
         self._computed: dict[str, _Prediction] = {}
         """The task that would compute each cache key."""
         self._near: RunRow | None = None
@@ -339,6 +345,8 @@ class _RunPredictor:
                 self._outcomes[task.n] = _TaskOutcome([_Prediction(task.name, "run")])
                 if message := describe_missing_result(task.spec, self._iter_writers):
                     self._add(_predict_failure(task.name, message))
+                else:
+                    self.publishing = await self._forecast_publishing(task)
             elif task.role is TaskRole.BUILDER:
                 output = await gateway.read(partial(self._find_built_environment, task))
                 built = _Prediction("its environment, which is new", "run", output=output, is_repeatable=True)
@@ -352,12 +360,16 @@ class _RunPredictor:
     async def measure_copies(self) -> int:
         """Return the bytes of existing files that the jobs which would run get copied. Call `predict` first.
 
-        This also predicts the failure of a job whose input is missing on its host, unless another task may create it.
+        This also predicts the failure of a job whose input is missing on its host, unless another task may create it,
+        and that of a job which would find files of earlier runs in the project.
         """
         by_queue: dict[str, list[InputQuery]] = {}
         for n, job in enumerate(self._jobs):
             if job.prediction.action == "run":
-                query = InputQuery(n=n, job=job.body, layers=job.layers, is_size_only=True)
+                task = f"{self._plan.name}/{job.prediction.name}"
+                query = InputQuery(
+                    n=n, job=job.body, layers=job.layers, is_size_only=True, task=task, planned=job.planned or []
+                )
                 by_queue.setdefault(job.queue, []).append(query)
         total_bytes = 0
         for queue, queries in by_queue.items():
@@ -366,10 +378,29 @@ class _RunPredictor:
                 total_bytes += sum(answer.copied_bytes for answer in answers)
                 for answer in answers:
                     job = self._jobs[answer.n]
-                    if answer.is_task_error and job.body.get("code") and not job.has_explicit_needs:
+                    is_certain = job.planned is not None or (job.body.get("code") and not job.has_explicit_needs)
+                    if answer.is_task_error and is_certain:
                         job.prediction.action = "fail"
                         job.prediction.reason = answer.problem
         return min(total_bytes, MAX_COPIED_BYTES)
+
+    async def _forecast_publishing(self, task: TaskPlan) -> PublishingForecastView | None:
+        """Ask a job worker what would become of the earlier results."""
+        self._upstream = None
+        spec = task.spec if task.is_unresolved else {"task_numbers": {}, "template": task.spec}
+        queue = next((one.scheduling_key.task_queue for one in self._plan.tasks if one.kind is TaskKind.JOB), None)
+        layers = self._list_layers(task, None, ())
+        uncached = (one for one in self.listed if one.entry is None and one.action != "skip")
+        planned = sorted({path for one in uncached for path in one.writes} - {_ANY_FILE})
+        if queue is None or isinstance(layers, _Prediction) or len(planned) > MAX_PLANNED_PATHS:
+            return None
+        with suppress(NoWorkerError, TaskFailedError, TemplateError):
+            body = _render(task, spec, *self._get_results(spec))
+            if isinstance(body, dict) and body.get("directory") and not body.get("code"):
+                request = {"spec": body, "workflow": self._plan.name, "run": self._run.id, "planned": planned}
+                found = await self._files.request(self._near, queue, action="forecast", layers=layers, listing=request)
+                return PublishingForecastView.model_validate(found.page) if found.page else None
+        return None
 
     def _iter_writers(self, n: int, path: str) -> Iterator[tuple[str, TaskState | None]]:
         """Yield the name and the expected state of a task, or of those of its items that write a path."""
@@ -403,7 +434,9 @@ class _RunPredictor:
             queries = []
             for n, job in enumerate(jobs):
                 previous = tx.events.get_latest_result(compute_task_id(job.spec, self._run))
-                queries.append(InputQuery(n=n, job=job.body, touch=build_touch_request(job.spec["touch"], previous)))
+                touch = build_touch_request(job.spec["touch"], previous)
+                task = f"{self._plan.name}/{job.prediction.name}"
+                queries.append(InputQuery(n=n, job=job.body, touch=touch, task=task))
             return queries
 
         with suppress(NoWorkerError):
@@ -802,13 +835,25 @@ class _RunPredictor:
         if "touch" in spec:
             self._touched.append(_Touched(prediction, task.scheduling_key.task_queue, known, spec))
         prediction.is_repeatable = task.kind in (TaskKind.ENV, TaskKind.STAGE)
-        if task.kind is TaskKind.JOB and not prefers_project_dir(known.get("workdir"), known.get("function")):
+        is_in_project = prefers_project_dir(known.get("workdir"), known.get("function"))
+        may_stop = is_in_project and "function" not in known and known.get("old_outputs") != "keep"
+        if task.kind is TaskKind.JOB and (may_stop or not is_in_project):
             layers = self._list_layers(task, index, ())
             assert not isinstance(layers, _Prediction)
             builders = (n for n in task.needs if self._plan.tasks[n].role is TaskRole.BUILDER)
             has_explicit_needs = not {*task.needs} <= {*task.inferred_needs, *builders}
-            self._jobs.append(_Job(prediction, task.scheduling_key.task_queue, known, layers, has_explicit_needs))
+            planned = self._list_planned(task, known) if may_stop else None
+            queue = task.scheduling_key.task_queue
+            self._jobs.append(_Job(prediction, queue, known, layers, has_explicit_needs, planned))
         return self._add(prediction)
+
+    def _list_planned(self, task: TaskPlan, body: Mapping[str, Any]) -> list[str]:
+        """Return what the upstream tasks that are not cached may write among the inputs and outputs of a job."""
+        upstream = self._get_upstream(task)
+        paths = [path for name in ("inputs", "outputs") for path in body.get(name, ()) if isinstance(path, str)]
+        writers = self._writers.find(paths, {*upstream.whole, *(n for n, _ in upstream.followed)})
+        planned = sorted({pattern for writer in writers for pattern in writer.writes} - {_ANY_FILE})
+        return planned if len(planned) <= MAX_PLANNED_PATHS else [_ANY_FILE]
 
     async def _start_lookup(
         self, task: TaskPlan, name: str, spec: Mapping[str, Any], body: dict[str, Json] | _Prediction, *,

@@ -214,7 +214,13 @@ class JobExecutor:
             return await self._execute_job(assignment)
 
     async def _execute_job(self, assignment: AssignedAttempt) -> Json:
-        return await self._complete(await self._start(assignment))
+        try:
+            launched = await self._start(assignment)
+        except TaskFailedError:
+            if assignment.ref not in self._launcher.handles:
+                await await_uninterrupted(self._files.restore_old_outputs(assignment.ref, assignment))
+            raise
+        return await self._complete(launched)
 
     async def _execute_file_request(self, assignment: AssignedAttempt) -> Json:
         dispatch = assignment.dispatch
@@ -316,7 +322,7 @@ class JobExecutor:
         attempt = self._choose(assignment, spec)
         job = await self._build(attempt, spec, self._inherited_env.select(None))
         try:
-            yield await self._stage(attempt, spec, job)
+            yield await self._stage(attempt, spec, job, is_started=False)
         finally:
             with contextlib.suppress(TimeoutError):  # The host is down, and a cleanup will remove the directory.
                 await asyncio.wait_for(self._files.host.remove(assignment.ref), STOPPED_COLLECTION_TIMEOUT_S)
@@ -350,7 +356,7 @@ class JobExecutor:
         async with self._build_semaphore:
             return await asyncio.to_thread(build)
 
-    async def _stage(self, attempt: _Attempt, spec: JobSpec, job: Job) -> Job:
+    async def _stage(self, attempt: _Attempt, spec: JobSpec, job: Job, *, is_started: bool = True) -> Job:
         """Give a job its files, and return it as its isolation lets it reach them."""
         assignment = attempt.assignment
         dispatch = assignment.dispatch
@@ -360,7 +366,7 @@ class JobExecutor:
         await attempt.isolation.verify(dispatch, spec)
         support = await attempt.kind.list_support(dispatch, spec, report)
         env = await self._inherited_env.get(dispatch, report)
-        mounts = await self._files.stage(assignment, attempt.spec, env, report, support)
+        mounts = await self._files.stage(assignment, attempt.spec, env, report, support, is_started=is_started)
         await self._checkpoints.restore(assignment)
         crash_point("worker.inputs-staged")
         job = replace(job, input_list=str(self._files.host.site.get_input_list(dispatch.ref).absolute()))
@@ -401,8 +407,13 @@ class JobExecutor:
         assignment.timeout_start_s = asyncio.get_running_loop().time()
         reader = self._target.open_output(launched.handle)
         follower = JobFollower(assignment, reader, launched.redactor, self._host_access)
-        ended = await self._follow(launched, follower)
-        return await self._collect(launched, follower, ended)
+        try:
+            ended = await self._follow(launched, follower)
+            return await self._collect(launched, follower, ended)
+        except BaseException as error:
+            if isinstance(error, Exception) or assignment.stop_reason is not None:  # Otherwise the job goes on.
+                await await_uninterrupted(self._files.restore_old_outputs(assignment.ref, assignment))
+            raise
 
     async def _follow(self, launched: _LaunchedJob, follower: JobFollower) -> JobFinished | JobLost:
         """Return the final status of a job. If the attempt is asked to stop, or fails, kill the job."""
@@ -490,6 +501,8 @@ class JobExecutor:
             raise TaskFailedError(FailureCause.REJECTED, problem)
         warnings += await self._files.collect(assignment, spec, assignment.report_wait, used.written)
         warnings += await attempt.kind.record_used_files(assignment, spec, launched.job, used, written)
+        crash_point("worker.outputs-collected")
+        warnings += await self._files.drop_old_outputs(assignment.ref)
         if assignment.progress is not last_progress:  # The last message of a transfer must not stay visible.
             assignment.progress = last_progress or AttemptProgressSample(None, "", 0.0)
         for warning in warnings:
@@ -565,6 +578,7 @@ class JobExecutor:
     async def recover(self) -> Sequence[AssignedAttempt]:
         recovered: list[AssignedAttempt] = []
         existing = await self._launcher.list_own_jobs()
+        self._files.swaps.unsettled.update(handle.ref for handle in existing if self._files.host.is_local)
         states = await self._target.poll(existing, 0) if existing else {}
         for handle in existing:
             state = states[handle.ref]
@@ -621,6 +635,7 @@ class JobExecutor:
 
     async def _remove_attempt(self, ref: AttemptRef) -> None:
         self._redactors.pop(ref, None)
+        await self._files.restore_old_outputs(ref)
         await self._launcher.remove(ref)
         await self._files.host.remove(ref)  # Inputs may have been staged even if the job never started.
 

@@ -64,6 +64,7 @@ from warrener.workflows.item_sources import (
 )
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
+from warrener.workflows.publishing_forecast import ForecastRequest, forecast_publishing
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.source_versions import SourceVersions, select_sources
 from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
@@ -77,6 +78,9 @@ from warrener_services.job_submission.input_traces import (
     hash_source_answers,
     repeat_trace,
 )
+from warrener_services.job_submission.old_outputs import check_stale_inputs, examine_old_outputs
+from warrener_services.job_submission.output_makers import Maker
+from warrener_services.job_submission.output_swap import check_complete
 from warrener_services.job_submission.package_history import PackageHistory
 from warrener_services.job_submission.touched_outputs import list_project_outputs, select_touched_outputs
 
@@ -297,6 +301,11 @@ class InputExaminer:
         fields["run_site"] = RunSite.model_construct(name=request.run_site) if request.run_site else None
         dispatch = Dispatch.model_construct(**fields)  # Only these fields are needed to find files.
         try:
+            if request.action == "forecast":
+                cached = await self._files.open(dispatch).load(request.layers)
+                forecast = ForecastRequest.model_validate(request.listing)
+                found = await run_in_thread(forecast_publishing, forecast, cached, self._files.access)
+                return RunFileResponse(page=found)
             if request.listing is not None:
                 page = await read_page(
                     ListingSpec(**request.listing), self._files.open(dispatch), request.layers, self._files.access,
@@ -310,19 +319,21 @@ class InputExaminer:
             return RunFileResponse(error=str(error), is_unreachable=not _is_task_error(error))
 
     async def list_touched(
-        self, files: RunFiles, spec: JobSpec, request: TouchRequest, reader: SourceReader
+        self, files: RunFiles, spec: JobSpec, request: TouchRequest, reader: SourceReader, task: str
     ) -> list[Entry]:
-        """Return the result of `select_touched_outputs` for a job."""
+        """Return the result of `select_touched_outputs` for a job. `task` is as in `Maker`."""
         digest = request.files.outputs
         previous = Manifest()
         with suppress(MissingContentError):
             previous = (await files.load_manifests([digest] if digest else [])).get(digest, previous)
         project_dir = await run_in_thread(self._files.get_project_dir, spec)
+        if project_dir is not None:
+            await run_in_thread(check_complete, project_dir, spec, task)
         return await run_in_thread(select_touched_outputs, spec, request, previous, reader, project_dir)
 
     def _start_batch(self, dispatch: Dispatch, env: Mapping[str, str], report_wait: WaitReporter) -> _Batch:
         files = self._files.open(dispatch, report_wait)
-        batch = _Batch(dispatch, files, SourceReader(self._files.access, files.local.digests), env)
+        batch = _Batch(dispatch, files, SourceReader(self._files.access, files.local.digests, env), env)
         batch.versions = None if batch.is_dry_run else self._files.open_versions(dispatch)
         return batch
 
@@ -417,7 +428,7 @@ class InputExaminer:
                     await self._files.host.inspect(batch.dispatch.project, AbsoluteInputs(declared, (), is_fast=True))
             return InputDigests(n=query.n, copied_bytes=await run_in_thread(self._measure_copies, batch, query))
         spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
-        await self.list_touched(batch.files, spec, query.touch, SourceReader(self._files.access, None))
+        await self.list_touched(batch.files, spec, query.touch, SourceReader(self._files.access, None), query.task)
         return InputDigests(n=query.n)
 
     async def _measure_declared(self, batch: _Batch, query: InputQuery, report_wait: WaitReporter) -> int:
@@ -442,11 +453,18 @@ class InputExaminer:
         return resolver.resolve(is_private=is_private)
 
     def _measure_copies(self, batch: _Batch, query: InputQuery) -> int:
-        """Return the bytes that a job would get copied of those inputs that exist already. This blocks."""
+        """Return the bytes that a job would get copied of those inputs that exist already. This blocks.
+
+        Raises:
+            TaskFailedError: If files of earlier runs would keep the job from starting in the workflow's directory.
+        """
         spec = JobSpec.model_validate(query.job, context=UNRENDERED_CONTEXT)
-        if self._files.get_project_dir(spec) is not None:
-            return 0
         upstream = build_view(query.layers, batch.manifests)
+        if (directory := self._files.get_project_dir(spec)) is not None:
+            resolver = InputResolver(spec, upstream, SourceReader(self._files.access, None))
+            check_stale_inputs(directory, spec, resolver.resolve(is_private=False, missing_ok=True), query.planned)
+            examine_old_outputs(directory, spec, Maker(query.task, ""), upstream, query.planned)
+            return 0
         upload = _unwrap(batch.uploads.get(spec.code))
         inputs = InputResolver(spec, upstream, SourceReader(self._files.access, None), upload).resolve(missing_ok=True)
         return self._copies.measure(spec, inputs.entries, batch.files.local)
@@ -503,6 +521,10 @@ class InputExaminer:
             selected = await run_in_thread(self._select, batch, spec, query, upstream)
             now = await self._resolve(batch, selected, lambda _: None)
         old, new = await run_in_thread(changes.compare, before, changes.by_name(now.entries), now.parts)
+        if query.lacks_script_files:
+            named = {word.text for word in now.selected.inputs.words if word.use in ("literal", "module")}
+            added = {name.removeprefix(f"{spec.directory}/") for name in named}.difference(old)
+            new = {name: part for name, part in new.items() if name not in added}
         without_packages = [part for part in new.items() if not part[0].startswith(PACKAGES_PART)]  # As in version 0.2.
         if recorded.input_digest in (_hash(sorted(new.items())), _hash(sorted(without_packages))):
             return ""

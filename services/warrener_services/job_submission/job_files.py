@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from pathlib import Path, PurePath
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -34,12 +34,19 @@ from warrener.files.manifest import (
     FileView,
     Manifest,
     PathPatterns,
-    is_inner_path,
-    iter_parents,
     iter_stems,
 )
+from warrener.files.output_units import Lineage, Origin, build_notes
 from warrener.files.run_files import RunFiles
-from warrener.files.workspace import FailedOutputs, WorkspacePlan, format_names, get_job_dir, iter_project_files
+from warrener.files.undeclared_files import make_room
+from warrener.files.workspace import (
+    CollectedOutputs,
+    FailedOutputs,
+    WorkspacePlan,
+    format_names,
+    get_job_dir,
+    iter_project_files,
+)
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import (
@@ -53,7 +60,7 @@ from warrener.worker.executor import AssignedAttempt
 from warrener.workflows.item_sources import (
     validate_item_name,
 )
-from warrener.workflows.job_inputs import InputResolver, SourceReader, match_source_paths
+from warrener.workflows.job_inputs import InputResolver, SourceReader
 from warrener.workflows.source_versions import SourceVersions
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.errors import translate_os_errors
@@ -66,12 +73,14 @@ from warrener_services.job_submission.input_examination import (
 )
 from warrener_services.job_submission.job_builder import apply_default_image
 from warrener_services.job_submission.job_storage import JobStorage
+from warrener_services.job_submission.old_outputs import check_stale_inputs
+from warrener_services.job_submission.output_makers import hash_name
+from warrener_services.job_submission.output_swap import OutputSwaps, describe_job
 
 T = TypeVar("T")
 _MAX_FILL_ROUNDS = 4
 """How often a directory is filled, in case contents vanish or sources change before the job has its copies."""
 _MAX_DISK_FULL_BACKOFF_S = 60.0
-_CONTEXT = TypeAdapter(tuple[str, str, list[str]])
 _TASK_FILES = TypeAdapter(TaskFiles)
 _PRIVATE_PATH_PATTERN = re.compile(r"/work/(\w{16}-\d+-\d+)/files\b/?(?:\.job/)*([^\s:'\"‘’]{0,200})")
 """Matches a path in the private directory of an attempt, on any host."""
@@ -80,8 +89,24 @@ _ABSENT_PATH_PATTERN = re.compile(
 )
 
 
+class _Context(NamedTuple):
+    """What is known when a job is staged, and is needed when it has ended, perhaps by another process."""
+
+    input_manifest: str
+    input_digest: str
+    warnings: list[str]
+    origins: Sequence[Origin] = ()
+
+
+_CONTEXT = TypeAdapter(_Context)
+
+
 class JobFiles(JobStorage):
     """The files of one worker's jobs. The methods raise `TaskFailedError` for any problem with a job's files."""
+
+    @cached_property
+    def swaps(self) -> OutputSwaps:
+        return OutputSwaps(self.host.site, self.access)
 
     @cached_property
     def examiner(self) -> InputExaminer:
@@ -89,13 +114,20 @@ class JobFiles(JobStorage):
 
     async def wait_for_reserve(self, report_wait: WaitReporter) -> None:
         """Wait until this host's disk has room for a job. Many small ones would otherwise use up its reserve."""
-        await _wait_for_disk_space(report_wait, run_in_thread, check_reserve, self.stores.site.root)
+
+        def check() -> None:
+            make_room(self.stores.site)
+            check_reserve(self.stores.site.root)
+
+        await _wait_for_disk_space(report_wait, run_in_thread, check)
 
     async def stage(
         self, assignment: AssignedAttempt, spec: JobSpec, env: Mapping[str, str], report_wait: WaitReporter,
-        support: Sequence[Entry] = (),
+        support: Sequence[Entry] = (), *, is_started: bool = True,
     ) -> list[ContainerMount]:  # fmt: skip
         """Give a job its inputs and `support`, and return the mounts that it needs if it runs in a container.
+
+        Unless the job `is_started` next, its old outputs are left alone.
 
         Raises:
             MissingContentError: If outputs of upstream tasks are in no store.
@@ -104,7 +136,18 @@ class JobFiles(JobStorage):
 
         async def fill() -> list[ContainerMount]:
             resolved = await self.examiner.resolve(assignment, spec, env, report_wait)
-            return await self._fill(assignment, spec, resolved, self.open(dispatch, report_wait), support, report_wait)
+            files = self.open(dispatch, report_wait)
+            mounts = await self._fill(assignment, spec, resolved, files, support, report_wait, is_started=is_started)
+            if (directory := resolved.selected.project_dir) is not None:
+                if is_started and spec.outputs and spec.function is None:
+                    delivered = [e.path for e in resolved.entries if e.kind != "directory" and not e.source]
+                    upstream = resolved.selected.upstream
+                    await run_in_thread(self.swaps.begin, dispatch, spec, directory, upstream, delivered)
+                versions = self.open_versions(dispatch)
+                mounts += await run_in_thread(
+                    self._enter_project, dispatch, spec, directory, resolved.entries, versions
+                )
+            return mounts
 
         with translate_os_errors("cannot stage the job's inputs"):
             for _ in range(_MAX_FILL_ROUNDS - 1):
@@ -114,14 +157,14 @@ class JobFiles(JobStorage):
 
     async def _fill(  # noqa: PLR0917 - the job and its files
         self, assignment: AssignedAttempt, spec: JobSpec, resolved: ResolvedInputs, files: RunFiles,
-        support: Sequence[Entry], report_wait: WaitReporter,
+        support: Sequence[Entry], report_wait: WaitReporter, *, is_started: bool,
     ) -> list[ContainerMount]:  # fmt: skip
         dispatch = assignment.dispatch
         warnings = list[str]()
         spec = apply_default_image(spec, self.default_image)
         selected = resolved.selected
         entries = [*resolved.entries, *await self.url_inputs.download(spec, files.local, report_wait, assignment)]
-        if ignored := selected.inputs.ignored:
+        if selected.project_dir is None and (ignored := selected.inputs.ignored):
             warnings.append(
                 f"ignored {format_names(ignored)} in the workflow's directory, where only tasks should write"
             )
@@ -132,7 +175,9 @@ class JobFiles(JobStorage):
             note = f"note: left out {format_names(conflicts)}, which several upstream tasks have written independently"
             assignment.log("stderr", f"{note}\n")
         if selected.project_dir is not None:
-            warnings += await _prepare_project(assignment, selected.project_dir, selected, entries, files)
+            warnings += await _prepare_project(selected.project_dir, selected, entries, files)
+            if is_started:
+                warnings += await run_in_thread(self._check_project, assignment, selected.project_dir, selected)
         assignment.warning = "; ".join(warnings)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
             entries = [entry for entry in entries if entry.kind != "link" or not entry.source]
@@ -149,23 +194,27 @@ class JobFiles(JobStorage):
             inline_files=[*spec.files],
             support=support,
             stores_manifests=stores_manifests,
+            job=hash_name(json.dumps([dispatch.project, spec.directory, describe_job(dispatch).task, spec.outputs])),
             writable=[]
             if spec.outputs
             else [normalize_path(w.text) for w in selected.inputs.words if w.use in ("redirect", "append")],
-            context=json.dumps([manifest, resolved.digest, warnings]),
+            context=json.dumps(_Context(manifest, resolved.digest, warnings, _find_origins(resolved))),
         )
         for _ in range(_MAX_FILL_ROUNDS):
             if not (keys := await self.host.fill(dispatch.ref, dispatch.project, plan)):
-                mounts = self._list_mounts(dispatch, spec, entries, selected.project_dir)
-                if selected.project_dir is not None:
-                    versions = self.open_versions(dispatch)
-                    mounts += await run_in_thread(
-                        self._enter_project, dispatch, spec, selected.project_dir, entries, versions
-                    )
-                return mounts
+                return self._list_mounts(dispatch, spec, entries, selected.project_dir)
             missing = [entry for entry in (*entries, *support) if entry.key in keys and entry.path[0] != "/"]
             await files.send(missing, self.host.get_store(dispatch.project))
         raise OSError(f"{missing[0].path} keeps disappearing from the store on {self.host.name}")
+
+    def _check_project(self, assignment: AssignedAttempt, directory: Path, selected: SelectedInputs) -> list[str]:
+        """Keep a job from taking files of earlier runs for its inputs, and return warnings. This blocks."""
+        spec = selected.spec
+        warnings = self.swaps.settle_earlier(assignment.dispatch, spec, directory) if spec.outputs else []
+        if spec.inputs and (stale := check_stale_inputs(directory, spec, selected.inputs)):
+            warnings.append(stale)
+            assignment.is_uncacheable = True
+        return warnings
 
     def _enter_project(
         self, dispatch: Dispatch, spec: JobSpec, directory: Path, inputs: Sequence[Entry], versions: SourceVersions
@@ -242,12 +291,14 @@ class JobFiles(JobStorage):
                 published = PathPatterns(spec.published)
                 entries = await run_in_thread(lambda: [_add_base(entry, upstream, published) for entry in entries])
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
-            outputs = Manifest(entries)
-            digest = collected.output_manifest or (await retry(files.save, outputs) if outputs else "")
         try:  # The context has been on the job's host, which is not trusted.
-            inputs, input_digest, warnings = _CONTEXT.validate_json(collected.context)
+            inputs, input_digest, warnings, origins = _CONTEXT.validate_json(collected.context)
+            outputs = _add_notes(Manifest(entries), spec, origins)
+            digest = collected.output_manifest if len(outputs) == len(entries) else ""
+            with translate_os_errors("cannot store the job's outputs"):
+                digest = digest or (await retry(files.save, outputs) if outputs else "")
             inputs = collected.input_manifest or inputs
-            output_digest = outputs.content_digest if outputs else ""
+            output_digest = outputs.content_digest if entries else ""
             lines = "\n".join(written)
             assignment.files = _TASK_FILES.validate_python(
                 (digest, output_digest, inputs, input_digest, lines, _list_found(outputs, spec))
@@ -261,10 +312,21 @@ class JobFiles(JobStorage):
             own = PathPatterns(str(Path(project_dir or "/", name)) for name in written)
             assignment.is_uncacheable |= any(path not in own for path in collected.changed)
         if collected.discarded:
-            names = format_names(collected.discarded, collected.discarded_count)
-            advice = "to keep a file, add it to outputs" if spec.outputs else "only files and links to them are kept"
-            assignment.log("stderr", f"note: discarded {names}; {advice}\n")
+            await self._keep_undeclared(assignment, spec, collected)
         return warnings
+
+    async def _keep_undeclared(self, assignment: AssignedAttempt, spec: JobSpec, collected: CollectedOutputs) -> None:
+        """Keep the other files that a successful job has written, and say where in its log."""
+        names = format_names(collected.discarded, collected.discarded_count)
+        note = f"discarded {names}; only files and links to them are kept"
+        if spec.outputs:
+            with translate_os_errors("cannot keep the files that the job has not declared"):
+                kept = await self.host.keep_failed(assignment.ref, assignment.dispatch.project, ())
+            host = kept.host or ("" if self.host.is_local else self.host.name)
+            place = " on ".join(filter(None, [kept.directory, host]))
+            note = f"kept {names} in {place} until this job runs again" if kept.directory else f"discarded {names}"
+            note += "; to make a file a result, add it to outputs"
+        assignment.log("stderr", f"note: {note}\n")
 
     async def touch(self, assignment: AssignedAttempt, request: TouchRequest, env: Mapping[str, str]) -> None:
         """Set `assignment.files` as if a job had just read its inputs, and had written the outputs that exist."""
@@ -278,13 +340,16 @@ class JobFiles(JobStorage):
         with translate_os_errors("cannot accept the job's outputs"):
             reader = SourceReader(self.access, files.local.digests)
             resolved = await self.examiner.resolve(assignment, spec, env, assignment.report_wait)
-            entries = await self.examiner.list_touched(files, spec, request, reader)
+            entries = await self.examiner.list_touched(
+                files, spec, request, reader, describe_job(assignment.dispatch).task
+            )
             adopted = [entry for entry in entries if entry.source and entry.kind == "file"]
             await run_in_thread(record_locations, adopted)
             others = (entry._replace(source="") for entry in entries)
             outputs = Manifest([*others, *await files.share(adopted)]).validate()
+            noted = _add_notes(outputs, spec, _find_origins(resolved))
             assignment.files = TaskFiles(
-                outputs=await files.save(outputs) if outputs else "",
+                outputs=await files.save(noted) if noted else "",
                 output_digest=outputs.content_digest if outputs else "",
                 inputs=await files.save(Manifest(resolved.entries)) if resolved.entries else "",
                 input_digest=resolved.digest,
@@ -346,6 +411,27 @@ class JobFiles(JobStorage):
             assignment.partial_output_host = failed.host or self.host.name
         return failed
 
+    async def drop_old_outputs(self, ref: AttemptRef) -> list[str]:
+        """Dispose of the outputs that a successful job has replaced, and return warnings for the user."""
+        if ref not in self.swaps.unsettled:
+            return []
+        with translate_os_errors("cannot remove the job's old outputs"):
+            warnings = await run_in_thread(self.swaps.commit, ref)
+        self.swaps.unsettled.discard(ref)
+        return warnings
+
+    async def restore_old_outputs(self, ref: AttemptRef, assignment: AssignedAttempt | None = None) -> None:
+        """Undo what an unsuccessful job has done to its outputs. After an error, the task's next job does that."""
+        if ref not in self.swaps.unsettled:
+            return
+        self.swaps.unsettled.discard(ref)
+        with suppress(OSError, TaskFailedError):
+            kept = await run_in_thread(self.swaps.roll_back, ref, is_late=assignment is None)
+            if kept is not None and assignment is not None:
+                assignment.partial_output_dir = kept
+                note = f"moved its incomplete outputs to {kept}; to continue them instead, add `old_outputs: keep`"
+                assignment.log("stderr", f"note: {note}\n")
+
     async def share_exception(self, assignment: AssignedAttempt, error: TaskFailedError, failed: FailedOutputs) -> None:
         """Set `assignment.files` to the stored values of a function's exception. Without them, it loses its value."""
         if not isinstance(error.exception, dict) or not any(iter_references(error.exception.get(VALUE))):
@@ -405,6 +491,18 @@ async def _wait_for_disk_space(report_wait: WaitReporter, operation: Callable[..
             await backoff.wait()
 
 
+def _find_origins(resolved: ResolvedInputs) -> list[Origin]:
+    selected = resolved.selected
+    return Lineage(selected.upstream).find_origins(selected.spec.inputs, resolved.entries)
+
+
+def _add_notes(outputs: Manifest, spec: JobSpec, origins: Sequence[Origin]) -> Manifest:
+    """Return the outputs of a job with what `publish` needs to know to replace them later."""
+    varying = (name for name in spec.outputs if "*" in name or name in spec.optional)
+    notes = build_notes(outputs, varying, origins if outputs else ())
+    return Manifest([*notes, *outputs]) if notes else outputs
+
+
 def _list_found(outputs: Manifest, spec: JobSpec) -> str:
     """Return `TaskFiles.found`. Raise `TaskFailedError` if the paths could not be the inputs of other jobs."""
     others = {*spec.inputs, *spec.outputs} - {*spec.optional}  # These are not part of a split, even if they match it.
@@ -432,7 +530,7 @@ def _add_base(entry: Entry, upstream: FileView, published: PathPatterns) -> Entr
 
 
 async def _prepare_project(
-    assignment: AssignedAttempt, directory: Path, selected: SelectedInputs, inputs: Sequence[Entry], files: RunFiles
+    directory: Path, selected: SelectedInputs, inputs: Sequence[Entry], files: RunFiles
 ) -> list[str]:
     """Prepare the workflow's directory for a job that works there, and return warnings for the user."""
     spec = selected.spec
@@ -440,11 +538,8 @@ async def _prepare_project(
     if produced := [entry for entry in inputs if not entry.source and entry.path[0] != "/"]:
         await files.fetch(produced)
         warnings += await run_in_thread(_deliver, directory, files, inputs, spec, selected.upstream)
-    if spec.outputs:
+    if spec.outputs and spec.old_outputs_rule == "keep":
         warnings += await run_in_thread(_back_up_edited_results, directory, files, spec)
-    if spec.inputs and (stale := await run_in_thread(_list_stale, directory, spec, inputs)):
-        warnings.append(f"its inputs also match {format_names(stale)}, which no task of this run has written")
-        assignment.is_uncacheable = True
     return warnings
 
 
@@ -465,18 +560,12 @@ def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: Jo
     with open_delivery(directory, files.local) as delivery:
         entries = (entry for entry in inputs if not entry.source and entry.path[0] != "/")
         delivery.place(entries, is_stale=is_stale)
-    return [
+    warnings = [
         f"moved your {name} to {path}, because a task has written that path" for name, path in delivery.backups.items()
     ]
-
-
-def _list_stale(directory: Path, spec: JobSpec, inputs: Sequence[Entry]) -> list[str]:
-    """Return what a job in the workflow's directory finds by the patterns in its inputs, apart from those inputs."""
-    known = {name for entry in inputs for name in (entry.path, *iter_parents(entry.path))}
-    outputs = PathPatterns(spec.outputs)
-    patterns = (name for name in spec.inputs if "*" in name and is_inner_path(name))
-    matches = (match for pattern in patterns for match in match_source_paths(directory, pattern))
-    return sorted({match for match in matches if match not in known and match not in outputs})
+    if retired := delivery.retired:
+        warnings.append(f"moved the outdated input {format_names(sorted(retired))} to {STATE_DIR_NAME}/backups")
+    return warnings
 
 
 def _back_up_edited_results(directory: Path, files: RunFiles, spec: JobSpec) -> list[str]:

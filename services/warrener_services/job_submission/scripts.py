@@ -98,21 +98,12 @@ def _build_support_files(spec: JobSpec, timeout_s: float | None) -> dict[str, by
         "threads": _count_threads(spec),
         "rule": spec.rule,
         "config": spec.config,
-        "replaced": _list_replaced_outputs(spec),
+        "replaced": [path for path in logs if path not in PathPatterns(spec.inputs)],  # As under Snakemake.
     }
     if _is_r(spec):
         return {"profile.R": _read_code("profile.R"), "values.R": format_r_value(values).encode(errors="replace")}
     code = {name: _read_code(name) for name in ("warrener_main.py", "warrener_script.py")}
     return {**code, "values.json": dump_json(values).encode()}
-
-
-def _list_replaced_outputs(spec: JobSpec) -> list[str]:
-    """Return the outputs and logs whose old files the job deletes first, because Snakemake's scripts rely on that.
-
-    Only a job in the workflow's directory finds any. A directory or a pattern may hold other files, so those stay.
-    """
-    inputs = PathPatterns(spec.inputs)
-    return [path for path in (*spec.outputs, *spec.log_paths) if "*" not in path and path not in inputs]
 
 
 @cache

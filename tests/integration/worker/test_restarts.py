@@ -196,7 +196,7 @@ async def test_dispatch_with_pending_claim_is_requeued_when_worker_stops() -> No
     assert len(scheduler.get_queue("dispatches.job")) == 1
 
 
-_OF_JOBS = ("worker.inputs-staged", "worker.started", "worker.outputs-stored")
+_OF_JOBS = ("worker.inputs-staged", "worker.started", "worker.outputs-collected", "worker.outputs-stored")
 
 
 @pytest.mark.sampled

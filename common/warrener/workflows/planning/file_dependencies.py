@@ -879,6 +879,7 @@ class _EdgeBuilder:
                 continue
             is_gathered = self._is_source(match) and not match.is_same_item and pattern.strip("*/")
             is_open = "*" in pattern or match.written.path.text in writer.spec.get("optional", ())
+            is_open |= match.written.n in self._skippable
             if is_open and (is_gathered or match.read.path.text not in self._results[n].produced):
                 found.append(pattern)
         return tuple(dict.fromkeys(found))

@@ -56,6 +56,7 @@ from warrener.workflows.spec.task_kinds import (
     EnvironmentTaskSpec,
     FunctionCallSpec,
     InputMode,
+    OldOutputsRule,
     ResourcesSpec,
     StageItemSpec,
     SwitchSpec,
@@ -187,7 +188,7 @@ class TaskDefaultsSpec(SpecModel):
     """Affinity: runs the task where other tasks of its run ran."""
 
 
-JOB_DEFAULT_FIELDS = ("resources", "target_options", "workdir", "input_mode")
+JOB_DEFAULT_FIELDS = ("resources", "target_options", "workdir", "input_mode", "old_outputs")
 """The fields of `defaults` that apply only to jobs."""
 
 
@@ -204,6 +205,8 @@ class WorkflowDefaultsSpec(SoftwareSpec, TaskDefaultsSpec):
     """The `workdir` of every job that has none."""
     input_mode: InputMode | None = None
     """The `input_mode` of every job that has none."""
+    old_outputs: OldOutputsRule | None = None
+    """The `old_outputs` of every job that has none."""
 
     @field_validator("cache")
     @classmethod

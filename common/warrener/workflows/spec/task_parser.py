@@ -410,7 +410,7 @@ class TaskParser:
         job = {name: value for name, value in fields.items() if name in _JOB_FIELDS}
         job |= {
             name: self.defaults[name]
-            for name in ("workdir", "input_mode")
+            for name in ("workdir", "input_mode", "old_outputs")
             if self.defaults.get(name) and name not in job
         }
         timeout = fields.get("timeout", self.defaults.get("timeout"))

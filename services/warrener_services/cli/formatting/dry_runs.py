@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from warrener.api.runs import DryRunAction, DryRunView
 from warrener.files.copy_notes import format_copy_note
+from warrener.files.workspace import format_names
 from warrener_services.cli.formatting.terminal import format_one_line, print_line
 
 _TASK_LABELS: dict[DryRunAction, str] = {
@@ -19,6 +20,11 @@ _COUNT_LABELS: dict[DryRunAction, str] = {
     "skip": "skipped",
     "unknown": "not known yet",
 }
+_RESULT_LABELS = {
+    "staying": "Earlier results that will stay",
+    "removed": "Earlier results that will be removed",
+    "replaced": "Earlier results that will be removed unless they are made again",
+}
 _MAX_NAME_WIDTH = 40
 
 
@@ -30,6 +36,9 @@ def print_dry_run(dry_run: DryRunView) -> None:
         print_line(f"{name:<{width}}  {_TASK_LABELS[task.action]}: {format_one_line(task.reason, 300)}")
     others = [f"{count:,} {label}" for action, label in _COUNT_LABELS.items() if (count := dry_run.count(action))]
     print_line(", ".join([f"{dry_run.count('run'):,} to run", f"{dry_run.count('cached'):,} cached", *others]))
+    for name, label in _RESULT_LABELS.items() if dry_run.publishing else ():
+        if (files := getattr(dry_run.publishing, name)).count:
+            print_line(f"{label}: {format_one_line(format_names(files.paths, files.count), 700)}")
     if note := format_copy_note(dry_run.copied_bytes):
         print_line(note)
     if dry_run.stopped_at:

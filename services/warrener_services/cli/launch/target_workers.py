@@ -184,7 +184,8 @@ class TargetWorkers:
         from warrener.worker.targets import create_provider
         from warrener_services.job_submission.factory import open_executor
 
-        is_local = request.listing is not None and not request.listing["source"].get("pattern", "").startswith("/")
+        source = (request.listing or {}).get("source", {})
+        is_local = request.listing is not None and not source.get("pattern", "").startswith("/")
         name = "" if is_local else get_queue_target(task_queue) or ""
         if name in self._running and (executor := self._running[name].executor) is not None:
             return await executor.examine_jobs(request, env)

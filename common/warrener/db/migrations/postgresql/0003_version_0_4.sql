@@ -44,3 +44,30 @@ ALTER TABLE runs ADD COLUMN used_variables TEXT;
 -- The attempt numbers that users see count only the attempts that have started.
 ALTER TABLE tasks ADD COLUMN uncounted_attempts INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE attempts ADD COLUMN number INTEGER;
+
+-- A command in the project now stops at its old outputs. Those of deployed workflows and of unfinished runs keep them,
+-- as before. A script used to delete its old files, but not its directories and patterns. The deployed definition gets
+-- another digest, so that a file which is run without the setting does not find it.
+CREATE TEMPORARY TABLE keeping AS
+SELECT digest, substr(digest, 5) || '0003' AS new_digest, package, is_selection, replace(definition, CAST(tree -> 'tasks' AS TEXT), (
+    SELECT '{' || string_agg(to_json(key) || ':' || CASE
+        WHEN coalesce(value ->> 'workdir', tree -> 'defaults' ->> 'workdir') = 'project' AND value -> 'function' IS NULL
+            AND (value -> 'shell' IS NOT NULL OR value -> 'argv' IS NOT NULL OR value -> 'program' IS NOT NULL
+                OR value -> 'script' IS NOT NULL
+                AND (CAST(value -> 'outputs' AS TEXT) LIKE '%*%' OR CAST(value -> 'outputs' AS TEXT) LIKE '%/"%'))
+        THEN left(CAST(value AS TEXT), -1) || ',"old_outputs":"keep"}' ELSE CAST(value AS TEXT) END, ',' ORDER BY ordinality) || '}'
+    FROM json_each(tree -> 'tasks') WITH ORDINALITY
+)) AS definition
+FROM (
+    SELECT *, CAST(definition AS JSON) AS tree FROM workflows
+    WHERE digest IN (SELECT digest FROM deployed) AND definition LIKE '%"workdir":"project"%' AND strpos(definition, chr(92) || 'u0000') = 0
+) AS candidates;
+INSERT INTO workflows (digest, definition, package, is_selection) SELECT new_digest, definition, package, is_selection FROM keeping;
+UPDATE deployed SET digest = substr(digest, 5) || '0003' WHERE digest IN (SELECT digest FROM keeping);
+DROP TABLE keeping;
+UPDATE tasks SET spec = replace(spec, '"workdir":"project"', '"workdir":"project","old_outputs":"keep"')
+WHERE kind = 'job' AND finished_at IS NULL AND spec LIKE '%"workdir":"project"%' AND spec NOT LIKE '%"script":%';
+
+-- The files that a script names are inputs now. That alone must not make a rerun repeat the jobs of an earlier run.
+ALTER TABLE runs ADD COLUMN lacks_script_files BOOLEAN;
+UPDATE runs SET lacks_script_files = TRUE;

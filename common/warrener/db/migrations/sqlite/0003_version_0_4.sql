@@ -44,3 +44,29 @@ ALTER TABLE runs ADD COLUMN used_variables TEXT;
 -- The attempt numbers that users see count only the attempts that have started.
 ALTER TABLE tasks ADD COLUMN uncounted_attempts INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE attempts ADD COLUMN number INTEGER;
+
+-- A command in the project now stops at its old outputs. Those of deployed workflows and of unfinished runs keep them,
+-- as before. A script used to delete its old files, but not its directories and patterns. The deployed definition gets
+-- another digest, so that a file which is run without the setting does not find it.
+CREATE TEMPORARY TABLE keeping AS
+SELECT digest, substr(digest, 5) || '0003' AS new_digest, package, is_selection, json_set(definition, '$.tasks', (
+    SELECT json_group_object(key, json(CASE
+        WHEN type != 'object' THEN json_quote(value)
+        WHEN coalesce(json_extract(value, '$.workdir'), json_extract(definition, '$.defaults.workdir')) = 'project'
+            AND json_type(value, '$.function') IS NULL
+            AND (json_type(value, '$.shell') IS NOT NULL OR json_type(value, '$.argv') IS NOT NULL
+                OR json_type(value, '$.program') IS NOT NULL OR json_type(value, '$.script') IS NOT NULL
+                AND (json_quote(json_extract(value, '$.outputs')) LIKE '%*%' OR json_quote(json_extract(value, '$.outputs')) LIKE '%/"%'))
+        THEN json_set(value, '$.old_outputs', 'keep') ELSE value END))
+    FROM json_each(definition, '$.tasks')
+)) AS definition
+FROM workflows WHERE digest IN (SELECT digest FROM deployed) AND definition LIKE '%"workdir":"project"%';
+INSERT INTO workflows (digest, definition, package, is_selection) SELECT new_digest, definition, package, is_selection FROM keeping;
+UPDATE deployed SET digest = substr(digest, 5) || '0003' WHERE digest IN (SELECT digest FROM keeping);
+DROP TABLE keeping;
+UPDATE tasks SET spec = replace(spec, '"workdir":"project"', '"workdir":"project","old_outputs":"keep"')
+WHERE kind = 'job' AND finished_at IS NULL AND spec LIKE '%"workdir":"project"%' AND spec NOT LIKE '%"script":%';
+
+-- The files that a script names are inputs now. That alone must not make a rerun repeat the jobs of an earlier run.
+ALTER TABLE runs ADD COLUMN lacks_script_files BOOLEAN;
+UPDATE runs SET lacks_script_files = TRUE;

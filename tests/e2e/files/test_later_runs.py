@@ -1,0 +1,110 @@
+"""A later run deletes no result of an earlier one, and takes none of its files for a new one."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.support.terminal import Terminal
+
+
+@pytest.fixture
+def terminal(tmp_path: Path):
+    terminal = Terminal.create(tmp_path)
+    with terminal.run_up():
+        yield terminal
+
+
+def write_workflow(directory: Path, tasks: dict[str, object], **fields: object) -> None:
+    (directory / "w.yaml").write_text(json.dumps({"workflow": "w", "tasks": tasks, **fields}))
+
+
+def list_files(directory: Path) -> set[str]:
+    return {str(path.relative_to(directory)) for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("parts", ["parts/{{ sample }}/", "parts/{{ sample }}/{part}.txt"])
+def test_run_replaces_only_what_its_own_jobs_produce(tmp_path: Path, terminal: Terminal, parts: str) -> None:
+    split = {
+        "for_each": "data/{sample}.txt", "inputs": "data/{{ sample }}.txt", "outputs": parts,
+        "shell": "d=parts/{{ sample }}; mkdir -p $d; for n in $(cat {{ inputs }}); do echo $n > $d/$n.txt; done",
+    }  # fmt: skip
+    chain = {
+        name: {"inputs": f"{source}/{{{{ sample }}}}/{{{{ part }}}}.txt", "shell": "rev {{ inputs }} > {{ outputs }}"}
+        | {"outputs": f"{name}/{{{{ sample }}}}/{{{{ part }}}}.txt"}
+        for source, name in (("parts", "fits"), ("fits", "plots"))
+        if "{part}" in parts
+    }
+    write_workflow(tmp_path, {"split": split, **chain}, publish=["parts", *[*chain][1:]])
+    (tmp_path / "data").mkdir()
+    for name in "ab":
+        (tmp_path / f"data/{name}.txt").write_text("12 34")
+    terminal.check_output("run", "w.yaml")
+    before = list_files(tmp_path / "results")
+    (tmp_path / "data/b.txt").unlink()
+    (tmp_path / "data/a.txt").write_text("12")
+    dry_run = terminal.check_output("run", "w.yaml", "--dry-run")
+    assert "will stay: results/parts/b/12.txt, results/parts/b/34.txt" in dry_run
+    assert "unless they are made again: results/parts/a/12.txt, results/parts/a/34.txt" in dry_run
+    result = terminal.run("run", "w.yaml")
+    assert "no longer a result: parts/a/34.txt" in result.stdout + result.stderr
+    assert "Not from this run: results/parts/b/12.txt" in result.stdout + result.stderr
+    assert list_files(tmp_path / "results") == before - {"parts/a/34.txt", "plots/a/34.txt"}
+    backups = {name.partition("/")[2] for name in list_files(tmp_path / ".warrener/backups")}
+    assert backups == ({"plots/a/34.txt"} if chain else set())
+
+
+def test_item_with_a_pattern_replaces_only_its_own_files(tmp_path: Path, terminal: Terminal) -> None:
+    shell = "mkdir -p out; for n in {{ params.parts }}; do echo $n > out/{{ item }}$n.txt; done"
+    task = {"for_each": "{{ params.samples }}", "outputs": "out/{{ item }}*.txt", "shell": shell}
+    write_workflow(tmp_path, {"t": task}, publish=["out"], params={"samples": ["a", "b"], "parts": [1, 2]})
+    terminal.check_output("run", "w.yaml")
+    terminal.check_output("run", "w.yaml", "-p", 'samples=["b"]', "-p", "parts=[3]")
+    assert list_files(tmp_path / "results/out") == {"a1.txt", "a2.txt", "b3.txt"}
+
+
+def test_mirror_moves_an_only_copy_to_the_backups(tmp_path: Path, terminal: Terminal) -> None:
+    task = {"for_each": "{{ params.samples }}", "outputs": "out/{{ item }}", "shell": "echo {{ item }} > {{ outputs }}"}
+    publish = {"files": ["out"], "to": ".", "mirror": True}
+    write_workflow(tmp_path, {"t": task | {"workdir": "project"}}, publish=publish, params={"samples": ["a", "b"]})
+    terminal.check_output("run", "w.yaml")
+    terminal.check_output("run", "w.yaml", "-p", 'samples=["b"]')
+    assert list_files(tmp_path / "out") == {"b"}
+    assert [path.read_text() for path in tmp_path.glob(".warrener/backups/*/out/a")] == ["a\n"]
+
+
+def test_dry_run_foresees_both_stops_in_the_project(tmp_path: Path, terminal: Terminal) -> None:
+    tasks = {
+        "count": {"for_each": "{name}.in", "inputs": "{{ name }}.in", "outputs": "counts/{{ name }}"}
+        | {"shell": "wc -c < {{ inputs }} >> {{ outputs }}"},
+        "total": {"inputs": "counts/", "outputs": "total", "shell": "cat counts/* >> total"},
+    }
+    write_workflow(tmp_path, tasks, defaults={"workdir": "project"})
+    (tmp_path / "a.in").write_text("1")
+    (tmp_path / "b.in").write_text("22")
+    assert "3 to run" in terminal.check_output("run", "w.yaml", "--dry-run")
+    terminal.check_output("run", "w.yaml")
+    (tmp_path / "a.in").write_text("333")
+    for options in (["--dry-run"], []):
+        result = terminal.run("run", "w.yaml", *options)
+        assert "add `old_outputs: replace`" in result.stdout + result.stderr
+    write_workflow(tmp_path, tasks, defaults={"workdir": "project", "old_outputs": "replace"})
+    assert "2 to run, 1 cached" in terminal.check_output("run", "w.yaml", "--dry-run")
+    terminal.check_output("run", "w.yaml")
+    (tmp_path / "b.in").unlink()
+    for options in (["--dry-run"], []):
+        result = terminal.run("run", "w.yaml", *options)
+        assert "counts/b, which no task of this run has written" in result.stdout + result.stderr
+    assert (tmp_path / "total").read_text().split() == ["3", "2"]
+
+
+def test_undeclared_files_stay_until_their_job_runs_again(tmp_path: Path, terminal: Terminal) -> None:
+    task = {"outputs": "score", "shell": "echo 1 > score; echo {{ params.n }} > model"}
+    write_workflow(tmp_path, {"train": task}, params={"n": 0})
+    for n in "12":
+        terminal.check_output("run", "w.yaml", "-p", f"n={n}")
+        [kept] = (path for path in tmp_path.glob("state/*/failed/*/*/*") if "undeclared" not in path.parts)
+        assert (kept.name, kept.read_text()) == ("model", f"{n}\n")
+    assert str(kept.parent) in terminal.run("logs", "last/train").stderr
