@@ -254,6 +254,7 @@ async def test_rerun_after_a_cleanup_offers_both_choices(page: Page, ui_server: 
     await dialog.get_by_role("button", name="Rerun", exact=True).click()
     await expect(dialog.get_by_role("alert")).to_contain_text("the cleanup drop has run after load")
     await expect(dialog.locator(".choice button")).to_have_text(["Keep the finished work", "Repeat the finished work"])
+    await dialog.get_by_label("Reason").press("Enter")  # Neither choice is the default.
     await dialog.get_by_role("button", name="Repeat the finished work").click()
     linked = await ui_server.client.get_status(await follow_linked_run(page, ui_server, run))
     assert [entry.detail["choose"] for entry in linked.audit_log] == [["repeat-work"]]

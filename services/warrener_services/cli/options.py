@@ -80,9 +80,8 @@ RunReasonOption = Annotated[str, typer.Option(help="A reason to record in the ru
 ChooseOption = Annotated[
     list[RerunChoice] | None,
     typer.Option(
-        metavar="CHOICE",
-        help="If continuing the run has two readings: keep-work or repeat-work, old-config or new-config, "
-        "without-variables. Repeatable.",
+        metavar="|".join(RerunChoice),
+        help="How to go on if continuing the run has two readings. Repeatable.",
     ),
 ]
 PublicReasonOption = Annotated[str, typer.Option(help="A reason to show to other users.")]

@@ -78,7 +78,7 @@ def list_mentioned_names(definition: Mapping[str, Json]) -> set[str]:
         ]
         own_names.append({name for section in sections if isinstance(section, dict) for name in section})
         names |= _find_names([defaults, task]) - own_names[-1]
-    return names | (_find_names(scripts) - (set.intersection(*own_names) if own_names else set()))
+    return names | {name for name in _find_names(scripts) if any(name not in own for own in own_names)}
 
 
 def _find_names(value: Json) -> set[str]:

@@ -128,8 +128,9 @@ async def _decide_work(gateway: GatewayContext, request: _Request, mode: RerunMo
     cleanups, work = await gateway.read(lambda tx: _find_endangered_work(tx, request.old))
     if not work:
         return None
+    subject = f"cleanups {format_list(cleanups)} have" if cleanups[1:] else f"cleanup {cleanups[0]} has"
     raise request.refuse(
-        f"the cleanup {format_list(cleanups)} has run after {format_list(work)}, and may have undone that work",
+        f"the {subject} run after {format_list(work)}, and may have undone that work",
         request.offer("Keep the finished work", RerunChoice.KEEP_WORK),
         request.offer("Repeat the finished work", RerunChoice.REPEAT_WORK),
     )
@@ -168,7 +169,9 @@ def _find_cleanups(tx: Transaction, run: RunRow) -> dict[int, TaskRow]:
 
 def _has_worked(row: TaskRow) -> bool:
     """Return whether a task may have changed something outside its run. A map has no attempts of its own."""
-    has_started = row.attempt > 0 or (bool(row.for_each) and row.state is not TaskState.SKIPPED)
+    has_started = row.attempt > 0 or (
+        bool(row.for_each) and row.state not in (TaskState.SKIPPED, TaskState.UPSTREAM_FAILED)
+    )
     return (
         has_started and row.kind in (TaskKind.JOB, TaskKind.CALL, TaskKind.STAGE) and row.role is not TaskRole.PUBLISH
     )
@@ -264,6 +267,8 @@ async def _decide_variables(gateway: GatewayContext, request: _Request) -> str |
     old, given = request.old, request.fields.variables
     if unused := sorted(given.keys() - json.loads(old.used_variables or "{}").keys()):
         raise ConflictError(f"variables: run {old.id} has not used {format_list(unused)} from its command; omit that")
+    if invalid := [name for name, value in given.items() if "\0" in value]:
+        raise InvalidWorkflowError([f"variables.{name}: a variable cannot contain a NUL character" for name in invalid])
     if (server := gateway.local_server) is None:
         return old.env_id
     unknown = [name for name in list_unknown_variables(old, server.find_env(old.env_id)) if name not in given]

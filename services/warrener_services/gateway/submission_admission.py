@@ -23,7 +23,6 @@ from warrener.workflows.scheduling_policy import ActiveSchedulingPolicy, describ
 from warrener.workflows.worker_matching import WorkerMatchingBudget, build_planned_candidate, explain_no_match
 from warrener_services.gateway.audit import add_audit_project
 from warrener_services.gateway.callers import BUILT_IN_ADMIN
-from warrener_services.gateway.command_variables import record_used_variables
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory
 from warrener_services.gateway.notify_checks import check_recipients
@@ -89,7 +88,10 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
         gateway.clock.now(),
         lambda maximum: gateway.read(lambda tx: tx.runs.count_accepted(maximum)),
     )
-    await record_used_variables(gateway, submission.definition, submission.rows)
+    if submission.rows[0].env_id is not None:
+        from warrener_services.gateway.command_variables import record_used_variables
+
+        await record_used_variables(gateway, submission.definition, submission.rows)
     submitted = await gateway.submission_writer.add(submission)
     for row, run in zip(submission.rows, submitted.runs, strict=True):
         add_audit_project(row.project, [run.id])

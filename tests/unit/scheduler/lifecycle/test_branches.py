@@ -177,7 +177,7 @@ def test_rerun_repeats_and_rerenders_tasks_downstream_of_failure(
     succeed(harness, call_worker, "after")
     succeed(harness, call_worker, "repair")
     assert harness.get_run(run).state == RunState.FAILED
-    run = harness.rerun(run)
+    run = harness.rerun(run, choose=["keep-work"])
     assert harness.get_states(run) == {
         "a": TaskState.DISPATCHED, "b": TaskState.SUCCEEDED, "after": TaskState.WAITING, "repair": TaskState.WAITING,
     }  # fmt: skip

@@ -154,7 +154,7 @@ def test_environment_that_disappears_during_a_run_is_rebuilt_once(
     jobs = finish(harness, "job", "each[0]") + finish(harness, "job", cause="env")
     assert [job.body["environment"]["path"] for job in jobs] == ["/second"] * 2
     assert harness.get_run(run).state == "failed"
-    run = harness.rerun(run)
+    run = harness.rerun(run, choose=["keep-work"])
     finish(harness, "env", output=BUILT)
     assert {job.body["environment"]["path"] for job in finish(harness, "job")} == {"/first"}
     assert harness.get_run(run).state == "succeeded"

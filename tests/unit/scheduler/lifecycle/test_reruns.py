@@ -32,6 +32,8 @@ class Step(NamedTuple):
 
 def send_command(driver: RunDriver, command: str) -> None:
     match command.split():
+        case ["keep"]:
+            driver.rerun(choose=["keep-work"])
         case ["rerun" | "from", *names]:
             driver.rerun(*names)
         case ["only", *names]:
@@ -213,7 +215,7 @@ CHAINS: dict[str, tuple[dict[str, Any], list[Step]]] = {
         FINALLY,
         [
             ALL_OF_FINALLY._replace(state="failed", failing="tidy[1]"),
-            Step("rerun", "tidy[1]"),
+            Step("keep", "tidy[1]"),
             Step("from mail", "mail"),
         ],
     ),

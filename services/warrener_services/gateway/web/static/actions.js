@@ -327,14 +327,7 @@ function showChoices(form, { cause, choices }) {
       return createElement("label", { class: "field" }, createElement("span", {}, name), input);
     });
     const attributes = { class: "button", name: "choose", value: JSON.stringify(choose), "data-type": "json" };
-    const row = createElement("div", { class: "choice" }, ...fields, createElement("button", attributes, label));
-    // Enter would otherwise press the form's first button, which is another choice.
-    row.addEventListener("keydown", (event) => {
-      if (event.key !== "Enter" || !event.target.matches("input")) return;
-      event.preventDefault();
-      row.lastChild.click();
-    });
-    return row;
+    return createElement("div", { class: "choice" }, ...fields, createElement("button", attributes, label));
   });
   result.append(...rows);
   result.tabIndex = -1;
@@ -520,6 +513,14 @@ document.addEventListener("submit", async (event) => {
     if (isLeaving) addEventListener("pageshow", () => setBusy(form, submitter, false), { once: true });
     else setBusy(form, submitter, false);
   }
+});
+
+// Enter in a field would press the form's first button, which is a choice that the user has not made.
+document.addEventListener("keydown", (event) => {
+  const { key, target } = event;
+  if (key !== "Enter" || !target.matches?.("input, select") || !target.form?.querySelector(".choice")) return;
+  event.preventDefault();
+  target.closest(".choice")?.querySelector("button").click();
 });
 
 document.addEventListener("click", ({ target }) => {
