@@ -1712,6 +1712,14 @@ components:
           - type: 'null'
           default: null
           title: Expected Max S
+        max_queued_s:
+          anyOf:
+          - maximum: 1000000000.0
+            minimum: 0
+            type: number
+          - type: 'null'
+          default: null
+          title: Max Queued S
         lease_s:
           default: 30.0
           maximum: 1000000000.0
@@ -1736,7 +1744,7 @@ components:
           default: []
           items:
             $ref: '#/components/schemas/FailureCause'
-          maxItems: 15
+          maxItems: 16
           title: Retried Causes
           type: array
         token:
@@ -1876,6 +1884,14 @@ components:
           - type: 'null'
           default: null
           title: Gpus
+        queued_until_s:
+          anyOf:
+          - maximum: 9007199254740992
+            minimum: 0
+            type: number
+          - type: 'null'
+          default: null
+          title: Queued Until S
       required:
       - run
       - n
@@ -2060,6 +2076,7 @@ components:
       - poison
       - rejected
       - cancelled
+      - expired
       title: FailureCause
       type: string
     FreedSpace:

@@ -45,10 +45,10 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
     [
         ("gateway", 365),
         ("scheduler", 428),
-        ("gossip", 298),
-        ("job_submission", 263),
-        ("env_setup", 172),
-        ("data_staging", 211),
+        ("gossip", 304),
+        ("job_submission", 268),
+        ("env_setup", 175),
+        ("data_staging", 217),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

@@ -18,6 +18,7 @@ EXCEPTIONS = {
     "warrener.local.driven_runs": "`warrener.Executor` uses it too, through a module that it imports by name.",
     "warrener.worker.functions": "It runs the functions of users. They have no service package, so the CLI starts it.",
     "warrener.db.backup": "Only the `db` package knows the database products.",
+    "warrener.db.postgresql_dumps": "Only the `db` package knows the database products.",
     "warrener.db.inspection": "Only the `db` package knows the database products.",
     "warrener.broker.permissions": "Its patterns must change together with the topology.",
     "warrener.broker.rabbitmq.diagnostics": "Only the `rabbitmq` package uses the AMQP library.",
