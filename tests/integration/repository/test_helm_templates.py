@@ -243,9 +243,7 @@ def test_existing_keys_replace_the_generated_ones() -> None:
         ),
     ],
 )
-def test_applied_file_declares_the_kubernetes_target(
-    installation: str, expected: dict[str, Any]
-) -> None:
+def test_applied_file_declares_the_kubernetes_target(installation: str, expected: dict[str, Any]) -> None:
     rendered = render(_OPTIONS | {"installation": installation, "ingress": {}})
     assert yaml.safe_load(rendered["ConfigMap/warrener-installation"]["data"]["installation.yaml"]) == expected
 
