@@ -20,7 +20,7 @@ from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundErr
 from warrener.core.json_utils import Json
 from warrener.core.users import Role
 from warrener.db.rows.runs import RunRow
-from warrener.files.manifest import Entry, InvalidManifestError, Manifest, is_inner_path
+from warrener.files.manifest import KEY_PATTERN, Entry, InvalidManifestError, Manifest, is_inner_path
 from warrener.files.requests import FileTree
 from warrener.files.uploads import iter_range
 from warrener.fs.safe_io import open_regular_fd
@@ -67,6 +67,7 @@ class RunReader:
         self._gateway = gateway
         self._client = SiteFileClient(gateway, run.project)
         self._published: FileTree | None = None
+        self._locations: Mapping[str, str] = {}  # By digest, the run's own paths of results that only its site has.
         self._sees_all = current_access.get().caller.has_role(run.project, Role.VIEWER)
         self.layers = self._client.pack(layers)
         self.run = run
@@ -80,11 +81,15 @@ class RunReader:
         )
 
     async def list_published(self) -> list[Entry]:
-        """Return the files that the run has published, sorted by path. This needs no worker.
+        """Return the files that the run has published, sorted by path.
 
         Of those that it has delivered to a directory or a bucket, only the first thousand are known, without digests.
+        Those of version 0.2 are known only while a worker responds.
         """
-        files = (await self._load_published()).files
+        try:
+            files = (await self._load_published()).files
+        except NoWorkerError:
+            return []
         return [entry for entry in files if entry.kind == "file" and entry.path != RESULT_LIST]
 
     async def find(self, path: str, first_entry: int = 0, *, wait: bool = True) -> RunFileResponse:
@@ -109,7 +114,7 @@ class RunReader:
         """Have a file that `find` has returned brought to where it can be read. The response may be pending."""
         if await self._is_in_own_store(file):
             return file
-        fetched = await self.request("fetch", wait=False, path=_normalize(path), key=file.key)
+        fetched = await self.request("fetch", wait=False, path=self._locate(path, file), key=file.key)
         return self._check(path, fetched) if fetched.error or fetched.is_pending else file
 
     async def read_start(self, path: str, max_bytes: int, *, first_entry: int = 0) -> FileStart:
@@ -152,7 +157,7 @@ class RunReader:
                     return
             with explain_store_errors(), gateway.contents.expect_piece() as piece:
                 size_bytes = min(end - start, MAX_PIECE_BYTES)
-                fields = {"path": _normalize(path), "key": key, "start": start, "size_bytes": size_bytes}
+                fields = {"path": self._locate(path, file), "key": key, "start": start, "size_bytes": size_bytes}
                 sent = await self.request("fetch", wait=True, piece=piece.name, is_preview=is_preview, **fields)
                 self._check(path, sent)
                 with open_regular_fd(piece) as descriptor:
@@ -166,6 +171,9 @@ class RunReader:
                     raise ConflictError(f"{path} of run {self.run.id} was deleted while it was read")
                 key = sent.key or key
                 is_fetched = True
+
+    def _locate(self, path: str, file: RunFileResponse) -> str:
+        return _normalize(self._locations.get(file.digest, path))
 
     async def _is_in_own_store(self, file: RunFileResponse) -> bool:
         with explain_store_errors():
@@ -181,7 +189,11 @@ class RunReader:
             text = await self._gateway.read(lambda tx: tx.file_references.get_publication(self.run.id))
             output: Json = json.loads(text or "{}")
             if "result_list" in output:
-                self._published = await load_result_list(self._gateway, self.run.project, output["result_list"])
+                self._published = await (
+                    self._load_result_list_from_site()
+                    if output["result_list"] == RESULT_LIST
+                    else load_result_list(self._gateway, self.run.project, output["result_list"])
+                )
                 if not self._sees_all:  # The list has the values of parameters that the caller may not see.
                     files = (entry for entry in self._published.files if entry.path != RESULT_LIST)
                     self._published = await asyncio.to_thread(FileTree.build, Manifest(files))
@@ -191,22 +203,38 @@ class RunReader:
                 self._published = FileTree.build(Manifest(entries))
         return self._published
 
+    async def _load_result_list_from_site(self) -> FileTree:
+        """Return the results of version 0.2, which left them and their list among the run's files."""
+        if not self.layers:
+            return _NO_FILES
+        try:
+            file = self._check(RESULT_LIST, await self.request("find", wait=True, path=RESULT_LIST))
+            content = b"".join([part async for part in self._read(RESULT_LIST, file, 0, file.size_bytes)])
+            tree = await asyncio.to_thread(_parse_result_list, content, file.digest)
+        except (NotFoundError, InvalidManifestError):
+            return _NO_FILES
+        self._locations = (await asyncio.to_thread(json.loads, content)).get("locations", {})
+        return tree
+
+
+def _parse_result_list(content: bytes, digest: str) -> FileTree:
+    own_entry = Entry(RESULT_LIST, "file", size_bytes=len(content), digest=digest)
+    return FileTree.build(Manifest([*ResultList.from_bytes(content).entries, own_entry]))
+
 
 async def load_result_list(gateway: GatewayContext, project: str, digest: str) -> FileTree:
-    """Return the results that a worker has sent to the gateway, and their list. There are none if that is gone."""
-
-    def parse(content: bytes) -> FileTree:
-        own_entry = Entry(RESULT_LIST, "file", size_bytes=len(content), digest=digest)
-        return FileTree.build(Manifest([*ResultList.from_bytes(content).entries, own_entry]))
-
+    """Return the results that a worker has sent to the gateway, and their list. There are none without that list."""
+    if not KEY_PATTERN.fullmatch(digest):
+        return _NO_FILES
     tree = gateway.result_lists.get((project, digest))
     if tree is None:
         with explain_store_errors():
             found = await gateway.contents.read_small(project, [digest])
         try:
-            tree = gateway.result_lists[project, digest] = await asyncio.to_thread(parse, found[digest])
+            tree = await asyncio.to_thread(_parse_result_list, found[digest], digest)
         except (KeyError, InvalidManifestError):
             return _NO_FILES
+        gateway.result_lists[project, digest] = tree
     return tree
 
 
