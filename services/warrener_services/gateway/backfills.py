@@ -38,7 +38,12 @@ from warrener_services.gateway.deployments import (
     get_scheduled_deployment,
     load_deployed_definition,
 )
-from warrener_services.gateway.submission_admission import admit_submission, enforce_policies, validate_submission
+from warrener_services.gateway.submission_admission import (
+    DEPLOY_AGAIN,
+    admit_submission,
+    enforce_policies,
+    validate_submission,
+)
 from warrener_services.gateway.submissions.validation import ValidatedSubmission
 
 _PRIORITY = 2
@@ -123,7 +128,8 @@ async def submit_backfill(gateway: GatewayContext, name: str, request: BackfillR
         )
         annotations += build_annotations(run.id, [tag], "")
     await gateway.write(lambda tx: tx.schedules.mark_backfilled(name, times[-1]))
-    submitted = await admit_submission(gateway, replace(submission, occurrences=occurrences, annotations=annotations))
+    submission = replace(submission, occurrences=occurrences, annotations=annotations)
+    submitted = await admit_submission(gateway, submission, upload_advice=DEPLOY_AGAIN)
     new = [run.id for run in submitted.runs if run.new]
     return response(new=len(new), runs=[*unfinished, *new])
 

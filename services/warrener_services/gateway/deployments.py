@@ -34,6 +34,7 @@ from warrener.core.timezones import get_timezone
 from warrener.core.validation_messages import find_non_json, format_name, format_problems, suggest_name
 from warrener.db.base import Transaction
 from warrener.db.changes import ChangeSet, RunChanges, ScheduleChanges
+from warrener.db.rows.alerts import AlertFilter, AlertRow
 from warrener.db.rows.schedules import (
     SCHEDULE_ORIGIN,
     ScheduleOccurrenceRow,
@@ -46,6 +47,7 @@ from warrener.db.rows.schedules import (
 )
 from warrener.events.journal import EventJournal
 from warrener.events.workflow_links import find_loops, find_misspelled_datasets, get_workflow_links, link_workflow
+from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.timetables.cron import SearchDirection
 from warrener.scheduling.timetables.schedule import EPSILON
 from warrener.workflows.loader import load_workflow, parse_yaml
@@ -71,6 +73,7 @@ from warrener_services.gateway.notify_checks import check_recipients
 from warrener_services.gateway.permissions import current_access
 from warrener_services.gateway.queries.runs import build_views
 from warrener_services.gateway.submission_admission import (
+    DEPLOY_AGAIN,
     admit_submission,
     check_upload,
     enforce_policies,
@@ -162,7 +165,8 @@ async def trigger_run(
     zone = get_timezone("UTC") if schedule is None else schedule.zone
     occurrence = new_occurrence(deployed, logical_time, zone, now, origin_type="manual", origin=run.id)
     occurrence = occurrence._replace(state=ScheduleOccurrenceState.STARTED, run=run.id, triggered_by=request.by)
-    return (await admit_submission(gateway, replace(submission, occurrences=[occurrence]))).runs[0]
+    submission = replace(submission, occurrences=[occurrence])
+    return (await admit_submission(gateway, submission, upload_advice=DEPLOY_AGAIN)).runs[0]
 
 
 async def _validate_run(
@@ -268,7 +272,7 @@ _get_content = attrgetter("digest", "owner", "rule")
 
 
 async def deploy_workflow(gateway: GatewayContext, project: str, request: DeployRequest) -> DeployResponse:
-    """Deploy a workflow under its name. Deploying an unchanged workflow has no effect.
+    """Deploy a workflow under its name. An unchanged workflow keeps its version.
 
     Raises:
         InvalidWorkflowError: If the workflow is invalid.
@@ -281,7 +285,8 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
     version = _build_next_version(None if old is None else old.deployed, name, definition, request, now)
     await check_deployment_owner(gateway, version)
     if old is not None and _get_content(old.deployed) == _get_content(version):
-        return DeployResponse(**dict(build_schedule_view(old, now, 3)))
+        changes = await _restore_upload(gateway, old.deployed, definition, dry_run=request.dry_run)
+        return DeployResponse(**dict(build_schedule_view(old, now, 3)), changes=changes)
     conflict = ConflictError(
         f"someone else has deployed {definition.name} in the meantime; review that version, then deploy again"
     )
@@ -320,12 +325,43 @@ async def deploy_workflow(gateway: GatewayContext, project: str, request: Deploy
             journal.tx.schedules.deploy(version, row.shard)
             link_workflow(journal, version, definition.definition)
             request_schedule_refresh(journal.tx, row)
+            _resolve_lost_upload(journal.tx, name, now)
 
     try:
         await gateway.write_journal(write)
     except StoreRejectedError:
         raise conflict from None
     return DeployResponse(**dict(build_schedule_view(row, now, 3)), changes=lines, warnings=warnings)
+
+
+async def _restore_upload(
+    gateway: GatewayContext, deployed: WorkflowDeploymentRow, definition: WorkflowDefinition, *, dry_run: bool
+) -> list[str]:
+    """Deploy an unchanged workflow, and return the changes. There is one only if it had lost its uploaded files."""
+    stored = build_definition_row(definition)
+    name = build_schedule_name(deployed.project, deployed.workflow)
+    problems = await gateway.read(lambda tx: check_upload(tx, [deployed.project], stored))
+    alert = await gateway.read(lambda tx: _find_lost_upload_alert(tx, name))
+    if not problems and alert is None:
+        return []
+    if not dry_run:
+        if problems:
+            raise InvalidWorkflowError(problems)
+        await gateway.write(lambda tx: _resolve_lost_upload(tx, name, gateway.clock.now()))
+    return ["+ the uploaded files, which were missing"]
+
+
+def _find_lost_upload_alert(tx: Transaction, name: str) -> AlertRow | None:
+    """Return the unresolved alert with which a migration has asked to deploy a workflow again."""
+    found = tx.alerts.list(AlertFilter(kinds=[AlertKind.UPGRADE], subject=f"workflow {name}"))
+    return next((row for row in found if row.resolved_at is None), None)
+
+
+def _resolve_lost_upload(tx: Transaction, name: str, now: datetime) -> None:
+    text = "The workflow has been deployed again or removed."
+    row = _find_lost_upload_alert(tx, name)
+    if row is not None and not tx.alerts.resolve_unprocessed(row.id, text, now):
+        tx.write(ChangeSet(alerts=[(replace(row.alert, text=text, resolved=True), now)]))
 
 
 def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
@@ -344,6 +380,7 @@ def undeploy_workflow(journal: EventJournal, name: str, by: str) -> ScheduleRow:
         tx.schedules.deploy(row.deployed, row.shard)
         link_workflow(journal, row.deployed, None)
         request_schedule_refresh(tx, row)
+        _resolve_lost_upload(tx, name, now)
     return row
 
 

@@ -133,7 +133,8 @@ async def _start_linked_run(
         audit_entries=[entry],
         occurrences=[occurrence._replace(run=row.id) for occurrence in occurrences],
     )
-    (submitted,) = (await admit_submission(gateway, submission)).runs
+    advice = f"upload the files again with `warrener rerun {old.id} --with FILE`"
+    (submitted,) = (await admit_submission(gateway, submission, upload_advice=advice)).runs
     if not submitted.new:
         row = await gateway.read(lambda tx: find_run(tx, submitted.id))
         if row.key != request.key:

@@ -47,6 +47,10 @@ _INLINE_CPU_LIMIT_S = 0.05
 _QUOTA_RETRY_AFTER_S = 5.0
 _SUBPROCESS_CODE = "from warrener_services.gateway.submissions.validation import main; main()"
 
+DEPLOY_AGAIN = "deploy the workflow again with `warrener deploy FILE`"
+"""What to do if the uploaded files of a deployed workflow are missing."""
+_UPLOAD_FIRST = "upload it with --dir or Client.prepare"
+
 
 async def accept_submission(gateway: GatewayContext, project: str, body: bytes) -> SubmitResponse:
     """Validate a JSON submission and commit all of its runs or none. Return after the commit.
@@ -62,8 +66,12 @@ async def accept_submission(gateway: GatewayContext, project: str, body: bytes) 
     return await admit_submission(gateway, await validate_submission(gateway, project, body))
 
 
-async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmission) -> SubmitResponse:
+async def admit_submission(
+    gateway: GatewayContext, submission: ValidatedSubmission, *, upload_advice: str = _UPLOAD_FIRST
+) -> SubmitResponse:
     """Enforce policies and quotas for a validated submission, and commit its runs.
+
+    `upload_advice` tells the caller what to do if the workflow's uploaded files are missing.
 
     Raises:
         InvalidWorkflowError: If the submission violates a policy.
@@ -75,7 +83,7 @@ async def admit_submission(gateway: GatewayContext, submission: ValidatedSubmiss
     violations += warnings if submission.strict else ()
     if submission.definition.package is not None:
         projects = sorted({row.project for row in submission.rows})
-        violations += await gateway.read(lambda tx: check_upload(tx, projects, submission.definition))
+        violations += await gateway.read(lambda tx: check_upload(tx, projects, submission.definition, upload_advice))
     if recipients := submission.rows[0].recipients:
         warnings += await check_recipients(gateway, recipients, submission.rows[0].owner, submission.rows[0].project)
     active = await gateway.get_active_policy()
@@ -153,15 +161,15 @@ async def check_cluster_account(gateway: GatewayContext, owner: str) -> None:
         )
 
 
-def check_upload(tx: Transaction, projects: Sequence[str], definition: WorkflowDefinitionRow) -> list[str]:
+def check_upload(
+    tx: Transaction, projects: Sequence[str], definition: WorkflowDefinitionRow, advice: str = _UPLOAD_FIRST
+) -> list[str]:
     """Return an error message for each of the projects to which the workflow's files have not been uploaded."""
     if definition.package is None:
         return []
     return [
-        (
-            f"code: the manifest {definition.package[:12]} has not been uploaded to the project {project}; "
-            "upload it with --dir or Client.prepare"
-        )
+        f"code: the manifest {definition.package[:12]} has not been uploaded to the project {project}, "
+        f"or is no longer stored; {advice}"
         for project in projects
         if tx.uploads.get_manifest(project, definition.package) is None
     ]

@@ -107,6 +107,12 @@ class AlertQueries(BaseQueries):
         }
         self._connection.execute(update(alerts).where(alerts.c.id == alert_id).values(values))
 
+    def resolve_unprocessed(self, alert_id: int, resolution: str, now: datetime) -> bool:
+        """Resolve an alert of which nobody has been notified. Return False if it has been processed already."""
+        query = update(alerts).where(alerts.c.id == alert_id, alerts.c.processed_at.is_(None))
+        values = {"processed_at": now, "resolved_at": now, "resolution": resolution}
+        return self._connection.execute(query.values(values)).rowcount > 0
+
     def get_latest(self, incidents: Collection[str]) -> dict[str, AlertRow]:
         """Return the latest processed alert for each of these incident keys."""
         if not incidents:

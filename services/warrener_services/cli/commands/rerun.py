@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.client.remote.locations import remember_linked_run
-from warrener.core.errors import ConflictError, InvalidRequestError
+from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError
 from warrener_services.cli.command_groups import command
 from warrener_services.cli.formatting.terminal import print_error, print_json, print_line, print_stderr
 from warrener_services.cli.options import (
@@ -217,7 +217,10 @@ def _check_upload(client: Client, run: str, params: Mapping[str, Json]) -> None:
     if own.definition is not None:  # Of a very large workflow, only the files that were uploaded are compared.
         definition = WorkflowDefinition.parse(update_fields(own.definition, {"directory": directory}))
         needed = list_needed_sources(definition, [merge_params(current.params, params)])
-    uploaded = client.get_upload(own.code["digest"], project=current.project)
+    try:
+        uploaded = client.get_upload(own.code["digest"], project=current.project)
+    except NotFoundError:
+        return  # The gateway rejects the rerun, and says what to do.
     if (path := find_changed_source(needed, uploaded, Path(directory))) is not None:
         raise ConflictError(
             f"{path} differs from what was uploaded for run {current.id}; to use the current files, repeat "

@@ -42,7 +42,7 @@ from warrener_services.gateway.routes import runs
 from warrener_services.gateway.routes.dependencies import CallerDep, GatewayDep, ProjectDep, RunIdParam, create_router
 from warrener_services.gateway.routes.uploads import attach_param_files
 from warrener_services.gateway.run_reader import open_run
-from warrener_services.gateway.submission_admission import admit_submission, validate_submission
+from warrener_services.gateway.submission_admission import DEPLOY_AGAIN, admit_submission, validate_submission
 from warrener_services.gateway.workflows import MAX_WORKFLOWS, parse_param_texts
 
 router = create_router(tags=["applications"])
@@ -180,7 +180,7 @@ async def start_application(
     submission.rows[0].results_url = request.results_url
     if (email := request.email) is not None:
         await gateway.write(lambda tx: store_email_address(tx, caller.user, email, gateway.clock.now()))
-    (submitted,) = (await admit_submission(gateway, submission)).runs
+    (submitted,) = (await admit_submission(gateway, submission, upload_advice=DEPLOY_AGAIN)).runs
     return await gateway.read(lambda tx: _build_run_views(tx, [_find_launched_run(tx, submitted.id)])[0])
 
 
