@@ -20,6 +20,7 @@ from warrener.broker.factory import open_broker
 from warrener.broker.topology import CONTROL_EXCHANGE
 from warrener.client.async_client import AsyncClient
 from warrener.config.settings import Settings
+from warrener.core.errors import InvalidRequestError
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Store
 from warrener.db.changes import BrokerMessageChanges, ChangeSet
@@ -29,6 +30,7 @@ from warrener.messages.base import MessageBody, encode
 from warrener.messages.control import AutoscalerStatus, GossipMemberInfo, MembershipUpdate
 from warrener.messages.heartbeats import Heartbeat, HostAttributes
 from warrener_services.cli.__main__ import app
+from warrener_services.cli.formatting.terminal import print_error
 
 CliInvoker = Callable[..., Awaitable[Result]]
 BEAT = Heartbeat(
@@ -206,7 +208,9 @@ async def test_targets_can_be_dry_run_applied_listed_and_shown(run_cli: CliInvok
     assert "did you mean 'hpc'" in str((await run_cli("admin", "get", "target/hpcc")).exception)
 
 
-async def test_setting_is_listed_with_its_age_until_it_leaves_the_file(run_cli: CliInvoker, tmp_path: Path) -> None:
+async def test_setting_is_listed_with_its_age_until_it_leaves_the_file(
+    run_cli: CliInvoker, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "installation.yaml"
     file.write_text("projects: {}\nsettings: {run_retention: 30d}")
     await run_cli("admin", "apply", str(file))
@@ -215,6 +219,8 @@ async def test_setting_is_listed_with_its_age_until_it_leaves_the_file(run_cli: 
     file.write_text("settings: {}")
     refusal = str((await run_cli("admin", "apply", str(file))).exception)
     assert re.search(r"setting/run_retention deleted.*30d.*Nothing was changed.*--yes", refusal, re.DOTALL)
+    print_error(InvalidRequestError(refusal))
+    assert "warrener: the file deletes something" in capsys.readouterr().err
     assert "setting/run_retention deleted" in (await run_cli("admin", "apply", str(file), "--yes")).stdout
     assert "No overrides are set" in (await run_cli("admin", "get", "settings")).stdout
 

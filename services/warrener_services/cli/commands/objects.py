@@ -207,7 +207,7 @@ def _confirm_losses(changes: Sequence[ObjectChange], *, as_json: bool) -> None:
         return
     text = "\n".join(["the file deletes something, or keeps data for a shorter time:", *losses])
     if as_json or sys.stdin is None or not sys.stdin.isatty():
-        raise InvalidRequestError(f"{text}\nNothing was changed. Correct the file, or confirm this with --yes.")
+        raise InvalidRequestError(f"{text}\n  Nothing was changed. Correct the file, or confirm this with --yes.")
     print_stderr(text[0].upper() + text[1:])
     typer.confirm("Apply it?", abort=True)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -264,10 +265,8 @@ class OverloadRetryPrinter:
 def print_error(error: Exception) -> None:
     """Print an expected error to stderr, as a list if it describes several problems."""
     first, *rest = str(error).splitlines() or [type(error).__name__]
-    if not rest:
-        print_stderr(f"warrener: {first}")
-        return
-    is_single = len(getattr(error, "problems", rest * 2)) == 1  # It has a traceback, for example.
-    print_stderr(f"warrener: {first}" if is_single else f"warrener: {len(rest) + 1} problems")
-    for line in rest if is_single else (first, *rest):
+    # Unless the error lists its problems, each line is one. An indented line continues the previous one.
+    count = len(getattr(error, "problems", ())) or 1 + sum(bool(line[:1].strip()) for line in rest)
+    print_stderr(f"warrener: {first}" if count == 1 else f"warrener: {count} problems")
+    for line in textwrap.dedent("\n".join(rest)).splitlines() if count == 1 else (first, *rest):
         print_stderr(f"  {line}")
