@@ -117,6 +117,7 @@ async def run(
                     tokens=tokens,
                     browsers=_create_browser_access(settings, gateway, tokens, ui_socket),
                     shards=settings.shards,
+                    lease=settings.lease,
                     stop_timeout=settings.stop_timeout,
                 )
 

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from random import Random
 from typing import Protocol, TypeVar
@@ -178,6 +178,8 @@ class GatewayContext:
     )
     shards: int | None = None
     """The installation's number of shards, or `None` until the database has been reached."""
+    restore_wait_until: datetime | None = None
+    """The time until which the schedulers wait after the last restore of a backup, if there was one."""
     apply_config: Callable[[Mapping[str, str]], None] = field(default=lambda _: None)
     """Applies the live configuration to this process, whose other services may have no Serf agent to receive it."""
     submission_writer: SubmissionWriter = field(init=False)
@@ -246,7 +248,7 @@ class GatewayContext:
         """Whether runs and schedules can advance. This is false only on an idle embedded server."""
         return self.local_server is None or self.local_server.has_scheduler
 
-    async def open(self, *, shards: int) -> None:
+    async def open(self, *, shards: int, lease: timedelta = Settings.model_fields["lease"].default) -> None:
         """Connect to the database, load the live configuration, and then keep the clock in sync until cancelled.
 
         The gateway follows the database's clock, because it timestamps every accepted run.
@@ -254,6 +256,7 @@ class GatewayContext:
         installation = await migrate_when_available(self.store, shards=shards)
         await self.clock.sync_with_retry()
         self.shards = installation.shards
+        self.restore_wait_until = max((point.at + lease for point in installation.restore_points), default=None)
         await self.reload_config()
         self.is_open.set()
         notify_ready()
@@ -310,7 +313,8 @@ class GatewayContext:
         now = self.clock.now()
         demands = self.demands.list(now)
         starting = () if self.local_server is None else self.local_server.list_starting_targets()
-        return lambda tx: WaitExplainer(tx, policy, now, demands, starting_targets=starting)
+        until = self.restore_wait_until
+        return lambda tx: WaitExplainer(tx, policy, now, demands, starting_targets=starting, restore_wait_until=until)
 
     def invalidate_admin_files(self) -> None:
         """Make the next submission reload the targets file and the scheduling policy."""

@@ -58,6 +58,7 @@ async def serve(
     tokens: TokenAuthenticator,
     browsers: BrowserAccess,
     shards: int,
+    lease: timedelta,
     stop_timeout: timedelta,
 ) -> None:
     """Serve until cancelled, then allow half of `stop_timeout` for the requests in progress to finish."""
@@ -67,7 +68,7 @@ async def serve(
     server = _UvicornServer(_build_server_config(connections.wrap(app), stop_timeout), connections, sockets)
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(gateway.submission_writer.run())
-        tasks.create_task(gateway.open(shards=shards))
+        tasks.create_task(gateway.open(shards=shards, lease=lease))
         tasks.create_task(gateway.publish_wakeups())
         tasks.create_task(run_with_restarts("status update consumer", lambda: _consume_status_updates(gateway)))
         tasks.create_task(run_with_restarts("run event consumer", lambda: _consume_run_events(gateway)))

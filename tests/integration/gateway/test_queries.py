@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta
+from pathlib import Path
 
 import httpx
 import pytest
 
-from tests.support.gateway import NOW, WORKFLOW, run_gateway, set_run_state
+from tests.support.gateway import NOW, WORKFLOW, load_run, make_settings, run_gateway, set_run_state
 from warrener.api.kinds import KINDS
 from warrener.broker.factory import open_broker
 from warrener.broker.topology import EVENTS_EXCHANGE
@@ -26,6 +27,8 @@ from warrener.core.ids import get_creation_key
 from warrener.core.task_kinds import TaskKind
 from warrener.db.base import Store
 from warrener.db.rows.workers import WorkerRow
+from warrener.db.store import open_store
+from warrener.db.tables import restore_points
 from warrener.messages.base import encode
 from warrener.messages.events import StateChangeEvent, StateChangeEventBatch
 from warrener.messages.heartbeats import Heartbeat
@@ -139,6 +142,17 @@ async def test_shutdown_ends_long_polls(settings: Settings) -> None:
         async with asyncio.timeout(5):
             (result,) = await asyncio.gather(waiting, return_exceptions=True)
     assert isinstance(result, GatewayUnavailableError) or result.etag == seen
+
+
+@pytest.mark.parametrize(("age_min", "expected"), [(1, "just been restored"), (11, "no scheduler has picked it up")])
+async def test_why_explains_the_wait_after_a_restore(tmp_path: Path, age_min: int, expected: str) -> None:
+    settings = make_settings(tmp_path, lease="10m")
+    async with run_gateway(settings) as client, open_store(settings.store_url) as store:
+        run = await load_run(store, (await client.submit(WORKFLOW, owner="ada")).id)
+        point = {"number": 1, "last_run": run.id, "at": run.accepted_at - timedelta(minutes=age_min)}
+        await store.transact(lambda tx: tx.runs._connection.execute(restore_points.insert(), point))
+    async with run_gateway(settings) as client:
+        assert expected in (await client.explain_run(run.id)).explanation
 
 
 async def test_why_explains_what_run_waits_for(client: AsyncClient) -> None:

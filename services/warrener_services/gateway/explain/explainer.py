@@ -21,6 +21,12 @@ from warrener_services.gateway.explanation_formatting import Explanation
 from warrener_services.gateway.queries.limits import list_fair_share_views, list_limit_views
 from warrener_services.gateway.queries.workers import build_worker_views, has_live_leader
 
+RESTORE_WAIT = Explanation(
+    "Waiting after a restore",
+    "A backup has just been restored, so the schedulers wait for one `lease` (30 s by default), until all attempts "
+    "from before the restore have stopped. The run then continues by itself.",
+)
+
 
 class WaitExplainer:
     """A snapshot of the installation. Each part is read on first use, because most explanations need few of them."""
@@ -33,6 +39,7 @@ class WaitExplainer:
         demands: Sequence[tuple[SchedulerDemand, datetime]] = (),
         *,
         starting_targets: Collection[str] = (),
+        restore_wait_until: datetime | None = None,
     ) -> None:
         """Create an explainer. `demands` are the unexpired reports of the schedulers, each with its time of arrival."""
         self.tx = tx
@@ -40,6 +47,7 @@ class WaitExplainer:
         self.now = now
         self.demands = demands
         self.starting_targets = starting_targets
+        self.is_after_restore = restore_wait_until is not None and now < restore_wait_until
         self.get_circuit = cache(lambda name: tx.events.circuits.get([name]).get(name))
         self.find_task = cache(lambda ref: tx.tasks.load([ref]).get(ref))
         # The runs of a list often wait for the same slots.
@@ -53,10 +61,12 @@ class WaitExplainer:
         This replaces all other reasons, because the recorded states of tasks and workers are then out of date. A paused
         run without attempts needs no scheduler, and a local server keeps none for it.
         """
-        if run.is_finished or has_live_leader(self._shard_leases[run.shard], self.now):
+        if run.is_finished or (not self.is_after_restore and has_live_leader(self._shard_leases[run.shard], self.now)):
             return None
         if run.paused_at is not None and not self.tx.runs.is_any_active([run.id]):
             return None
+        if self.is_after_restore:
+            return RESTORE_WAIT
         return Explanation(
             "Waiting for a scheduler",
             "It cannot advance, because no scheduler is responsible for the run; if this persists, "

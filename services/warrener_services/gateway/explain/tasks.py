@@ -42,7 +42,7 @@ from warrener_services.gateway.explain.blocked_tasks import (
     is_throttled,
     load_run_explanation_context,
 )
-from warrener_services.gateway.explain.explainer import WaitExplainer
+from warrener_services.gateway.explain.explainer import RESTORE_WAIT, WaitExplainer
 from warrener_services.gateway.explain.ready_tasks import advise_on_ready, explain_ready
 from warrener_services.gateway.explanation_formatting import (
     MAX_LISTED_NAMES,
@@ -289,6 +289,8 @@ def explain_run_state(
         tasks: The run's failed tasks, among which the first failure is searched.
     """
     if run.state == RunState.ACCEPTED:
+        if no_scheduler is RESTORE_WAIT:
+            return RESTORE_WAIT
         return (
             (no_scheduler or _explain_blocked_run(run, others, now))
             if run.blocked
