@@ -16,6 +16,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import re
 import secrets
 import shutil
 import stat
@@ -34,6 +35,7 @@ from warrener.fs.safe_io import fsync_path, open_regular_fd, open_resolved_fd
 from warrener.fs.threads import raise_if_cancelled
 
 _LOCATIONS_SUFFIX = ".at"
+_LINKED_COPY_PATTERN = re.compile(rf"{KEY_PATTERN.pattern}\.[0-7]+\.-?\d+")
 _COPY_STEP_BYTES = 8 * 1024 * 1024
 _RENEWAL_AGE_S = 1.0
 _MAX_SINGLE_SYNCS = 1_000
@@ -136,6 +138,8 @@ class DirectoryStore:
         for shard in self.root.glob("??"):
             found: dict[str, StoredContent] = {}
             for path in shard.iterdir():
+                if _LINKED_COPY_PATTERN.fullmatch(path.name):
+                    continue
                 with suppress(FileNotFoundError):
                     stats = path.lstat()
                     key = path.name.partition(".")[0]
@@ -143,6 +147,10 @@ class DirectoryStore:
                     size_bytes += stats.st_size if stat.S_ISREG(stats.st_mode) else 0
                     found[key] = StoredContent(key, size_bytes, max(at_s, stats.st_ctime))
             yield from (content for content in found.values() if KEY_PATTERN.fullmatch(content.key))
+
+    def list_linked_copies(self) -> list[Path]:
+        """Return the files `<key>.<mode>.<time>`, to which version 0.2 linked large inputs. Nothing reads them now."""
+        return [path for path in self.root.glob("??/*.*.*") if _LINKED_COPY_PATTERN.fullmatch(path.name)]
 
     def delete(self, keys: Iterable[str]) -> None:
         """Delete contents and forget their locations. The files there stay, and so do those that jobs have got."""

@@ -137,7 +137,8 @@ def measure_site(site: SiteLayout, project: str, runs: Collection[str], *, has_s
     shared = []
     if has_shared:
         shared = [path for path in _list_environments(site) if not own_runs.isdisjoint(list_uses(path))]
-        shared += [site.code_dir / project, open_store(site, project).incoming_dir]
+        store = open_store(site, project)
+        shared += [site.code_dir / project, store.incoming_dir, *store.list_linked_copies()]
     disk_bytes = system.measure_disk(site.root)[0] if site.root.exists() else 0
     return SiteUsage(bytes_by_run, _measure_paths(shared).size_bytes, disk_bytes)
 
@@ -163,6 +164,8 @@ def clean_site(site: SiteLayout, plan: SiteCleanupPlan) -> SiteCleanupResult:
             cleanup.delete("unpacked code", [path], plan.spared_s)
     for path in _list(cleanup.store.incoming_dir):
         cleanup.delete("incomplete files", [path], plan.spared_s)
+    for path in cleanup.store.list_linked_copies():
+        cleanup.delete("second copies of stored files", [path], float("inf"))
     if not plan.is_dry_run:
         delete_stale_records(site, plan.decided_s)
         for directory in (site.work_dir, site.failed_dir, site.attempts_dir, site.environments_dir):

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from warrener.core.ids import RunId
+from warrener.files.workspace import open_store
 from warrener.fs.site_layout import SiteLayout
 from warrener.maintenance.site_cleanup import SiteCleanupPlan, clean_site
 
@@ -51,3 +52,15 @@ def test_partial_downloads_of_finished_run_are_deleted(tmp_path: Path, verdicts:
     clean_site(site, SiteCleanupPlan("default", verdicts, later_s, later_s, [], is_dry_run=False))
 
     assert list_files(view) == [*map(Path, left), Path("result")]
+
+
+def test_second_copy_that_version_0_2_has_linked_is_deleted(tmp_path: Path) -> None:
+    site = SiteLayout("here", tmp_path)
+    store = open_store(site, "default")
+    key = store.add_bytes(b"input")
+    Path(f"{store.locate(key)}.644.1799158455023429025").write_bytes(b"input")
+    assert [content.size_bytes for content in store.list_contents()] == [5]
+
+    clean_site(site, SiteCleanupPlan("default", {}, 0, 0, [], is_dry_run=False))
+
+    assert list_files(store.root) == [Path(key[:2], key)]
