@@ -55,6 +55,21 @@ def test_no_run_is_deleted_that_would_have_been_archived(
     assert [*map(tuple, query(url, "SELECT suggested_command FROM alerts WHERE kind = 'upgrade'"))] == [*zip(commands)]
 
 
+@pytest.mark.parametrize(
+    ("sql", "earlier", "command"),
+    [
+        ("", "the scheduler's value", "delete setting/run_retention"),
+        ("INSERT INTO configuration VALUES ('run_retention', '30d', 1, 0);", "30d", "set setting/run_retention 30d"),
+    ],
+)
+def test_alert_states_the_earlier_retention_and_the_deletion(upgrade, sql: str, earlier: str, command: str) -> None:
+    ((text,),) = query(upgrade("0.2.0", sql), "SELECT text FROM alerts WHERE kind = 'upgrade'")
+    assert text == (
+        f"Runs are no longer archived, so run_retention was changed from {earlier} to forever. "
+        f"Going back deletes older runs without a copy: `warrener admin {command}`"
+    )
+
+
 def test_damage_of_the_upgrade_to_0_3_0_is_repaired_or_named(upgrade) -> None:
     url = upgrade(
         "0.3.0",

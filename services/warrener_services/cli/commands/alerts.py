@@ -120,7 +120,7 @@ def show(alert_id: AlertIdArgument, *, as_json: JsonOption = False) -> None:
         ("site", alert.site),
         ("owner", alert.owner),
         ("cause", alert.cause),
-        ("see", alert.suggested_command),
+        ("command", alert.suggested_command),
     ]
     for name, value in facts:
         if value:

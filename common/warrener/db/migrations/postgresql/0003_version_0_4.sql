@@ -30,6 +30,13 @@ UPDATE runs SET digest = coalesce((
 ), digest)
 WHERE NOT EXISTS (SELECT 1 FROM workflows WHERE workflows.digest = runs.digest);
 
+-- The command of this alert turns deletion on. The text says so first, because a list of alerts cuts off its end.
+UPDATE alerts SET text = 'Runs are no longer archived, so run_retention was changed from ' || CASE
+    WHEN suggested_command = 'warrener admin delete setting/run_retention' THEN 'the scheduler''s value'
+    ELSE replace(suggested_command, 'warrener admin set setting/run_retention ', '')
+END || ' to forever. Going back deletes older runs without a copy: `' || suggested_command || '`'
+WHERE incident = 'upgrade:run_retention';
+
 -- Logs count for a project's storage quota.
 CREATE TABLE log_sizes (
     run TEXT NOT NULL,
