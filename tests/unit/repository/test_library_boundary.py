@@ -20,7 +20,6 @@ EXCEPTIONS = {
     "warrener.db.backup": "Only the `db` package knows the database products.",
     "warrener.db.postgresql_dumps": "Only the `db` package knows the database products.",
     "warrener.db.inspection": "Only the `db` package knows the database products.",
-    "warrener.broker.permissions": "Its patterns must change together with the topology.",
     "warrener.broker.rabbitmq.diagnostics": "Only the `rabbitmq` package uses the AMQP library.",
     "warrener.scheduling.fleet.shard_assignment": "It is a pure scheduling rule.",
 }
