@@ -137,6 +137,8 @@ class RunRow:
     """For a linked run, whether a person has chosen to repeat the chain's uncached work, or else to keep it."""
     used_variables: str | None = None
     """The variables of the run's command that its tasks use, as a JSON object with a short checksum of each value."""
+    lacks_script_files: bool | None = None
+    """Whether it is from before version 0.4, so that the recorded inputs of its jobs lack what their scripts name."""
     revised: bool = field(default=False, init=False)
     """Whether the run's definition, parameters, priority or limits have changed since the row was read."""
 

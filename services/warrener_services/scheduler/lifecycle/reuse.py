@@ -592,9 +592,20 @@ def request_input_digests(
         query.fields["recorded"] = parse_task_files(earlier.files)
         query.fields["time_s"] = earlier.finished_at.timestamp()
         query.fields["is_linked"] = True
+        if earlier.spec.cache is None and _lacks_script_files(tick, earlier):
+            query.fields["lacks_script_files"] = True
     if earlier is not None:
         query.fields["chain"] = tick.runs.read(row.run).first_run
     _wait_for_answer(tick, query)
+
+
+def _lacks_script_files(tick: Tick, row: TaskRow) -> bool:
+    """Return `RunRow.lacks_script_files` for the run that has executed a task whose result may have been reused."""
+    hit = row.wait_state.cache_hit
+    if hit is None:
+        return bool(tick.runs.read(row.run).lacks_script_files)
+    producers = tick.tx.runs.load([RunId(hit.producer["run"])])
+    return any(run.lacks_script_files for run in producers.values())
 
 
 def check_input_size(tick: Tick, row: TaskRow) -> bool:
