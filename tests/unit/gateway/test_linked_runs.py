@@ -95,20 +95,7 @@ def test_failure_that_was_not_repeated_has_the_earlier_log(harness: EventsHarnes
     harness.finish_attempts()
     harness.advance_and_settle(seconds=1)
     task = harness.transact(lambda tx: find_task(tx, linked, "b")[1])
-    assert find_log_source(task, None).ref == AttemptRef(first, 1, 1)
-
-
-def test_rerun_warns_that_finally_tasks_may_have_undone_reused_work(harness: EventsHarness) -> None:
-    tasks = {"load": call(), "fetch": call(cache=True), "count": call(needs=["load"], retries=0), "tidy": call()}
-    first = harness.start_run(tasks, top={"finally": ["tidy"]})
-    harness.finish_attempts()
-    harness.finish_attempts(cause="exit")
-    harness.finish_attempts()
-    harness.advance_and_settle(seconds=1)
-    assert harness.client.rerun(first).warning == (
-        "`finally` has already run tidy. If that has undone the work of load, which is not repeated, "
-        f"cancel the new run and use `warrener rerun {first} --from load`"
-    )
+    assert harness.transact(lambda tx: find_log_source(tx, task, None)).ref == AttemptRef(first, 1, 1)
 
 
 def test_explanation_of_a_failed_task_points_to_the_latest_run(

@@ -125,6 +125,7 @@ class UploadApi(ClientApiBase):
         workflow = await self._connection.run_blocking(partial(self._add_project_environment, workflow, target))
         definition = workflow.definition.definition
         upload = workflow.package
+        configuration = () if param_sets is ANY_PARAMS else workflow.configuration  # A deployment keeps its values.
         param_sets = [*(param_sets or [workflow.params])]
         # The users of a deployed application must not share a directory, so it always gets its files as an upload.
         is_offered = "application" in definition and None in param_sets and "directory_inode" in definition
@@ -132,15 +133,24 @@ class UploadApi(ClientApiBase):
             from warrener.workflows.spec.application import list_example_params
 
             param_sets += list_example_params(workflow.definition.params, definition["application"].get("params", ()))
-        if is_offered or not await self._is_directory_shared(definition, project):
+        is_shared = not is_offered and await self._is_directory_shared(definition, project)
+        if not is_shared:
             from warrener.packaging.uploads import replace_directory
 
             definition, upload = await self._connection.run_blocking(
                 partial(replace_directory, workflow.definition, param_sets, upload)
             )
+        if upload is not None:
+            from warrener.packaging.uploads import admit_declared_files
+
+            upload = replace(upload, left_out={}) if is_shared and workflow.definition.directory else upload
+            upload = await self._connection.run_blocking(
+                partial(admit_declared_files, upload, workflow.definition, param_sets)
+            )
+            upload.check_files(is_local=self._connection.is_embedded)
         if upload is not None and not dry_run:
             await self.upload(upload, project=project, on_progress=on_progress if upload.paths else None)
-        return definition
+        return {**definition, "configuration_files": [*configuration]} if configuration else definition
 
     def _add_project_environment(self, workflow: LoadedWorkflow, target: str | None) -> LoadedWorkflow:
         from warrener.client.project_environment import add_project_environment
@@ -175,9 +185,11 @@ class UploadApi(ClientApiBase):
         Only what the project lacks is sent, so calling this again continues an interrupted upload.
 
         Raises:
-            InvalidRequestError: If a file contains a Warrener token, or has changed since it was listed.
+            InvalidRequestError: If a file contains a Warrener token, may hold credentials, or has changed since it was
+                listed.
             ConflictError: If the files exceed the project's quota.
         """
+        upload.check_files(is_local=self._connection.is_embedded)
         stored = {*upload.manifest.select(VARIABLES_DIR)} if upload.are_variables_stored else set()
         files = {entry.digest: entry for entry in upload.manifest if entry.kind == "file" and entry not in stored}
         listing = Entry("the list of files", "file", size_bytes=len(upload.manifest_bytes), digest=upload.digest)

@@ -7,7 +7,7 @@ collected, and none is raised here.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache
@@ -79,6 +79,8 @@ from warrener.workflows.templates.filters import TemplateError
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+_MAX_CREATED_PATHS = 250
+"""Each job has the list in its spec, so a longer one would make the plan of a very large workflow quadratic."""
 MAX_WORKFLOW_BYTES = 64 * 1024 * 1024
 """The maximum size of a definition in UTF-8, whether it is YAML or JSON."""
 MAX_TASKS = 100_000
@@ -178,6 +180,17 @@ def _reject_include(_: Json) -> Json:
     raise ValueError("only a workflow that is loaded from a file can include others; write the tasks here")
 
 
+class ConfigurationSource(SpecModel):
+    """Files that have been merged, either for `config` or as parameters."""
+
+    paths: tuple[str, ...] = Field(max_length=1_000)
+    """Their absolute paths on the client's host."""
+    values: dict[str, Any] | None = None
+    """The parameters that they have given, with the `overrides`. The files of `config` have none."""
+    overrides: dict[str, Any] = Field(default={})
+    """The parameters that take precedence over the files."""
+
+
 def _reject_config_file(value: Json) -> Json:
     """Reject a `config` that the loader has not replaced with the content of its files."""
     if isinstance(value, (str, list)):
@@ -227,6 +240,8 @@ class WorkflowFieldsSpec(SpecModel):
     """The paths in the directory that the jobs are known to read. The client sets this field."""
     embedded_files: SkipJsonSchema[dict[str, str]] = Field(default={}, max_length=10_000)
     """The digests of the embedded lists of packages, by their paths. The client sets this field."""
+    configuration_files: SkipJsonSchema[tuple[ConfigurationSource, ...]] = Field(default=(), max_length=10_000)
+    """The files from which the run's values have come. The client sets this field."""
     selection: SkipJsonSchema[FileSelection | None] = None
     """Set by the client if it has reduced the workflow to the files that a user has asked for."""
     overrides: SkipJsonSchema[dict[Annotated[str, Field(max_length=200)], JobOverrideSpec]] = Field(
@@ -401,6 +416,15 @@ def _attach_code(job: TaskSpec, code: UploadSpec | None) -> None:
         job.spec.update({"code": code.digest} | ({"python": code.python} if code.python and is_function else {}))
 
 
+def _list_created_paths(tasks: Iterable[TaskSpec]) -> list[str]:
+    """Return the outputs that have no template or wildcard, except those that their jobs update."""
+    jobs = (task.spec for task in tasks if task.kind is TaskKind.JOB)
+    outputs = {text for job in jobs for text in job.get("outputs", ()) if text not in job.get("inputs", ())}
+    paths = {normalize_path(to_wildcards(text)) for text in outputs}
+    fixed = (path for path in paths if "*" not in path and path.strip("./"))
+    return sorted(fixed, key=lambda path: (path.count("/"), path))[:_MAX_CREATED_PATHS]
+
+
 def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:
     """Pass the workflow's directory on to its jobs, stage tasks and file sensors."""
     fields = header.model_dump(include={"directory", "directory_inode"}, exclude_none=True)
@@ -414,6 +438,7 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
     if awaited := {to_wildcards(condition["file"]) for condition in conditions if "file" in condition}:
         paths = (normalize_path(text.removeprefix("file:")) for text in awaited)
         job_fields["awaited_files"] = sorted(path.removeprefix(f"{header.directory}/") for path in paths)
+    created = _list_created_paths(tasks) if sources else []
     for task in {id(task.spec): task for task in tasks}.values():
         if task.kind is TaskKind.STAGE:
             task.spec.update({"code": header.code.digest} if header.code and header.directory is None else fields)
@@ -422,6 +447,8 @@ def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) ->
         elif task.kind is TaskKind.JOB:
             if sources and any(word.text in sources for word in iter_mentioned_paths(task.spec)):
                 task.spec["needs_directory"] = True
+                others = [path for path in created if path not in task.spec.get("outputs", ())]
+                task.spec.update({"workflow_outputs": others} if others else {})
             task.spec.update(job_fields)
             if publish and not task.spec.get("outputs") and "function" not in task.spec:
                 task.spec["published"] = [normalize_path(to_wildcards(text)) for text in publish["files"]]
