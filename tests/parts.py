@@ -34,7 +34,7 @@ PARTS = {
     "scheduler": Part(
         "Scheduling, dispatch, schedules and events", "unit/scheduler unit/scheduling integration/scheduler"
     ),
-    "reference": Part("Generated workflows against bash and plain Python, and the simulation", "reference simulation"),
+    "reference": Part("Generated workflows against bash, Snakemake and Python; the simulation", "reference simulation"),
     "broker": Part(
         "RabbitMQ, the messages, and what all services share",
         "unit/broker integration/broker contract/test_broker.py unit/messages unit/runtime integration/runtime",

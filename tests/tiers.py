@@ -195,7 +195,7 @@ REQUIREMENTS = {
         "needs strace", Tier.STANDARD, skip_reason=_unless_installed("strace", "strace", "strace"), setup=("strace",)
     ),
     "r": Requirement("needs R", Tier.ALL, skip_reason=_unless_installed("R", "Rscript", "r"), setup=("r",)),
-    "snakemake": Requirement("needs Snakemake", Tier.ALL, skip_reason=_unless_snakemake, setup=("snakemake",)),
+    "snakemake": Requirement("needs Snakemake", Tier.STANDARD, skip_reason=_unless_snakemake, setup=("snakemake",)),
     "browser": Requirement(
         "needs Chromium", Tier.STANDARD, ("browser",), skip_reason=_chromium_missing, setup=("browser",)
     ),

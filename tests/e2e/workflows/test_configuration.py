@@ -105,6 +105,7 @@ def build_value(rng: random.Random, depth: int) -> Json:
     return rng.choice([None, True, 7, "text", [], [1, {"a": 2}]])
 
 
+@pytest.mark.slow
 @pytest.mark.snakemake
 def test_layers_are_merged_as_snakemake_merges_them(tmp_path: Path) -> None:
     rng = random.Random(0)

@@ -61,6 +61,7 @@ def read_result(terminal: Terminal, name: str) -> str:
     return (terminal.directory / "results" / name).read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.snakemake
 @pytest.mark.parametrize("suffix", LANGUAGES)
 def test_script_sees_the_same_as_under_snakemake(terminal: Terminal, tmp_path_factory, suffix: str) -> None:

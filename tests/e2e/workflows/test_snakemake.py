@@ -20,7 +20,7 @@ from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 from warrener.client.sync_client import Client
 
-pytestmark = pytest.mark.snakemake
+pytestmark = [pytest.mark.snakemake, pytest.mark.slow]
 
 BIN = Path(__file__).parents[3] / ".warrener/snakemake/bin"
 TIMEOUT_S = 280

@@ -74,7 +74,7 @@ def use_umask(umask: int) -> Iterator[None]:
 
 
 class Command:
-    """A `warrener` command that the launcher has started."""
+    """A command that the launcher has started."""
 
     def __init__(self, replies_fd: int, log: Path, timeout_s: float) -> None:
         self._replies_fd, self._log, self._timeout_s = replies_fd, log, timeout_s
@@ -95,6 +95,12 @@ class Command:
         if self.exit_code is None:
             with suppress(ProcessLookupError):
                 os.kill(self._pid, number)
+
+    def press_ctrl_c(self) -> None:
+        """Interrupt the command together with its children, as a terminal does."""
+        if self.exit_code is None:
+            with suppress(ProcessLookupError):
+                os.killpg(self._pid, signal.SIGINT)
 
     def _read_number(self) -> int:
         line = b""
@@ -204,8 +210,18 @@ class Installation(ExitStack):
                     if any(word.endswith(".embedded") for word in process.cmdline()):
                         process.kill()
         elif self._server:
-            os.kill(self._server.pid, signal.SIGKILL)
-            self._server.reap()
+            with self.without_server():
+                pass
+
+    @contextmanager
+    def without_server(self) -> Iterator[None]:
+        """Kill the shared server, and start it again afterwards."""
+        assert self._server
+        os.kill(self._server.pid, signal.SIGKILL)
+        self._server.reap()
+        try:
+            yield
+        finally:
             self._start_server()
 
     def stop_project(self, root: Path, *, is_embedded: bool, has_failed: bool) -> None:

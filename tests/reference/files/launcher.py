@@ -1,7 +1,7 @@
 """Runs `warrener` commands in forked children, which saves the imports that take most of a short command's CPU time.
 
 This script reads one JSON request per line, and answers with a line for the child's process ID and a line for its exit
-code. It runs as the user under test, so it imports nothing from the tests.
+code. It runs as the user under test, so it imports nothing from the tests. An argument names another program to run.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def _run_command(request: dict[str, Any], modules_fd: int) -> NoReturn:
         os.umask(request["umask"])
         os.environ.clear()
         os.environ.update(request["env"])
-        sys.argv = ["warrener", *request["arguments"]]
+        sys.argv = [_program, *request["arguments"]]
         _main()
         exit_code = 0
     except SystemExit as error:
@@ -62,5 +62,6 @@ def _serve() -> None:
 
 
 if __name__ == "__main__":
-    _main = entry_points(group="console_scripts")["warrener"].load()
+    _program = sys.argv[1] if sys.argv[1:] else "warrener"
+    _main = entry_points(group="console_scripts")[_program].load()
     _serve()
