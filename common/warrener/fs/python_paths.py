@@ -96,7 +96,7 @@ def _join_lines(found: re.Match[str]) -> str:
 
 
 def _get_last_name(node: ast.AST) -> str:
-    return getattr(node, "attr", None) or getattr(node, "id", "")
+    return str(getattr(node, "attr", None) or getattr(node, "id", ""))
 
 
 def _list_operands(call: ast.Call) -> list[ast.expr]:

@@ -78,6 +78,7 @@ _SCRIPT_SUFFIXES = (".py", ".sh", ".bash", ".R", ".r", ".Rmd", ".pl", ".jl", ".a
 _VALUES_DIR = ".values"
 _NOT_UPLOADED = "is not among the uploaded files, which are only those that the workflow named when it was submitted"
 _MAX_SUGGESTIONS = 2_000
+_MAX_NAMED_PATHS = 10
 MAX_ARGUMENT_FILES = 1_000
 """A larger directory is not an input merely because a function gets its path, as it may be `/scratch`, for example."""
 _OPAQUE_TAGS = frozenset({"stored", "file", "parameter", "bytes", "pickle", "npy", "pandas", "polars", "pyarrow"})
@@ -395,7 +396,15 @@ class InputResolver:
                 absolute.append(name)
             elif not self._add_declared(name) and not missing_ok:
                 raise self._build_missing_error(name)
+        declared = {*self._found}
         words = self._add_named(list_job_words(spec))
+        outside = sorted(path for path in self._found.keys() - declared if path.startswith("../"))
+        if outside and is_private and not missing_ok:  # Only declared inputs make room above a private directory.
+            raise TaskFailedError(
+                FailureCause.REJECTED,
+                f"the job's script uses {', '.join(outside[:_MAX_NAMED_PATHS])} outside the workflow's directory; add "
+                "that to inputs, or give the task `workdir: project`",
+            )
         for text, is_path in dict.fromkeys(_iter_argument_texts([*drop_hidden_arguments(spec.kwargs).values()])):
             self._add_argument(normalize_path(text), is_path=is_path, is_private=is_private, is_fast=is_fast)
         self._add_companions({normalize_path(word.text) for word in words if word.use == "redirect"}, is_fast=is_fast)
@@ -415,8 +424,9 @@ class InputResolver:
         conflicts = [entry.path for entry in given if _is_conflict(entry)]
         ignored = sorted(self._ignored.difference(self._found))
         probes = self._probes if self._is_traceable and is_private else None
-        outside = AbsoluteInputs(absolute, named, is_fast)
-        return JobInputs(entries, outside, ignored, words, conflicts, self._code, probes)
+        return JobInputs(
+            entries, AbsoluteInputs(absolute, named, is_fast), ignored, words, conflicts, self._code, probes
+        )
 
     def _probe(self, kind: ProbeKind, name: str) -> Sequence[str]:
         if self._directory is None:

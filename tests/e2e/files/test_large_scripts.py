@@ -21,6 +21,7 @@ SCRIPTS = {"main.py": "import lib\nprint(lib.V)\n", "main.sh": ". ./lib.sh\necho
 )
 def test_edited_library_changes_the_result(server: str, workdir: str, size_bytes: int) -> None:
     task = {"shell": "{ python3 main.py; bash main.sh; } > out.txt", "outputs": ["out.txt"], "workdir": workdir}
+    task |= {"old_outputs": "replace"} if workdir == "project" else {}
     with Installation(Options(server=server)) as installation:
         root = installation.directory / "project"
         root.mkdir()

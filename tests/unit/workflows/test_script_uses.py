@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from warrener.core.errors import TaskFailedError
 from warrener.files.base import MAX_SCRIPT_BYTES
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView
@@ -95,7 +96,12 @@ def test_module_is_found_through_pythonpath(project: Path, job: dict[str, Any], 
 def test_modules_outside_the_directory_count(project: Path) -> None:
     module = project.parent / "shared.py"
     module.touch()
-    assert list_files(resolve(project, "sys.path.append('..')\nimport shared")) == ["../shared.py"]
+    code = "sys.path.append('..')\nimport shared"
+    with pytest.raises(TaskFailedError, match=r"uses \.\./shared\.py outside the workflow's directory; add that"):
+        resolve(project, code)
+    assert list_files(resolve(project, code, inputs=["../shared.py"])) == ["../shared.py"]
+    in_place = InputResolver(JobSpec(shell=f"python {SCRIPT}", directory=str(project)), FileView(), create_reader())
+    assert list_files(in_place.resolve(is_private=False)) == ["../shared.py"]
     code = "sys.path.append(os.environ['LAB'])\nimport shared"
     assert resolve(project, code, {"LAB": str(project.parent)}).absolute.named == [str(module)]
 
