@@ -13,7 +13,7 @@ from types import ModuleType
 import pytest
 
 from warrener.core.errors import InvalidRequestError
-from warrener.packaging.function_packages import FunctionPackage
+from warrener.packaging.function_packages import MAX_DATA_FILE_BYTES, FunctionPackage
 from warrener.packaging.uploads import Upload
 from warrener.sdk.job import CATALOG_FILE
 
@@ -124,6 +124,21 @@ def test_fingerprint_follows_the_code_that_a_function_uses(
 ) -> None:
     before, after = (json.loads(build(load(*edit)).modules[CATALOG_FILE]) for edit in ((), (file, old, new)))
     assert (before["fingerprints"]["etl:used"] != after["fingerprints"]["etl:used"]) == changes
+
+
+def test_file_that_a_package_lacks_stops_an_upload_until_it_is_ignored(load: Loader, tmp_path: Path) -> None:
+    module = load()
+    (tmp_path / "src/lab/secretome.csv").touch()
+    (tmp_path / "src/lab/a.bin").write_bytes(bytes(MAX_DATA_FILE_BYTES + 1))
+    (tmp_path / "src/lab/b.key").touch()
+    package = build(module)
+    assert {"lab/secretome.csv", "lab/a.bin", "lab/b.key"} & {*package.modules} == {"lab/secretome.csv"}
+    package.check_files(is_local=True)
+    (tmp_path / ".warrenerignore").write_text("\n".join({*package.left_out} - {"src/lab/a.bin", "src/lab/b.key"}))
+    with pytest.raises(InvalidRequestError, match=r"a\.bin is larger than the 4 MiB.*b\.key may hold credentials"):
+        build(module).check_files(is_local=False)
+    (tmp_path / ".warrenerignore").write_text("\n".join(package.left_out))
+    build(module).check_files(is_local=False)
 
 
 def test_module_that_was_edited_after_its_import_is_rejected(load: Loader, tmp_path: Path) -> None:
