@@ -37,7 +37,7 @@ from warrener.fs.tree_removal import remove_entry
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.processes import ProcessIdentity, get_current_process, is_alive
 from warrener.workflows.spec.task_kinds import JobSpec
-from warrener_services.job_submission.old_outputs import SHARING_ADVICE, examine_old_outputs, list_versions
+from warrener_services.job_submission.old_outputs import SHARING_ADVICE, OldOutputs, examine_old_outputs, list_versions
 from warrener_services.job_submission.output_makers import OUTPUTS_DIR, USER, Maker, OutputMakers, hash_name
 
 
@@ -130,19 +130,21 @@ class OutputSwaps:
             if keeps and not os.access(directory, os.W_OK):
                 return
             _create_state(directory)
-        owner = str(self._link(ref).parent), str(self._site.attempts_dir.absolute() / ref.file_name)
+        work_dir = str(self._link(ref).parent)
+        attempt_dir = str(self._site.attempts_dir.absolute() / ref.file_name)
+        checkpoint = "" if keeps else _name_checkpoint(dispatch, spec)
         with lock(path):
             self.settle_earlier(dispatch, spec, directory)
-            if continued := _Swap.load(path):
-                plan = _Plan(*owner, get_current_process(), job[:2], *continued.plan[4:])
+            if checkpoint and (continued := _Swap.load(path)):
+                old = OldOutputs(continued.plan.staying, continued.plan.leaving, continued.plan.foreign)
             else:
                 old = examine_old_outputs(directory, spec, job, upstream, delivered)
-                for parent in {(directory / name).parent for name in _list_outermost(old.leaving)}:
-                    self._access.resolve(parent, writing=True)
-                checkpoint = "" if keeps else _name_checkpoint(dispatch, spec)
-                plan = _Plan(
-                    *owner, get_current_process(), job[:2], checkpoint, keeps, new_backup_name(), spec.outputs, *old
-                )
+            for parent in {(directory / name).parent for name in _list_outermost(old.leaving)}:
+                self._access.resolve(parent, writing=True)
+            plan = _Plan(
+                work_dir, attempt_dir, get_current_process(), job[:2], checkpoint, keeps,
+                new_backup_name(), spec.outputs, old.staying, old.leaving, old.foreign,
+            )  # fmt: skip
             self.unsettled.add(ref)
             self._link(ref).symlink_to(path)
             swap = _Swap(path, plan)
@@ -351,7 +353,8 @@ class _Swap:
         """Return the project's state directory, and the one beside an output in case that is on another file system."""
         outputs = PathPatterns(self.plan.outputs)
         parent = next((parent for parent in iter_parents(name) if parent not in outputs), "")
-        return [self._directory / STATE_DIR_NAME, self._directory / parent / f"{STATE_DIR_NAME}-old"]
+        nearby = f"{parent}/{STATE_DIR_NAME}" if parent else f"{STATE_DIR_NAME}-old"  # The first may be a link.
+        return [self._directory / STATE_DIR_NAME, self._directory / nearby]
 
     def _iter_backup_dirs(self, name: str) -> Iterator[Path]:
         for state in self._list_state_dirs(name):

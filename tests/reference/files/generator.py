@@ -163,12 +163,14 @@ class Project:
                 "outputs": [task.output] if task.declares_output else None,
                 "temporary": task.is_temporary,
                 "workdir": "project" if task.works_in_project else None,
+                "old_outputs": "keep" if task.works_in_project else None,
                 "shell": f"{task.script}S={switch_prefix}\n"
                 f'while test -e {switch}.hold; do : > "$S-reached"; sleep 0.05; done\n'
                 f"if test -e {switch}.fail; then rm -f {debris}; echo debris > {debris}; exit 17; fi\n",
             }
             tasks[task.name] = {name: value for name, value in fields.items() if value}
-        return {"workflow": f"project{self.seed}", "publish": self.publish, "tasks": tasks}
+        publish = {"files": self.publish, "mirror": True}  # The histories cover what other runs leave.
+        return {"workflow": f"project{self.seed}", "publish": publish, "tasks": tasks}
 
     def edit_source(self) -> str:
         """Change one source file that a task reads, and return its path."""

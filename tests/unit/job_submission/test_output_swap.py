@@ -74,7 +74,7 @@ class Project:
         return {str(path.relative_to(self.results.resolve())): path.read_text() for path in files}
 
     def list_hidden(self, part: str) -> list[str]:
-        roots = (self.directory / ".warrener", self.results / ".warrener-old")
+        roots = (self.directory / ".warrener", self.results / ".warrener")
         return sorted(path.read_text() for root in roots for path in (root / part).rglob("*") if path.is_file())
 
 
