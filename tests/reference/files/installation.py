@@ -210,18 +210,8 @@ class Installation(ExitStack):
                     if any(word.endswith(".embedded") for word in process.cmdline()):
                         process.kill()
         elif self._server:
-            with self.without_server():
-                pass
-
-    @contextmanager
-    def without_server(self) -> Iterator[None]:
-        """Kill the shared server, and start it again afterwards."""
-        assert self._server
-        os.kill(self._server.pid, signal.SIGKILL)
-        self._server.reap()
-        try:
-            yield
-        finally:
+            os.kill(self._server.pid, signal.SIGKILL)
+            self._server.reap()
             self._start_server()
 
     def stop_project(self, root: Path, *, is_embedded: bool, has_failed: bool) -> None:

@@ -168,13 +168,11 @@ class History:
         ours = self._run_warrener(until=lambda: time.monotonic() > self._started_s + delay_s)
         self.counts["kills during a run" if ours.exit_code is None else "kills after a run"] += 1
         self.log.append(f"kill -9 of the server{' and the command' * kills_command} after {delay_s:.2f} s")
-        if kills_command:
-            ours.send_signal(signal.SIGKILL)
-        with self._installation.without_server():
-            try:
-                self._wait(ours)
-            finally:  # A command that survives starts a server of its own.
-                self._wait(self._start("down"))
+        # A command that survives is paused, because it would otherwise race to start a server of its own.
+        ours.send_signal(signal.SIGKILL if kills_command else signal.SIGSTOP)
+        self._installation.kill_server(None)
+        ours.send_signal(signal.SIGCONT)
+        self._wait(ours)
         self._run_both()
 
     def _step_adopt(self) -> None:
