@@ -1809,6 +1809,12 @@ components:
           - $ref: '#/components/schemas/HistoryPage'
           - type: 'null'
           default: null
+        uncounted_attempts:
+          default: 0
+          maximum: 2147483647
+          minimum: 0
+          title: Uncounted Attempts
+          type: integer
         is_item:
           default: false
           title: Is Item
@@ -2876,6 +2882,10 @@ components:
           default: false
           title: Is Linked
           type: boolean
+        lacks_script_files:
+          default: false
+          title: Lacks Script Files
+          type: boolean
         chain:
           anyOf:
           - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
@@ -2896,6 +2906,19 @@ components:
           default: false
           title: Needs Total Size
           type: boolean
+        task:
+          default: ''
+          maxLength: 1000
+          title: Task
+          type: string
+        planned:
+          default: []
+          items:
+            maxLength: 4096
+            type: string
+          maxItems: 2000
+          title: Planned
+          type: array
       required:
       - n
       title: InputQuery
@@ -3699,10 +3722,11 @@ components:
         \ show the files of `layers`.\n- `list` returns a page of the files in each of `layers`, which may also be manifests\
         \ of inputs.\n- `inputs` answers the first few `queries`.\n- `items` returns a page of the glob or the files that\
         \ list the items of a map.\n- `deleted` lists the tasks of those layers whose temporary outputs have been deleted.\n\
-        - `survey` lists the runs that have directories at the worker's site or on its job host.\n- `clean` deletes what\
-        \ `cleanup` allows.\n- `measure` returns as `freed` what the runs in `owners` keep, with their numbers as the `kind`,\
-        \ and as `size_bytes`\n  the size of the largest disk. If `start` is 0, it adds what runs share, such as the contents\
-        \ of `layers`.\n- `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message."
+        - `forecast` returns as `page` what publishing the files of `layers` would do to earlier results.\n- `survey` lists\
+        \ the runs that have directories at the worker's site or on its job host.\n- `clean` deletes what `cleanup` allows.\n\
+        - `measure` returns as `freed` what the runs in `owners` keep, with their numbers as the `kind`, and as `size_bytes`\n\
+        \  the size of the largest disk. If `start` is 0, it adds what runs share, such as the contents of `layers`.\n-\
+        \ `remember` only keeps `pages` in memory, for requests whose layers do not fit into one message."
       properties:
         to:
           default: ''
@@ -3749,6 +3773,7 @@ components:
           - inputs
           - items
           - deleted
+          - forecast
           - survey
           - clean
           - measure

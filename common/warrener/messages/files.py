@@ -46,6 +46,7 @@ LayerTask = Annotated[int, Field(ge=-MAX_INT32, le=MAX_INT32)]
 UnixTime = Annotated[float, Field(ge=-1e12, le=1e12, allow_inf_nan=False)]
 ShortDigest = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{0,32}$")]
 _OPTIONAL_DIGEST_PATTERN = re.compile(r"^(?:[0-9a-f]{64})?$")
+_MAX_PATH_CHARS = 4_096
 _Trace = Annotated[str, StringConstraints(max_length=MAX_TRACE_CHARS, pattern=r"^[ -~]*$")]
 _OptionalDigest = Annotated[str, StringConstraints(pattern=_OPTIONAL_DIGEST_PATTERN.pattern)]
 
@@ -179,7 +180,7 @@ class InputQuery(MessageModel):
     """Asks only for `size_bytes`."""
     task: MessageText = ""
     """In a dry run, the name of the workflow, a slash, and the name of the task or item."""
-    planned: list[str] = Field(default=[], max_length=MAX_PLANNED_PATHS)
+    planned: list[Annotated[str, Field(max_length=_MAX_PATH_CHARS)]] = Field(default=[], max_length=MAX_PLANNED_PATHS)
     """In a dry run, the paths and patterns that upstream tasks would write first."""
 
 

@@ -27,7 +27,6 @@ from warrener.core.task_states import HELPER_ROLES, TaskFlag, TaskRole, TaskStat
 from warrener.db.base import Transaction
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
-from warrener.scheduling.cleanups import list_cleanup_calls, list_cleanup_tasks
 from warrener.workflows.configuration_files import (
     CONFIGURATION_FIELD,
     Configuration,
@@ -39,6 +38,7 @@ from warrener.workflows.configuration_files import (
 )
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.default_cache import is_incoming_stage
+from warrener_services.gateway.cleanups import list_cleanup_calls, list_cleanup_tasks
 from warrener_services.gateway.command_variables import list_unknown_variables
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list

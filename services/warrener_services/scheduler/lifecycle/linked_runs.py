@@ -43,13 +43,13 @@ from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
-from warrener.scheduling.cleanups import list_cleanup_calls
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import is_pickled_output
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener.workflows.source_digests import list_sources
+from warrener_services.gateway.cleanups import list_cleanup_calls
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.files import get_dependency_graph, get_item_needs
 from warrener_services.scheduler.lifecycle.reuse import get_pickle_scope, get_result_ticket, request_input_digests

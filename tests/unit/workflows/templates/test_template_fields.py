@@ -132,6 +132,7 @@ def test_sample_workflow_covers_every_text_field() -> None:
         "handles_failure",
         "allow_failure",
         "input_mode",
+        "old_outputs",
         "workdir",
     }
     known = [*JobSpec.model_fields.items(), *WorkflowFieldsSpec.model_fields.items()]
