@@ -18,7 +18,7 @@ import secrets
 import shutil
 import stat
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import UTC, datetime
 from itertools import filterfalse, product, takewhile
@@ -101,7 +101,7 @@ class Delivery:
 
     def place(
         self, entries: Iterable[Entry], run: Publication | None = None, *,
-        is_stale: Callable[[str], bool] | None = None, keeps_changes: bool = False,
+        is_stale: Callable[[str], bool] | None = None, units: Collection[str] = (), keeps_changes: bool = False,
     ) -> None:  # fmt: skip
         """Give each path its entry's content and mode. One that already has them is left alone, and needs no content.
 
@@ -109,6 +109,7 @@ class Delivery:
             entries: The files, directories and links.
             run: The run that publishes them, if they also replace its earlier results.
             is_stale: Says which paths of earlier deliveries to remove, unless they were published.
+            units: The units that have been produced anew. `is_stale` also decides about their published members.
             keeps_changes: Whether to leave the files alone that someone else has written.
 
         Raises:
@@ -121,7 +122,7 @@ class Delivery:
         entries = [entry._replace(mode=restrict_mode(entry.mode)) for entry in entries]
         plan = self._record.plan(entries, run, lambda name: self._inspect(name, is_hashed=False) is not None)
         if is_stale is not None:
-            plan = plan._replace(stale=[*filter(is_stale, self._record.list_unpublished())])
+            plan = plan._replace(stale=[*filter(is_stale, self._record.list_removable(units))])
         if keeps_changes:
             kept = [entry for entry in plan.entries if not self._is_foreign(entry.path)]
             plan = plan._replace(entries=kept, stale=[*filterfalse(self._is_foreign, plan.stale)])

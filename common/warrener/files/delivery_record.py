@@ -234,9 +234,11 @@ class DeliveryRecord:
         """Return whether a result was made from a single member of a unit among some outputs."""
         return path in self._paths and any(member in outputs for _, member in self._paths[path].origins)
 
-    def list_unpublished(self) -> list[str]:
-        """Return the paths that were written for jobs and that no run has published, innermost first."""
-        return sorted((path for path, record in self._paths.items() if not record.owners), reverse=True)
+    def list_removable(self, units: Collection[str]) -> list[str]:
+        """Return the paths that no run has published, and the members of some replaced units, innermost first."""
+        paths = self._paths.items()
+        found = (path for path, one in paths if not one.owners or (len(one.owners) == 1 and one.unit in units))
+        return sorted(found, reverse=True)
 
     def begin(self, entry: Entry, found: Entry | None, run: Publication | None) -> None:
         """Record that an entry is about to replace what was found at its path, unless that has its content."""

@@ -25,6 +25,7 @@ from warrener.core.run_states import RerunChoice, RerunMode
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import HELPER_ROLES, TaskFlag, TaskRole, TaskState
 from warrener.db.base import Transaction
+from warrener.db.rows.cleanups import list_cleanup_calls, list_cleanup_tasks
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.configuration_files import (
@@ -38,7 +39,6 @@ from warrener.workflows.configuration_files import (
 )
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.default_cache import is_incoming_stage
-from warrener_services.gateway.cleanups import list_cleanup_calls, list_cleanup_tasks
 from warrener_services.gateway.command_variables import list_unknown_variables
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list

@@ -64,7 +64,6 @@ from warrener.workflows.item_sources import (
 )
 from warrener.workflows.job_inputs import InputResolver, JobInputs, SourceReader
 from warrener.workflows.planning.map_items import ListingSpec
-from warrener.workflows.publishing_forecast import ForecastRequest, forecast_publishing
 from warrener.workflows.source_digests import hash_sources, list_sources
 from warrener.workflows.source_versions import SourceVersions, select_sources
 from warrener.workflows.spec.task_kinds import UNRENDERED_CONTEXT, JobSpec
@@ -82,6 +81,7 @@ from warrener_services.job_submission.old_outputs import check_stale_inputs, exa
 from warrener_services.job_submission.output_makers import Maker
 from warrener_services.job_submission.output_swap import check_complete
 from warrener_services.job_submission.package_history import PackageHistory
+from warrener_services.job_submission.publishing_forecast import ForecastRequest, forecast_publishing
 from warrener_services.job_submission.touched_outputs import list_project_outputs, select_touched_outputs
 
 if TYPE_CHECKING:

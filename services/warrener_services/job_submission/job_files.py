@@ -559,7 +559,7 @@ def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: Jo
 
     with open_delivery(directory, files.local) as delivery:
         entries = (entry for entry in inputs if not entry.source and entry.path[0] != "/")
-        delivery.place(entries, is_stale=is_stale)
+        delivery.place(entries, is_stale=is_stale, units=Lineage(upstream).list_units())
     warnings = [
         f"moved your {name} to {path}, because a task has written that path" for name, path in delivery.backups.items()
     ]

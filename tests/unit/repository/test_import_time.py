@@ -43,12 +43,12 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 365),
+        ("gateway", 368),
         ("scheduler", 428),
-        ("gossip", 304),
-        ("job_submission", 268),
+        ("gossip", 306),
+        ("job_submission", 274),
         ("env_setup", 175),
-        ("data_staging", 217),
+        ("data_staging", 219),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

@@ -39,6 +39,7 @@ from warrener.core.json_utils import Json, dump_json
 from warrener.core.run_states import RerunMode, RunState
 from warrener.core.task_kinds import TaskKind
 from warrener.core.task_states import HELPER_ROLES, SkipReason, TaskFlag, TaskRole, TaskState, TaskTransition
+from warrener.db.rows.cleanups import list_cleanup_calls
 from warrener.db.rows.results import ResultCacheEntryRow
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.tasks import TaskRow
@@ -49,7 +50,6 @@ from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
 from warrener.workflows.source_digests import list_sources
-from warrener_services.gateway.cleanups import list_cleanup_calls
 from warrener_services.scheduler.lifecycle.environments import pin_environment
 from warrener_services.scheduler.lifecycle.files import get_dependency_graph, get_item_needs
 from warrener_services.scheduler.lifecycle.reuse import get_pickle_scope, get_result_ticket, request_input_digests

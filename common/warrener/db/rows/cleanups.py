@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from warrener.core.task_states import TaskState
+from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.joins import FAILURE_CONDITIONS, EdgeCondition, JoinMode
-
-if TYPE_CHECKING:
-    from warrener.db.rows.tasks import TaskRow
 
 
 def list_cleanup_tasks(
