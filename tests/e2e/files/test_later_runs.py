@@ -65,6 +65,20 @@ def test_item_with_a_pattern_replaces_only_its_own_files(tmp_path: Path, termina
     assert list_files(tmp_path / "results/out") == {"a1.txt", "a2.txt", "b3.txt"}
 
 
+@pytest.mark.parametrize("parts", ["results/parts/", "results/parts/*.txt"])
+def test_job_in_the_project_gets_a_published_unit_without_its_vanished_files(
+    tmp_path: Path, terminal: Terminal, parts: str
+) -> None:
+    shell = "mkdir -p results/parts; for n in $(seq {{ params.n }}); do echo $n > results/parts/$n.txt; done"
+    total = {"inputs": parts, "outputs": "results/total", "shell": "cat results/parts/* > results/total"}
+    tasks = {"split": {"outputs": parts, "shell": shell}, "total": total | {"workdir": "project"}}
+    write_workflow(tmp_path, tasks, publish=["results/"], params={"n": 2}, defaults={"old_outputs": "replace"})
+    terminal.check_output("run", "w.yaml")
+    terminal.check_output("run", "w.yaml", "-p", "n=1")
+    assert (tmp_path / "results/total").read_text() == "1\n"
+    assert list_files(tmp_path / "results") == {"parts/1.txt", "total"}
+
+
 def test_mirror_moves_an_only_copy_to_the_backups(tmp_path: Path, terminal: Terminal) -> None:
     task = {"for_each": "{{ params.samples }}", "outputs": "out/{{ item }}", "shell": "echo {{ item }} > {{ outputs }}"}
     publish = {"files": ["out"], "to": ".", "mirror": True}
