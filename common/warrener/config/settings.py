@@ -386,7 +386,10 @@ class SiteSettings(CommonSettings):
     The webhooks of workflows may use these hosts too.
     """
     stage_max_wait: Duration = DEFAULT_STAGE_MAX_WAIT
-    """How long a download waits in total for a web server that answers 429 or 503, before it fails."""
+    """How long a download waits in total for a web server that answers 429 or 503, before it fails.
+
+    A longer wait outlasts more outages, but holds a slot of the worker.
+    """
     stage_sftp: CommaList = ()
     """A comma-separated list of directories on SSH hosts that `sftp:` and `scp:` sources and destinations may refer to.
 
