@@ -144,6 +144,7 @@ class History:
     def _step_interrupt(self) -> None:
         """Press Ctrl-C while a job is in the middle of a file."""
         sample = self.pipeline.edit_sample(self._choose_sample())
+        before = read_files(self._theirs / self.pipeline.root)
         with self._set_switch(self._choose_stage(), sample, "hold") as (our_job, their_job):
             theirs = self._start_snakemake()
             ours = self._run_warrener(until=our_job.exists)
@@ -156,7 +157,17 @@ class History:
             theirs.press_ctrl_c()
             self._wait(ours)
             self._wait_for_snakemake(theirs, succeeds=False)
+        self._remove_unfinished(before)
         self._check(required=())
+
+    def _remove_unfinished(self, before: Files) -> None:
+        """Delete what Snakemake has left half-written. In a pipeline with a checkpoint, it would use that later."""
+        pipeline, root = self.pipeline, self._theirs / self.pipeline.root
+        old, fresh = (group_by_job(pipeline, files) for files in (before, pipeline.run_bash([*pipeline.samples])))
+        for output, files in group_by_job(pipeline, read_files(root)).items():
+            if files not in (old[output], fresh[output]):
+                self.counts["unfinished outputs that Snakemake has left after Ctrl-C"] += 1
+                (shutil.rmtree if (root / output).is_dir() else Path.unlink)(root / output)
 
     def _step_kill_server(self) -> None:
         """Kill the server, and perhaps the command, at a random moment of a run. Then repeat the command."""

@@ -27,6 +27,7 @@ _REQUIRED = ["split0/s0", "part1/s0/w2.txt"]
         pytest.param(3, id="appending-commands-in-the-project"),
         pytest.param(1, id="split-in-private-directories", marks=pytest.mark.slow),
         pytest.param(4, id="interruption-and-touch-after-a-failure", marks=pytest.mark.slow),
+        pytest.param(67, id="job-in-the-project-reads-private-directories", marks=pytest.mark.slow),
         pytest.param(5, id="killed-server", marks=pytest.mark.slow),
     ],
 )
