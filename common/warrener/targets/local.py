@@ -495,19 +495,22 @@ class LocalTarget:
             return b""
 
 
-async def stop_all_jobs(attempts: Path, is_selected: Callable[[JobHandle], bool] = lambda _: True) -> None:
+async def stop_all_jobs(attempts: Path, is_selected: Callable[[JobHandle], bool] = lambda _: True) -> list[AttemptRef]:
     """Stop the running jobs in an attempts directory, and wait until they have ended. Their worker must have stopped.
 
-    The next worker reports these attempts as lost, so their tasks run again.
+    Returns:
+        Their attempts. The next worker reports these as lost, so their tasks run again.
     """
     target = LocalTarget(attempts)
     selected = filter(is_selected, await target.list_jobs())
     jobs = [job for job in selected if disk.is_running(target.get_attempt_dir(job.ref))]
+    refs = [job.ref for job in jobs]
     for job in jobs:
         await target.kill(job, "revoked")
     while jobs:
         states = await target.poll(jobs, STOP_TIMEOUT_S)
         jobs = [job for job in jobs if isinstance(states[job.ref], JobActive)]
+    return refs
 
 
 def _reject_parallel_job(job: Job) -> None:

@@ -77,7 +77,11 @@ from warrener_services.job_submission.input_traces import (
     hash_source_answers,
     repeat_trace,
 )
-from warrener_services.job_submission.old_outputs import check_stale_inputs, examine_old_outputs
+from warrener_services.job_submission.old_outputs import (
+    check_stale_inputs,
+    examine_old_outputs,
+    list_outdated_deliveries,
+)
 from warrener_services.job_submission.output_makers import Maker
 from warrener_services.job_submission.output_swap import check_complete
 from warrener_services.job_submission.package_history import PackageHistory
@@ -462,8 +466,13 @@ class InputExaminer:
         upstream = build_view(query.layers, batch.manifests)
         if (directory := self._files.get_project_dir(spec)) is not None:
             resolver = InputResolver(spec, upstream, SourceReader(self._files.access, None))
-            check_stale_inputs(directory, spec, resolver.resolve(is_private=False, missing_ok=True), query.planned)
-            examine_old_outputs(directory, spec, Maker(query.task, ""), upstream, query.planned)
+            inputs = resolver.resolve(is_private=False, missing_ok=True)
+            files = [entry for entry in inputs.entries if entry.kind != "directory"]
+            is_exact = {*spec.inputs} <= {entry.path for entry in files}
+            outdated = [] if is_exact else list_outdated_deliveries(directory, upstream)
+            check_stale_inputs(directory, spec, inputs, upstream, [*query.planned, *outdated])
+            delivered = [entry.path for entry in files if not entry.source]
+            examine_old_outputs(directory, spec, Maker(query.task, ""), upstream, [*query.planned, *delivered])
             return 0
         upload = _unwrap(batch.uploads.get(spec.code))
         inputs = InputResolver(spec, upstream, SourceReader(self._files.access, None), upload).resolve(missing_ok=True)

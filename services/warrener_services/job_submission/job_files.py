@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from pathlib import Path, PurePath
 from typing import NamedTuple, TypeVar
 
@@ -211,7 +211,7 @@ class JobFiles(JobStorage):
         """Keep a job from taking files of earlier runs for its inputs, and return warnings. This blocks."""
         spec = selected.spec
         warnings = self.swaps.settle_earlier(assignment.dispatch, spec, directory) if spec.outputs else []
-        if spec.inputs and (stale := check_stale_inputs(directory, spec, selected.inputs)):
+        if spec.inputs and (stale := check_stale_inputs(directory, spec, selected.inputs, selected.upstream)):
             warnings.append(stale)
             assignment.is_uncacheable = True
         return warnings
@@ -427,10 +427,10 @@ class JobFiles(JobStorage):
         self.swaps.unsettled.discard(ref)
         with suppress(OSError, TaskFailedError):
             kept = await run_in_thread(self.swaps.roll_back, ref, is_late=assignment is None)
-            if kept is not None and assignment is not None:
-                assignment.partial_output_dir = kept
-                note = f"moved its incomplete outputs to {kept}; to continue them instead, add `old_outputs: keep`"
-                assignment.log("stderr", f"note: {note}\n")
+            if kept and assignment is not None:
+                assignment.partial_output_dir = kept[-1]
+                note = f"moved its incomplete outputs to {' and '.join(map(str, kept))}"
+                assignment.log("stderr", f"note: {note}; to continue them instead, add `old_outputs: keep`\n")
 
     async def share_exception(self, assignment: AssignedAttempt, error: TaskFailedError, failed: FailedOutputs) -> None:
         """Set `assignment.files` to the stored values of a function's exception. Without them, it loses its value."""
@@ -546,16 +546,19 @@ async def _prepare_project(
 def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: JobSpec, upstream: FileView) -> list[str]:
     """Copy outputs of upstream tasks into the workflow's directory, and return a warning for each file in the way.
 
-    What earlier deliveries have left in an output directory or pattern is removed, because the job would see it.
+    What earlier deliveries have left in an output directory or pattern is removed, because the job would see it. But
+    unless the job keeps old outputs, those of other items stay, and stop it.
     """
     produced = PathPatterns(spec.produced)
     outputs = PathPatterns(spec.upstream_outputs)
     paths = {entry.path for entry in inputs}
     given = PathPatterns([*spec.inputs, *paths])
+    list_units = cache(lambda: PathPatterns(Lineage(upstream).list_units()))
 
     def is_stale(path: str) -> bool:
         is_seen = spec.gets_upstream or path in given
-        return path not in paths and (path in produced or (is_seen and upstream.is_left_over(path, outputs)))
+        is_old = path not in paths and (path in produced or (is_seen and upstream.is_left_over(path, outputs)))
+        return is_old and (spec.old_outputs_rule == "keep" or upstream.is_replaced(path) or path in list_units())
 
     with open_delivery(directory, files.local) as delivery:
         entries = (entry for entry in inputs if not entry.source and entry.path[0] != "/")

@@ -16,7 +16,9 @@ from typing import NamedTuple
 
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import get_creation_time, is_run_id
+from warrener.files.delivery import read_record
 from warrener.files.manifest import Entry, FileView, PathPatterns, is_inner_path, is_selected, iter_parents
+from warrener.files.output_units import Lineage
 from warrener.files.workspace import format_names, iter_project_files
 from warrener.workflows.job_inputs import JobInputs, match_source_paths
 from warrener.workflows.spec.task_kinds import JobSpec
@@ -109,14 +111,17 @@ def _check_written_meanwhile(directory: Path, names: Iterable[str], job: Maker) 
         )
 
 
-def check_stale_inputs(directory: Path, spec: JobSpec, inputs: JobInputs, planned: Collection[str] = ()) -> str:
+def check_stale_inputs(
+    directory: Path, spec: JobSpec, inputs: JobInputs, upstream: FileView, planned: Collection[str] = ()
+) -> str:
     """Return a warning if a job would see outputs among its inputs that its run has not produced, and may do so.
 
     Raises:
         TaskFailedError: If it may not.
     """
     upcoming = PathPatterns(planned)
-    found = {*inputs.ignored, *_iter_unknown_inputs(directory, spec, inputs.entries)}
+    ignored = (name for name in inputs.ignored if os.path.lexists(directory / name))  # A delivery may have removed it.
+    found = {*ignored, *_iter_unknown_inputs(directory, spec, inputs.entries, upstream)}
     outputs = PathPatterns(spec.outputs)
     if not (stale := sorted(name for name in found if name not in outputs and not upcoming.overlaps(name))):
         return ""
@@ -130,11 +135,22 @@ def check_stale_inputs(directory: Path, spec: JobSpec, inputs: JobInputs, planne
     )
 
 
-def _iter_unknown_inputs(directory: Path, spec: JobSpec, inputs: Iterable[Entry]) -> Iterator[str]:
+def list_outdated_deliveries(directory: Path, upstream: FileView) -> list[str]:
+    """Return the copies of upstream outputs in the project that belong to a unit which is delivered anew."""
+    delivered = read_record(directory, directory).list_removable(())
+    units = PathPatterns(Lineage(upstream).list_units() if delivered else ())
+    return [path for path in delivered if path in units]
+
+
+def _iter_unknown_inputs(directory: Path, spec: JobSpec, inputs: Iterable[Entry], upstream: FileView) -> Iterator[str]:
     known = {name for entry in inputs for name in (entry.path, *iter_parents(entry.path))}
     for pattern in (name for name in spec.inputs if "*" in name and is_inner_path(name)):
         yield from (match for match in match_source_paths(directory, pattern) if match not in known)
-    directories = [name for name in spec.produced if "*" not in name and os.path.isdir(f"{directory}/{name}")]  # noqa: PTH112
+    # An input such as `parts/` may also contain directories that tasks have replaced, such as one for each sample.
+    declared = PathPatterns(spec.inputs)
+    replaced = (name for _, manifest in upstream.layers for name in manifest.removed if name in declared)
+    names = {*spec.produced, *replaced}
+    directories = [name for name in names if "*" not in name and os.path.isdir(f"{directory}/{name}")]  # noqa: PTH112
     for name, _, stats in iter_project_files(directory, filter(is_inner_path, directories)):
         if name not in known and stat.S_ISREG(stats.st_mode) and "/." not in name and "/__pycache__/" not in name:
             yield name

@@ -15,6 +15,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import stat
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -99,6 +100,8 @@ class OutputSwaps:
         self._site = site
         self._access = access
         self.unsettled: set[AttemptRef] = set()
+        self._watched: set[AttemptRef] = set()
+        """Those that this process has begun. Any other may have ended long ago, and the user may have added files."""
 
     def settle_earlier(self, dispatch: Dispatch, spec: JobSpec, directory: Path) -> list[str]:
         """Settle what killed jobs have left of a job's outputs, and return warnings for the user.
@@ -146,6 +149,7 @@ class OutputSwaps:
                 new_backup_name(), spec.outputs, old.staying, old.leaving, old.foreign,
             )  # fmt: skip
             self.unsettled.add(ref)
+            self._watched.add(ref)
             self._link(ref).symlink_to(path)
             swap = _Swap(path, plan)
             swap.save()
@@ -157,7 +161,7 @@ class OutputSwaps:
         if swap.job == job or not swap.is_running():
             # The user may have worked on the files since.
             saved = swap.roll_back(None)
-            return [f"moved what an interrupted job had written to {saved}"] if saved else []
+            return [f"moved what an interrupted job had written to {place}" for place in saved]
         if swap.plan.keeps:
             return []
         other = f"{swap.job.task.partition('/')[2]} of run {swap.job.run}"
@@ -177,26 +181,32 @@ class OutputSwaps:
             is_own = swap is not None and swap.plan.work_dir == str(self._link(ref).parent)
             if not is_own and self._link(ref).with_suffix(".undone").exists():
                 raise TaskFailedError(FailureCause.LOST, "the job's old outputs were put back before it had ended")
-            return swap.finish() if swap is not None and is_own else []
+            return swap.finish(is_watched=self._stop_watching(ref)) if swap is not None and is_own else []
 
-    def roll_back(self, ref: AttemptRef, *, is_late: bool = False) -> Path | None:
-        """Put back the old outputs of a job that has not succeeded, and return the directory with its own, if any.
+    def roll_back(self, ref: AttemptRef, *, is_late: bool = False) -> list[Path]:
+        """Put back the old outputs of a job that has not succeeded, and return the directories with its own.
 
         With `is_late`, the job may have ended long ago, so its files go to the backups.
         """
+        is_late |= not self._stop_watching(ref)
         if (path := self._find_plan(ref)) is None:
-            return None
+            return []
         with lock(path):
             swap = _Swap.load(path)
             if swap is None or swap.plan.work_dir != str(self._link(ref).parent):
-                return None
+                return []
             if swap.is_done:
                 swap.finish()
             elif swap.plan.checkpoint:
                 _Swap(path, swap.plan._replace(work_dir="")).save()
             else:
                 return swap.roll_back(None if is_late else self._site.get_failed_dir(ref).absolute())
-        return None
+        return []
+
+    def _stop_watching(self, ref: AttemptRef) -> bool:
+        was_watched = ref in self._watched
+        self._watched.discard(ref)
+        return was_watched
 
     def _find_plan(self, ref: AttemptRef) -> Path | None:
         return self._link(ref).readlink() if self._link(ref).is_symlink() else None
@@ -255,7 +265,7 @@ class _Swap:
                 with suppress(FileNotFoundError):
                     self._move(name, (state / self._aside for state in self._list_state_dirs(name)))
 
-    def roll_back(self, failed_dir: Path | None) -> Path | None:
+    def roll_back(self, failed_dir: Path | None) -> list[Path]:
         """Move what the job has written to a directory or else to the backups, which it returns, and undo the rest."""
         if self.plan.work_dir:
             with suppress(OSError):
@@ -264,7 +274,7 @@ class _Swap:
         in_place = PathPatterns(name for name, aside in asides.items() if aside is None)
         versions = self._list_changed()
         failed = self.job._replace(has_failed=True)
-        kept = None
+        kept = set[Path]()
         written = [name for name in versions if name not in in_place]
         new = [] if self.plan.keeps else [name for name in written if name not in self.plan.staying]
         for name in {*written}.difference(new):
@@ -274,47 +284,55 @@ class _Swap:
             with suppress(OSError):
                 (self._directory / name).rmdir()
                 continue
-            # A file that is older than the job may be the user's only copy, which the job has moved here.
+            # The user may have saved a match of a pattern meanwhile, and the job may have moved an older file here.
             times = (stats.st_mtime_ns for _, _, stats in iter_project_files(self._directory, [name]))
-            first = [failed_dir] if failed_dir and all(time_ns >= self._started_ns for time_ns in times) else []
-            kept = self._move(name, chain(first, self._iter_backup_dirs(name)))
+            is_own = name in self._named and all(time_ns >= self._started_ns for time_ns in times)
+            first = [failed_dir] if failed_dir and is_own else []
+            kept.add(self._move(name, chain(first, self._iter_backup_dirs(name))))
         for name, aside in asides.items():
             if aside is not None:
                 for link in filter(self._is_new_link, reversed([*iter_parents(name)])):
                     self._move(link, self._iter_backup_dirs(link))
-                (self._directory / name).parent.mkdir(parents=True, exist_ok=True)
-                aside.rename(self._directory / name)
+                _rename(aside, self._directory / name)
         sync_files([str(self._directory / name) for name in asides if (self._directory / name).is_file()])
         self._remove()
-        return kept
+        return sorted(kept)
 
-    def finish(self) -> list[str]:
+    def finish(self, *, is_watched: bool = False) -> list[str]:
         """Record the new outputs, and delete the old ones or move them to the backups. Return warnings."""
         if not self.is_done:
             for name in self.plan.leaving:
                 self._makers.forget(name)
-            self._record_new()
+            self._record_new(is_watched=is_watched)
             self._path.rename(self._path.with_suffix(".done"))
             sync_files([str(self._path)] if self.plan.leaving else [])
         places = dict[str, Path]()
-        for name in self.plan.foreign:
+        # A match of a pattern that the job has not made again may be one that the user saved during an earlier job.
+        matches = (name for name in _list_outermost(self.plan.leaving) if name not in self._named)
+        vanished = [name for name in matches if not os.path.lexists(self._directory / name)]
+        for name in sorted({*vanished, *self.plan.foreign}):
             for state in self._list_state_dirs(name):
                 if os.path.lexists(aside := state / self._aside / name):
                     places[name] = _create_backup_dir(state, self.plan.backups)
-                    (places[name] / name).parent.mkdir(parents=True, exist_ok=True)
-                    aside.rename(places[name] / name)
+                    aside.parent.chmod(aside.parent.stat().st_mode | stat.S_IWUSR)
+                    _rename(aside, places[name] / name)
         self._remove()
         where = format_names(sorted({*map(str, places.values())}))
-        return [f"moved the old {format_names([*places])} to {where}, as this task had not made it"] if places else []
+        return [f"moved the old {format_names([*places])} to {where}, in case it is yours"] if places else []
 
-    def _record_new(self) -> None:
+    @cached_property
+    def _named(self) -> PathPatterns:
+        """The outputs that are not patterns."""
+        return PathPatterns(name for name in self.plan.outputs if "*" not in name)
+
+    def _record_new(self, *, is_watched: bool) -> None:
         for name, version in self.plan.staying.items():
             maker = self._makers.find(name, version)
             if version == "directory" and maker is None and not self.plan.keeps:
                 self._makers.record(name, version, USER)
             elif maker is not None and maker.has_failed:
                 self._makers.forget(name)
-        for name, version in self._list_changed().items():
+        for name, version in self._list_changed().items() if is_watched else ():
             before = self.plan.staying.get(name)
             # What the job has merely added to is no more its own than it was before.
             if before is None or (not self.plan.keeps and self._makers.find(name, before)):
@@ -368,9 +386,8 @@ class _Swap:
     def _move(self, name: str, targets: Iterable[Path]) -> Path:
         """Rename an output into the first of some directories that is on its file system, and return that."""
         for target in targets:
-            (target / name).parent.mkdir(parents=True, exist_ok=True)
             try:
-                (self._directory / name).rename(target / name)
+                _rename(self._directory / name, target / name)
             except OSError as error:
                 if error.errno not in (errno.EXDEV, errno.EBUSY):
                     raise
@@ -378,6 +395,20 @@ class _Swap:
                 return target
         message = f"{name} cannot be moved, as it is a mount point; declare what is in it, or add `old_outputs: keep`"
         raise TaskFailedError(FailureCause.REJECTED, message)
+
+
+def _rename(source: Path, target: Path) -> None:
+    """Rename a file or a directory, even a read-only one, whose entry `..` has to change."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    mode = source.lstat().st_mode
+    if not stat.S_ISDIR(mode) or mode & stat.S_IWUSR:
+        source.rename(target)
+        return
+    source.chmod(mode | stat.S_IWUSR)
+    try:
+        source = source.rename(target)
+    finally:
+        source.chmod(mode)
 
 
 def _create_backup_dir(state_dir: Path, name: str) -> Path:

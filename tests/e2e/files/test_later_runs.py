@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 
 from tests.support.terminal import Terminal
+from tests.support.waiting import wait_until_sync
 
 
 @pytest.fixture
@@ -46,7 +48,7 @@ def test_run_replaces_only_what_its_own_jobs_produce(tmp_path: Path, terminal: T
     (tmp_path / "data/b.txt").unlink()
     (tmp_path / "data/a.txt").write_text("12")
     dry_run = terminal.check_output("run", "w.yaml", "--dry-run")
-    assert "will stay: results/parts/b/12.txt, results/parts/b/34.txt" in dry_run
+    assert re.search(r"will stay.*: results/parts/b/12.txt, results/parts/b/34.txt", dry_run)
     assert "unless they are made again: results/parts/a/12.txt, results/parts/a/34.txt" in dry_run
     result = terminal.run("run", "w.yaml")
     assert "no longer a result: parts/a/34.txt" in result.stdout + result.stderr
@@ -77,6 +79,19 @@ def test_job_in_the_project_gets_a_published_unit_without_its_vanished_files(
     terminal.check_output("run", "w.yaml", "-p", "n=1")
     assert (tmp_path / "results/total").read_text() == "1\n"
     assert list_files(tmp_path / "results") == {"parts/1.txt", "total"}
+
+
+def test_job_in_the_project_stops_at_a_foreign_file_in_a_replaced_directory(tmp_path: Path, terminal: Terminal) -> None:
+    split = {"for_each": ["a"], "outputs": "parts/{{ item }}/", "shell": "mkdir -p parts/a; echo new > parts/a/1"}
+    total = {"workdir": "project", "inputs": "parts/", "outputs": "total", "shell": "cat parts/*/* > total"}
+    write_workflow(tmp_path, {"split": split, "total": total})
+    (tmp_path / "parts/a").mkdir(parents=True)
+    (tmp_path / "parts/a/2").write_text("old\n")
+    result = terminal.run("run", "w.yaml")
+    assert "parts/a/2, which no task of this run has written" in result.stdout + result.stderr
+    (tmp_path / "parts/a/2").unlink()
+    terminal.check_output("run", "w.yaml")
+    assert (tmp_path / "total").read_text() == "new\n"
 
 
 def test_mirror_moves_an_only_copy_to_the_backups(tmp_path: Path, terminal: Terminal) -> None:
@@ -122,3 +137,35 @@ def test_undeclared_files_stay_until_their_job_runs_again(tmp_path: Path, termin
         [kept] = (path for path in tmp_path.glob("state/*/failed/*/*/*") if "undeclared" not in path.parts)
         assert (kept.name, kept.read_text()) == ("model", f"{n}\n")
     assert str(kept.parent) in terminal.run("logs", "last/train").stderr
+
+
+def test_stopping_the_server_puts_old_outputs_back(tmp_path: Path) -> None:
+    task = {"outputs": "db", "shell": "echo half >> db; touch started; sleep 600"}
+    write_workflow(tmp_path, {"t": task}, defaults={"workdir": "project", "old_outputs": "replace"})
+    (tmp_path / "db").write_text("mine")
+    terminal = Terminal.create(tmp_path)
+    terminal.check_output("run", "w.yaml", "--detach")
+    try:
+        wait_until_sync((tmp_path / "started").exists)
+        during = (tmp_path / "db").read_text()
+    finally:
+        terminal.check_output("down")
+    assert (during, (tmp_path / "db").read_text()) == ("half\n", "mine")
+
+
+def test_copies_of_private_outputs_leave_the_project_only_with_their_unit(tmp_path: Path, terminal: Terminal) -> None:
+    shell = "for n in {{ params.parts }}; do echo $n > parts/{{ item }}$n; done"
+    tasks = {
+        "split": {"for_each": "{{ params.samples }}", "outputs": "parts/{{ item }}*", "shell": shell},
+        "all": {"inputs": "parts/", "outputs": "all", "shell": "cat parts/* > all"}
+        | {"workdir": "project", "old_outputs": "replace"},
+    }
+    write_workflow(tmp_path, tasks, params={"samples": ["a"], "parts": [1, 2]})
+    terminal.check_output("run", "w.yaml")
+    terminal.check_output("run", "w.yaml", "-p", "parts=[3]")
+    assert (tmp_path / "all").read_text() == "3\n"
+    terminal.check_output("run", "w.yaml", "--dry-run")
+    for options in (["--dry-run"], []):
+        result = terminal.run("run", "w.yaml", "-p", 'samples=["b"]', *options)
+        assert "parts/a3, which no task of this run has written" in result.stdout + result.stderr
+    assert "a3" in list_files(tmp_path / "parts")

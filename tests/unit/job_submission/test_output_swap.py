@@ -98,10 +98,11 @@ def test_replaced_outputs_are_those_of_a_fresh_run_and_return_after_a_failure(cr
     inode = (project.results / "table").stat().st_ino
     project.run(f"{write_all('half')}; false")
     assert (project.read(), (project.results / "table").stat().st_ino) == (expect("one"), inode)
-    assert project.run(write_all("two")) == []
+    [warning] = project.run(write_all("two"))
+    assert "the old r/one.part to" in warning
     assert project.read() == expect("two")
     assert project.list_hidden("outputs/old") == project.list_hidden("outputs/jobs") == []
-    assert "one\n" not in project.list_hidden("backups")
+    assert project.list_hidden("backups").count("one\n") == 1
 
 
 def test_what_no_job_has_made_goes_to_the_backups(create_project) -> None:
@@ -189,6 +190,26 @@ def test_failed_job_loses_no_file_that_it_has_moved_or_linked_to_its_outputs(tmp
     project.bash("mkdir data; echo a > data/a; echo b > data/b; touch -t 202001010000 data/*")
     project.run("mv data/a r/table; sleep 0.02; ln -s ../data r/link; false", outputs=["r/table", "r/link/*"])
     assert (project.list_hidden("backups"), (project.directory / "data/b").read_text()) == (["a\n"], "b\n")
+
+
+@pytest.mark.parametrize("ending", ["commit", "roll_back"])
+@pytest.mark.parametrize("name", ["r/mine.part", "r/dir/mine"])
+def test_file_that_the_user_saves_among_new_outputs_is_not_lost(tmp_path: Path, name: str, ending: str) -> None:
+    project = Project(tmp_path)
+    ref = project.start().ref
+    project.bash(f"{write_all('one')}; echo mine > {name}")
+    if name == "r/dir/mine":  # The worker was away.
+        project.swaps = OutputSwaps(project.site, LocalAccess(trusts_workflows=True))
+    getattr(project.swaps, ending)(ref)
+    project.run(write_all("two"))
+    assert (project.read(), project.list_hidden("backups").count("mine\n")) == (expect("two"), 1)
+
+
+def test_read_only_directory_is_replaced_and_returns_as_it_was(tmp_path: Path) -> None:
+    project = Project(tmp_path)
+    for script in (write_all("one"), write_all("two"), "false"):
+        project.run(f"{script}; chmod -R a-w r/dir")
+    assert (project.read(), (project.results / "dir").stat().st_mode & 0o222) == (expect("two"), 0)
 
 
 class Killed(BaseException):

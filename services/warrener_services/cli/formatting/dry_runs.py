@@ -38,7 +38,8 @@ def print_dry_run(dry_run: DryRunView) -> None:
     print_line(", ".join([f"{dry_run.count('run'):,} to run", f"{dry_run.count('cached'):,} cached", *others]))
     for name, label in _RESULT_LABELS.items() if dry_run.publishing else ():
         if (files := getattr(dry_run.publishing, name)).count:
-            print_line(f"{label}: {format_one_line(format_names(files.paths, files.count), 700)}")
+            caveat = ", unless they are made again" if name == "staying" and dry_run.count("unknown") else ""
+            print_line(f"{label}{caveat}: {format_one_line(format_names(files.paths, files.count), 700)}")
     if note := format_copy_note(dry_run.copied_bytes):
         print_line(note)
     if dry_run.stopped_at:

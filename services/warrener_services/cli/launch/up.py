@@ -210,13 +210,19 @@ def run_embedded(claim: ServerClaim, control: ControlServer, state: Path, projec
 
 async def _stop_local_jobs(settings: Settings) -> None:
     """Stop the jobs on this machine. Those in Slurm use the same directory on a login node, and must continue."""
+    from warrener.core.errors import TaskFailedError
+    from warrener.files.local_access import LocalAccess
     from warrener.targets.local import stop_all_jobs
     from warrener.worker.startup import get_site, get_worker_name
     from warrener.worker.targets import get_served_targets
     from warrener_services.job_submission.launcher import is_owned_by
+    from warrener_services.job_submission.output_swap import OutputSwaps
 
     worker = get_worker_name(settings, TaskKind.JOB, get_served_targets(settings))
-    await stop_all_jobs(get_site(settings).attempts_dir, partial(is_owned_by, worker))
+    site = get_site(settings)
+    for ref in await stop_all_jobs(site.attempts_dir, partial(is_owned_by, worker)):
+        with suppress(OSError, TaskFailedError):  # The next worker tries again.
+            await asyncio.to_thread(OutputSwaps(site, LocalAccess(trusts_workflows=True)).roll_back, ref)
 
 
 def _run(settings: Settings, claim: ServerClaim, control: ControlServer, apps: Sequence[Worker]) -> int:
