@@ -12,7 +12,7 @@ import os
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from functools import cache, cached_property, partial
+from functools import cached_property, partial
 from pathlib import Path, PurePath
 from typing import NamedTuple, TypeVar
 
@@ -553,16 +553,17 @@ def _deliver(directory: Path, files: RunFiles, inputs: Sequence[Entry], spec: Jo
     outputs = PathPatterns(spec.upstream_outputs)
     paths = {entry.path for entry in inputs}
     given = PathPatterns([*spec.inputs, *paths])
-    list_units = cache(lambda: PathPatterns(Lineage(upstream).list_units()))
+    units = Lineage(upstream).list_units()
+    replaced = PathPatterns(units)
 
     def is_stale(path: str) -> bool:
         is_seen = spec.gets_upstream or path in given
         is_old = path not in paths and (path in produced or (is_seen and upstream.is_left_over(path, outputs)))
-        return is_old and (spec.old_outputs_rule == "keep" or upstream.is_replaced(path) or path in list_units())
+        return is_old and (spec.old_outputs_rule == "keep" or upstream.is_replaced(path) or path in replaced)
 
     with open_delivery(directory, files.local) as delivery:
         entries = (entry for entry in inputs if not entry.source and entry.path[0] != "/")
-        delivery.place(entries, is_stale=is_stale, units=Lineage(upstream).list_units())
+        delivery.place(entries, is_stale=is_stale, units=units)
     warnings = [
         f"moved your {name} to {path}, because a task has written that path" for name, path in delivery.backups.items()
     ]

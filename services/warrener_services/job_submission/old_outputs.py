@@ -137,9 +137,9 @@ def check_stale_inputs(
 
 def list_outdated_deliveries(directory: Path, upstream: FileView) -> list[str]:
     """Return the copies of upstream outputs in the project that belong to a unit which is delivered anew."""
-    delivered = read_record(directory, directory).list_removable(())
-    units = PathPatterns(Lineage(upstream).list_units() if delivered else ())
-    return [path for path in delivered if path in units]
+    units = Lineage(upstream).list_units()
+    replaced = PathPatterns(units)
+    return [path for path in read_record(directory, directory).list_removable(units) if path in replaced]
 
 
 def _iter_unknown_inputs(directory: Path, spec: JobSpec, inputs: Iterable[Entry], upstream: FileView) -> Iterator[str]:
