@@ -46,7 +46,7 @@ tasks:
 """
 GATHER = """\
 workflow: gather
-defaults: {workdir: project}
+defaults: {workdir: project, old_outputs: keep}
 publish: {to: ., files: [all]}
 tasks:
   part: {for_each: [a], outputs: "parts/{{ item }}", shell: "echo {{ item }} > {{ outputs }}"}

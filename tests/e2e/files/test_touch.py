@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 WORKFLOW = """
 workflow: {name}
 publish: [report/]
-defaults: {{workdir: {workdir}}}
+defaults: {{workdir: {workdir}, old_outputs: replace}}
 finally: [mail]
 tasks:
   upper:

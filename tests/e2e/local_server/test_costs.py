@@ -62,8 +62,9 @@ def test_job_in_a_chain_takes_one_dispatch_seven_messages_and_two_commits(
     first = server.count("run", chain)
     assert first["message dispatches/1"] == length
     assert count_messages(first) <= 7 * length + for_each_run
-    # A heartbeat may narrow a lease, and on a slow machine it also splits the commit that two steps would share.
-    assert count_commits(first) - 2 * first["message heartbeat/1"] <= 2 * length + for_each_run
+    # A busy machine adds commits as time passes, which these periodic messages measure.
+    timed = first["message heartbeat/1"] + 2 * first["message demand/1"]
+    assert count_commits(first) - timed <= 2 * length + for_each_run
     unchanged = server.count("run", chain)
     assert unchanged["message dispatches/1"] <= 2
     assert count_commits(unchanged) <= 2 * for_each_run

@@ -122,8 +122,10 @@ def test_python_script_runs_as_a_main_module_with_its_imports(terminal: Terminal
 
 
 APPENDING_SCRIPTS = {
-    "py": "for path in [*snakemake.output[:2], *snakemake.log]: open(path, 'a').write('new')",
-    "R": "for (path in c(snakemake@output[1:2], snakemake@log)) cat('new', file = path, append = TRUE)",
+    "py": "import os; os.mkdir('plots')\n"
+    "for path in [*snakemake.output[:2], *snakemake.log]: open(path, 'a').write('new')",
+    "R": "dir.create('plots')\n"
+    "for (path in c(snakemake@output[1:2], snakemake@log)) cat('new', file = path, append = TRUE)",
 }
 
 
@@ -134,7 +136,10 @@ def test_script_in_the_project_starts_without_its_old_output_files(terminal: Ter
     files = old | {f"a.{suffix}": APPENDING_SCRIPTS[suffix]}
     write_project(terminal, files, tasks={"a": task}, defaults={"workdir": "project"})
     terminal.check_output("run", "w.yaml")
-    assert [(terminal.directory / name).read_text() for name in old] == ["new", "new", "oldnew", "old", "old"]
+    [backups] = terminal.directory.glob(".warrener/backups/*")
+    found = [terminal.directory / name for name in ("out[1]", "log", "updated", "out1")]
+    assert [path.read_text() for path in found] == ["new", "new", "oldnew", "old"]
+    assert [(backups / name).read_text() for name in ("out[1]", "plots/mine")] == ["old", "old"]
 
 
 def test_one_script_gets_the_source_files_and_columns_of_a_whole_table(terminal: Terminal) -> None:

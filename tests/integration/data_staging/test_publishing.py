@@ -98,7 +98,7 @@ async def test_publish_replaces_only_files_that_differ_and_keeps_only_inner_link
         ("calls/{{ run.id }}.vcf", {"calls/a.vcf", "calls/b.vcf"}),
     ],
 )
-async def test_only_outputs_that_are_named_after_their_run_outlive_it(
+async def test_only_outputs_that_are_named_after_their_run_outlive_it_in_a_mirror(
     testbed: Testbed, output: str, expected: set[str]
 ) -> None:
     task = (
@@ -107,7 +107,7 @@ async def test_only_outputs_that_are_named_after_their_run_outlive_it(
         else {"outputs": output, "shell": "true"}
     )
     definition = WorkflowDefinition.parse(
-        {"workflow": "w", "params": {"name": ""}, "publish": "calls/", "tasks": {"t": task}}
+        {"workflow": "w", "params": {"name": ""}, "publish": {"files": "calls/", "mirror": True}, "tasks": {"t": task}}
     )
     for run in (RUN, LATER_RUN):
         await testbed.stage(run, **definition.plan({"name": run}, run=RunAttributes(run, "owner")).tasks[-1].spec)

@@ -28,6 +28,8 @@ _SEEDS = range(int(os.environ.get("TEST_WORKFLOWS", "2000")))
 _MAX_STEPS = 400
 _COMMANDS: tuple[CommandAction, ...] = ("cancel", "pause", "resume", "skip", "change")
 
+_KEEP = ["keep-work"]
+
 
 class RandomRun:
     """Drives one random run by acting as its workers and as the operator."""
@@ -105,8 +107,8 @@ class RandomRun:
         how = self._rng.choice(["rerun", "from", "only", "skip"]) if tasks else "rerun"
         self.history.append(f"{how} {tasks} in a linked run")
         if how == "skip":
-            return self._harness.skip_failed(run, tasks[0], succeeded=self._rng.random() < 0.5)
-        return self._harness.request_rerun(run, *([] if how == "rerun" else tasks), only=how == "only")
+            return self._harness.skip_failed(run, tasks[0], succeeded=self._rng.random() < 0.5, choose=_KEEP)
+        return self._harness.request_rerun(run, *([] if how == "rerun" else tasks), only=how == "only", choose=_KEEP)
 
     def send_command(self, run: RunId, what: CommandAction, **detail: Any) -> None:
         self.history.append(f"{what} {detail}")
@@ -162,7 +164,7 @@ def test_every_run_finishes_and_succeeds_once_nothing_fails(seed: int, monkeypat
     # The last rerun names all tasks, to include those that the operator skipped.
     for named in ([], [], written):
         if state != RunState.SUCCEEDED:
-            run = harness.rerun(run, *named)
+            run = harness.rerun(run, *named, choose=_KEEP)
             state = scenario.run_to_completion(run)
     assert state == RunState.SUCCEEDED, (scenario.history, harness.get_states(run))
     harness.check_invariants()
