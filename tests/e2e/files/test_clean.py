@@ -98,7 +98,8 @@ def test_deleted_run_leaves_its_text_in_no_row_and_no_file(project: Project) -> 
     assert (row["runs"], row["jobs"], row["cpu_s"] > 0) == (2, 4, True)
     logs = (project.directory / ".warrener/site/logs").iterdir()
     file_bytes = sum(path.stat().st_size for path in (*contents, *logs))
-    assert file_bytes < sum(one["stored_bytes"] for one in rows) < file_bytes + 200_000  # Directories count too.
+    other_bytes = sum(one["stored_bytes"] for one in rows) - file_bytes
+    assert 1_000_000 < other_bytes < 1_200_000  # The log and the directories count too.
     assert "(total)" in project.run("warrener", "admin", "usage")
 
     project.run("warrener", "runs", "delete", "last", "--yes")

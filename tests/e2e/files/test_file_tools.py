@@ -97,7 +97,7 @@ def test_edits_in_the_shell_of_a_cached_job_change_nothing_else(terminal: Termin
 
 @pytest.mark.slow
 @pytest.mark.parametrize("terminal", TARGETS, indirect=True)
-def test_partial_delivery_keeps_earlier_results_until_a_run_is_complete(terminal: Terminal) -> None:
+def test_partial_delivery_keeps_earlier_results(terminal: Terminal) -> None:
     write(terminal, {"data/B.txt": "b\n", "data/C.txt": "c\n"})
     terminal.check_output("run", "w.yaml")
     (terminal.directory / "data/C.txt").unlink()
@@ -110,7 +110,7 @@ def test_partial_delivery_keeps_earlier_results_until_a_run_is_complete(terminal
     assert "--publish-partial" not in terminal.run("run", "w.yaml").stdout
     write(terminal, {"data/B.txt": "b2\n"})
     terminal.check_output("rerun", "last", "--watch")
-    assert read(terminal, "results/vcf") == {"A.vcf": "a2\n", "B.vcf": "b2\n"}
+    assert read(terminal, "results/vcf") == {"A.vcf": "a2\n", "B.vcf": "b2\n", "C.vcf": "c\n"}
 
 
 @pytest.mark.slow

@@ -226,7 +226,7 @@ def test_rerun_notices_an_edited_item_file_and_is_rejected_after_a_move_of_the_p
         with pytest.raises(ConflictError, match=r"has been moved.* --with FILE"):
             project.client.rerun(run, ["a"], skip_downstream=skip_downstream)
     project.client.get_run(project.client.rerun(run, workflow=moved / "w.yaml").id).wait()
-    assert [path.name for path in (moved / "results/o").iterdir()] == ["C"]
+    assert {path.name for path in (moved / "results/o").iterdir()} == {"A", "C"}
 
 
 @pytest.mark.slow

@@ -153,8 +153,8 @@ def test_one_script_gets_the_source_files_and_columns_of_a_whole_table(terminal:
 
 
 FAILING_SCRIPTS = {
-    "py": "import sys\nsys.stderr = open(snakemake.log[0], 'w')\nopen('table.csv')\n",
-    "R": "sink(file(snakemake@log[[1]], open = 'wt'), type = 'message')\nread.csv('table.csv')\n",
+    "py": "import sys\nsys.stderr = open(snakemake.log[0], 'w')\nopen('TABLE.CSV'.lower())\n",
+    "R": "sink(file(snakemake@log[[1]], open = 'wt'), type = 'message')\nread.csv(tolower('TABLE.CSV'))\n",
 }
 
 
