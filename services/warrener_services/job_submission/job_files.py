@@ -176,7 +176,7 @@ class JobFiles(JobStorage):
             assignment.log("stderr", f"{note}\n")
         if selected.project_dir is not None:
             warnings += await _prepare_project(selected.project_dir, selected, entries, files)
-            if is_started:
+            if is_started and (spec.inputs or spec.outputs):
                 warnings += await run_in_thread(self._check_project, assignment, selected.project_dir, selected)
         assignment.warning = "; ".join(warnings)
         if not self.host.is_local:  # A virtual environment of this host is of no use there.
