@@ -109,7 +109,7 @@ class Delivery:
             entries: The files, directories and links.
             run: The run that publishes them, if they also replace its earlier results.
             is_stale: Says which paths of earlier deliveries to remove, unless they were published.
-            units: The units that have been produced anew. `is_stale` also decides about their published members.
+            units: The units that this run has produced. `is_stale` also decides about their published members.
             keeps_changes: Whether to leave the files alone that someone else has written.
 
         Raises:

@@ -136,7 +136,7 @@ def check_stale_inputs(
 
 
 def list_outdated_deliveries(directory: Path, upstream: FileView) -> list[str]:
-    """Return the copies of upstream outputs in the project that belong to a unit which is delivered anew."""
+    """Return the copies of upstream outputs in the project that belong to a unit which this run has produced."""
     units = Lineage(upstream).list_units()
     replaced = PathPatterns(units)
     return [path for path in read_record(directory, directory).list_removable(units) if path in replaced]
