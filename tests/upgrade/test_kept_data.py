@@ -124,6 +124,7 @@ def test_deployed_commands_in_the_project_keep_their_old_outputs(upgrade) -> Non
     )
     [(stored,)] = query(url, "SELECT definition FROM workflows JOIN deployed USING (digest) WHERE owner = 'ann'")
     assert query(url, f"SELECT definition FROM workflows WHERE digest = '{'a' * 64}'") == [(text,)]
-    for name in ("z", "directory"):
-        tasks[name]["old_outputs"] = "keep"
+    tasks["z"]["old_outputs"] = "keep"
+    for name in ("files", "directory"):
+        tasks[name]["old_outputs"] = "keep_directories"
     assert json.dumps(json.loads(stored)) == json.dumps(definition)

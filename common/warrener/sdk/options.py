@@ -140,7 +140,7 @@ class TaskOptions(TypedDict, total=False):
     """Where the task works. The default is the workflow's directory for a function, and `private` for a command."""
     input_mode: Literal["copy", "symlink"] | None
     """How a private directory gets its inputs: as clones or copies (the default), or as symbolic links."""
-    old_outputs: Literal["replace", "keep"] | None
+    old_outputs: Literal["replace", "keep", "keep_directories"] | None
     """Whether a command in the workflow's directory starts without its outputs of an earlier run, or finds them."""
     awaits: Condition | Sequence[Condition] | None
     """What to wait for before the task starts: a `File`, a `Dataset`, a URL, or an entry of `awaits` as a mapping."""

@@ -105,6 +105,15 @@ def test_replaced_outputs_are_those_of_a_fresh_run_and_return_after_a_failure(cr
     assert project.list_hidden("backups").count("one\n") == 1
 
 
+def test_job_that_keeps_its_directories_starts_without_its_single_files(create_project) -> None:
+    project = create_project()
+    for text in ("one", "two", "three"):
+        project.run(write_all(text).replace("mkdir", "mkdir -p"), old_outputs="keep_directories")
+    project.run("echo half >> r/table; false", old_outputs="keep_directories")
+    assert project.read() == expect("one") | expect("two") | expect("three")
+    assert project.list_hidden("outputs/old") == project.list_hidden("backups") == []
+
+
 def test_what_no_job_has_made_goes_to_the_backups(create_project) -> None:
     project = create_project()
     project.bash("echo database > r/table")

@@ -762,7 +762,7 @@ class EnvironmentTaskSpec(SoftwareSpec, TaskKindSpec):
 
 Workdir = Literal["private", "project"]
 InputMode = Literal["copy", "symlink"]
-OldOutputsRule = Literal["replace", "keep"]
+OldOutputsRule = Literal["replace", "keep", "keep_directories"]
 
 
 def prefers_project_dir(workdir: str | None, function: str | None) -> bool:
@@ -852,7 +852,7 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """What a command with `workdir: project` does about its outputs of an earlier run. Without this, it stops the run.
 
     With `replace`, the default of a script, it starts without them, and they return if it fails. With `keep`, it finds
-    them, as a command that extends a database must.
+    them, as a command that extends a database must. `keep_directories` is like `keep`, but replaces single files.
     """
     temporary: _OutputList = ()
     """The outputs to delete when all tasks that read them have succeeded: their names or paths, or `true` for all."""
@@ -923,9 +923,11 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
         return self.is_in_container and self.environment is not None and not self.environment.digest
 
     @property
-    def old_outputs_rule(self) -> OldOutputsRule | None:
-        """The value of `old_outputs` that applies. A function finds its files, as it does in plain Python."""
-        return "keep" if self.function else self.old_outputs or ("replace" if self.script else None)
+    def old_outputs_rule(self) -> Literal["replace", "keep"] | None:
+        """Whether the job may find old outputs. A function finds its files, as it does in plain Python."""
+        if self.function or self.old_outputs in ("keep", "keep_directories"):
+            return "keep"
+        return "replace" if self.old_outputs or self.script else None
 
     @property
     def prefers_project_dir(self) -> bool:

@@ -58,10 +58,10 @@ ALTER TABLE attempts ADD COLUMN number INTEGER;
 CREATE TEMPORARY TABLE keeping AS
 SELECT digest, substr(digest, 5) || '0003' AS new_digest, package, is_selection, replace(definition, CAST(tree -> 'tasks' AS TEXT), (
     SELECT '{' || string_agg(to_json(key) || ':' || CASE
-        WHEN coalesce(value ->> 'workdir', tree -> 'defaults' ->> 'workdir') = 'project' AND value -> 'function' IS NULL
-            AND (value -> 'shell' IS NOT NULL OR value -> 'argv' IS NOT NULL OR value -> 'program' IS NOT NULL
-                OR value -> 'script' IS NOT NULL
-                AND (CAST(value -> 'outputs' AS TEXT) LIKE '%*%' OR CAST(value -> 'outputs' AS TEXT) LIKE '%/"%'))
+        WHEN coalesce(value ->> 'workdir', tree -> 'defaults' ->> 'workdir', '') != 'project' OR value -> 'function' IS NOT NULL
+        THEN CAST(value AS TEXT)
+        WHEN value -> 'script' IS NOT NULL THEN left(CAST(value AS TEXT), -1) || ',"old_outputs":"keep_directories"}'
+        WHEN coalesce(value -> 'shell', value -> 'argv', value -> 'program') IS NOT NULL
         THEN left(CAST(value AS TEXT), -1) || ',"old_outputs":"keep"}' ELSE CAST(value AS TEXT) END, ',' ORDER BY ordinality) || '}'
     FROM json_each(tree -> 'tasks') WITH ORDINALITY
 )) AS definition
@@ -72,8 +72,9 @@ FROM (
 INSERT INTO workflows (digest, definition, package, is_selection) SELECT new_digest, definition, package, is_selection FROM keeping;
 UPDATE deployed SET digest = substr(digest, 5) || '0003' WHERE digest IN (SELECT digest FROM keeping);
 DROP TABLE keeping;
-UPDATE tasks SET spec = replace(spec, '"workdir":"project"', '"workdir":"project","old_outputs":"keep"')
-WHERE kind = 'job' AND finished_at IS NULL AND spec LIKE '%"workdir":"project"%' AND spec NOT LIKE '%"script":%';
+UPDATE tasks SET spec = replace(spec, '"workdir":"project"', '"workdir":"project","old_outputs":"'
+    || CASE WHEN spec LIKE '%"script":%' THEN 'keep_directories' ELSE 'keep' END || '"')
+WHERE kind = 'job' AND finished_at IS NULL AND spec LIKE '%"workdir":"project"%';
 
 -- The files that a script names are inputs now. That alone must not make a rerun repeat the jobs of an earlier run.
 ALTER TABLE runs ADD COLUMN lacks_script_files BOOLEAN;

@@ -59,11 +59,10 @@ CREATE TEMPORARY TABLE keeping AS
 SELECT digest, substr(digest, 5) || '0003' AS new_digest, package, is_selection, json_set(definition, '$.tasks', (
     SELECT json_group_object(key, json(CASE
         WHEN type != 'object' THEN json_quote(value)
-        WHEN coalesce(json_extract(value, '$.workdir'), json_extract(definition, '$.defaults.workdir')) = 'project'
-            AND json_type(value, '$.function') IS NULL
-            AND (json_type(value, '$.shell') IS NOT NULL OR json_type(value, '$.argv') IS NOT NULL
-                OR json_type(value, '$.program') IS NOT NULL OR json_type(value, '$.script') IS NOT NULL
-                AND (json_quote(json_extract(value, '$.outputs')) LIKE '%*%' OR json_quote(json_extract(value, '$.outputs')) LIKE '%/"%'))
+        WHEN coalesce(json_extract(value, '$.workdir'), json_extract(definition, '$.defaults.workdir'), '') != 'project'
+            OR json_type(value, '$.function') IS NOT NULL THEN value
+        WHEN json_type(value, '$.script') IS NOT NULL THEN json_set(value, '$.old_outputs', 'keep_directories')
+        WHEN coalesce(json_type(value, '$.shell'), json_type(value, '$.argv'), json_type(value, '$.program')) IS NOT NULL
         THEN json_set(value, '$.old_outputs', 'keep') ELSE value END))
     FROM json_each(definition, '$.tasks')
 )) AS definition
@@ -71,8 +70,9 @@ FROM workflows WHERE digest IN (SELECT digest FROM deployed) AND definition LIKE
 INSERT INTO workflows (digest, definition, package, is_selection) SELECT new_digest, definition, package, is_selection FROM keeping;
 UPDATE deployed SET digest = substr(digest, 5) || '0003' WHERE digest IN (SELECT digest FROM keeping);
 DROP TABLE keeping;
-UPDATE tasks SET spec = replace(spec, '"workdir":"project"', '"workdir":"project","old_outputs":"keep"')
-WHERE kind = 'job' AND finished_at IS NULL AND spec LIKE '%"workdir":"project"%' AND spec NOT LIKE '%"script":%';
+UPDATE tasks SET spec = replace(spec, '"workdir":"project"', '"workdir":"project","old_outputs":"'
+    || CASE WHEN spec LIKE '%"script":%' THEN 'keep_directories' ELSE 'keep' END || '"')
+WHERE kind = 'job' AND finished_at IS NULL AND spec LIKE '%"workdir":"project"%';
 
 -- The files that a script names are inputs now. That alone must not make a rerun repeat the jobs of an earlier run.
 ALTER TABLE runs ADD COLUMN lacks_script_files BOOLEAN;
