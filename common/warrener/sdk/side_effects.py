@@ -55,7 +55,9 @@ _CHANGE_EVENTS = frozenset(
     {"open", "os.remove", "os.rename", "os.truncate", "os.mkdir", "shutil.rmtree", "sqlite3.connect", *_SPAWN_EVENTS}
 )
 _EMPTY_TABLE_EVENT = "warrener.empty_table"
-_EMPTY_TABLE_PATTERN = r"(?i)(?:\s|--.*\n|/\*[^*]*\*/)*(?:drop\s+table\b|delete\s+from\s+\S+\s*;?\s*$)"
+_EMPTY_TABLE_PATTERN = r"(?:\s|--.*\n|/\*[^*]*\*/)*(?i:drop\s+table\b|delete\s+from\s+[^\s;]+\s*(?:;|$))"
+_FACTORY_POSITION = 4
+"""The position of `factory` among the arguments of `sqlite3.connect` that follow the database."""
 _SEARCH_EVENTS = frozenset({"os.listdir", "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
 _SYSTEM_DIRS = ("/dev", "/proc", "/sys", "/etc")
 _NO_DESCRIPTOR = (-1, None)
@@ -590,25 +592,51 @@ def _announce_emptied_tables() -> None:
     """Raise an audit event whenever a statement drops a table of a SQLite database, or deletes all of its rows.
 
     This reads the statements, because SQLite does not ask an authorizer about `drop table if exists` without a table.
+    A trace callback would slow down `executemany`, and can deadlock a connection that threads share.
     """
     import re
     import sqlite3
+    from functools import cache
 
     original: Any = sqlite3.connect
-    pattern = re.compile(_EMPTY_TABLE_PATTERN)
+    statement = re.compile(_EMPTY_TABLE_PATTERN)
+    script = re.compile(f"(?:^|;){_EMPTY_TABLE_PATTERN}")
+
+    class Announcer:
+        """The part of a connection or a cursor that executes statements."""
+
+        def execute(self: Any, sql: str, /, *args: Any) -> Any:
+            cursor = super().execute(sql, *args)  # type: ignore[misc]
+            if statement.match(sql):
+                announce(cursor.connection)
+            return cursor
+
+        def executescript(self: Any, sql: str, /) -> Any:
+            if script.search(sql):
+                announce(self if isinstance(self, sqlite3.Connection) else self.connection)
+            return super().executescript(sql)  # type: ignore[misc]
+
+    class ConnectionAnnouncer(Announcer):
+        def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
+            return super().cursor(extend(factory, Announcer))  # type: ignore[misc]
+
+    @cache
+    def extend(base: Any, mixin: type) -> Any:
+        return type(base.__name__, (mixin, base), {"__module__": base.__module__}) if isinstance(base, type) else base
+
+    def announce(connection: Any) -> None:
+        for path in getattr(connection, "_warrener_paths", ()):
+            sys.audit(_EMPTY_TABLE_EVENT, path)
 
     def connect(database: Any, *args: Any, **kwargs: Any) -> Any:
+        if len(args) > _FACTORY_POSITION:
+            args = tuple(extend(a, ConnectionAnnouncer) if n == _FACTORY_POSITION else a for n, a in enumerate(args))
+        else:
+            kwargs["factory"] = extend(kwargs.get("factory", sqlite3.Connection), ConnectionAnnouncer)
         connection = original(database, *args, **kwargs)
-        paths = [os.path.abspath(name) for name, use in _list_uses("sqlite3.connect", (database,)) if use == UPDATED]
-
-        def trace(statement: str) -> None:
-            if pattern.match(statement):
-                sys.audit(_EMPTY_TABLE_EVENT, paths[0])
-
-        # A callback can deadlock a connection that threads share, because it needs the GIL while SQLite holds a lock.
-        is_for_one_thread = kwargs.get("check_same_thread", all(args[3:4]))
-        if paths and is_for_one_thread:
-            connection.set_trace_callback(trace)
+        if isinstance(connection, ConnectionAnnouncer):
+            uses = _list_uses("sqlite3.connect", (database,))
+            vars(connection)["_warrener_paths"] = [os.path.abspath(name) for name, use in uses if use == UPDATED]
         return connection
 
     sqlite3.connect = sqlite3.dbapi2.connect = connect

@@ -163,8 +163,12 @@ def test_replay_names_the_variables_that_differ(project: Project) -> None:
 
 
 @pytest.mark.slow
-def test_rerun_repeats_the_calls_whose_log_or_table_is_lost(project: Project) -> None:
-    tasks = """
+@pytest.mark.parametrize("reset", [
+    'executescript("select 1; DROP table if exists t")', 'execute("drop table if exists t")',
+    'cursor().execute("-- start again\\ndrop table if exists t")',
+])  # fmt: skip
+def test_rerun_repeats_the_calls_whose_log_or_table_is_lost(project: Project, reset: str) -> None:
+    tasks = f"""
         @task
         def add(name):
             log(name)
@@ -174,7 +178,8 @@ def test_rerun_repeats_the_calls_whose_log_or_table_is_lost(project: Project) ->
         @task
         def stage():
             log("stage")
-            sqlite3.connect("db").executescript("drop table if exists t; create table t (x); insert into t values (1)")
+            sqlite3.connect("db", check_same_thread=False).{reset}
+            sqlite3.connect("db").executescript("create table t (x); insert into t values (1)")
     """
     project.write('os.system("rm -f rows")\nstage()\nadd("a")\nadd("b")\nadd("c")', dedent(tasks))
     assert project.run(broken="c")[:2] == (1, "stage a b c")
