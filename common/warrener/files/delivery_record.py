@@ -146,6 +146,10 @@ class DeliveryRecord:
         """Return whether Warrener has written what was found at a path."""
         return found.path in self._paths and describe_content(found) in self._paths[found.path].contents
 
+    def has_path(self, path: str) -> bool:
+        """Return whether Warrener has delivered anything to a path."""
+        return path in self._paths
+
     def is_published(self, path: str) -> bool:
         """Return whether any run has published a path."""
         return path in self._paths and bool(self._paths[path].owners)

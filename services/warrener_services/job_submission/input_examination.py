@@ -78,6 +78,7 @@ from warrener_services.job_submission.input_traces import (
     repeat_trace,
 )
 from warrener_services.job_submission.old_outputs import (
+    check_named_inputs,
     check_stale_inputs,
     examine_old_outputs,
     list_outdated_deliveries,
@@ -560,6 +561,8 @@ class InputExaminer:
             place_files(param_files, project_dir, batch.files.local)
         resolver = InputResolver(spec, upstream, batch.reader, None if project_dir else upload)
         inputs = resolver.resolve(is_private=project_dir is None, direct=direct, earlier=earlier, is_fast=job.is_fast)
+        if given is None and spec.upstream_outputs:
+            _check_named_inputs(spec, inputs, batch.reader)
         fix_versions = None
         if batch.versions is not None and given is None:
             is_private = project_dir is None
@@ -794,3 +797,12 @@ def _hash_part(name: str, value: str) -> str:
 
 def _hash(value: Json) -> str:
     return hashlib.sha256(json.dumps(value).encode()).hexdigest()[:32]
+
+
+def _check_named_inputs(spec: JobSpec, inputs: JobInputs, reader: SourceReader) -> None:
+    """Apply `check_named_inputs` if this host can see the workflow's directory. This blocks."""
+    try:
+        directory = reader.resolve_directory(spec.directory, spec.directory_inode)
+    except TaskFailedError:
+        return
+    check_named_inputs(directory, spec, inputs.entries)

@@ -165,12 +165,8 @@ class JobFiles(JobStorage):
         selected = resolved.selected
         entries = [*resolved.entries, *await self.url_inputs.download(spec, files.local, report_wait, assignment)]
         if selected.project_dir is None and (ignored := selected.inputs.ignored):
-            warnings.append(
-                f"ignored {format_names(ignored)} in the workflow's directory, where only tasks should write"
-            )
-        forms = PathPatterns(form for form in spec.upstream_outputs if "/" in form.partition("*")[0])
-        if taken := [entry.path for entry in entries if entry.task == NO_TASK and entry.path in forms]:
-            warnings.append(f"took {format_names(taken)} from the workflow's directory, because no task has written it")
+            note = f"note: left out {format_names(ignored)}, as such paths come only from this run's tasks"
+            assignment.log("stderr", f"{note}\n")
         if conflicts := selected.inputs.conflicts:
             note = f"note: left out {format_names(conflicts)}, which several upstream tasks have written independently"
             assignment.log("stderr", f"{note}\n")

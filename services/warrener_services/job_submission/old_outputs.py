@@ -17,7 +17,7 @@ from typing import NamedTuple
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import get_creation_time, is_run_id
 from warrener.files.delivery import read_record
-from warrener.files.manifest import Entry, FileView, PathPatterns, is_inner_path, is_selected, iter_parents
+from warrener.files.manifest import NO_TASK, Entry, FileView, PathPatterns, is_inner_path, is_selected, iter_parents
 from warrener.files.output_units import Lineage
 from warrener.files.workspace import format_names, iter_project_files
 from warrener.workflows.job_inputs import JobInputs, match_source_paths
@@ -55,7 +55,7 @@ def examine_old_outputs(
         TaskFailedError: If the job must not start.
     """
     versions = list_versions(directory, spec.outputs)
-    if spec.old_outputs_rule == "keep" or not versions:
+    if spec.function or spec.old_outputs == "keep" or not versions:
         return OldOutputs(versions, (), ())
     # An input that merely contains an output, as `data/` does `data/total.txt`, does not say that the job updates it.
     updated = (name for name in spec.inputs if any(is_selected(name, output) for output in spec.outputs))
@@ -65,6 +65,10 @@ def examine_old_outputs(
     makers = {name: records.find(name, version) for name, version in versions.items()}
     files = [name for name, version in versions.items() if version != "directory"]
     old = [name for name in files if name not in given and name not in written]
+    if spec.old_outputs == "keep_directories":
+        single = sorted({*old}.intersection(spec.outputs))
+        staying = {name: versions[name] for name in versions.keys() - single}
+        return OldOutputs(staying, single, [name for name in single if makers[name] is None])
     _check_old_files({name: makers[name] for name in old}, spec, job)
     _check_written_meanwhile(directory, [name for name in old if makers[name] is None], job)
     used = {parent for name in old for parent in iter_parents(name)}
@@ -93,11 +97,17 @@ def _check_old_files(makers: dict[str, Maker | None], spec: JobSpec, job: Maker)
             message = f"its outputs include {name}, which {maker.task.partition('/')[2]} has written"
             raise TaskFailedError(FailureCause.REJECTED, f"{message}; {SHARING_ADVICE}")
     if spec.old_outputs_rule is None and (earlier := [name for name, maker in makers.items() if maker != job]):
+        place = "the command's options" if spec.gets_upstream else "the task or to `defaults`"
         raise TaskFailedError(
             FailureCause.REJECTED,
-            "add `old_outputs: replace` (to start afresh) or `old_outputs: keep` (to continue) to the task or to "
-            f"`defaults`, because the command would find its old output {format_names(earlier)}",
+            f"add {_format_rule(spec, 'replace')} (to start afresh) or {_format_rule(spec, 'keep')} (to continue) to "
+            f"{place}, because the command would find its old output {format_names(earlier)}",
         )
+
+
+def _format_rule(spec: JobSpec, rule: str) -> str:
+    """Return the text that sets `old_outputs`, in the language of the job's workflow."""
+    return f'`old_outputs="{rule}"`' if spec.gets_upstream else f"`old_outputs: {rule}`"
 
 
 def _check_written_meanwhile(directory: Path, names: Iterable[str], job: Maker) -> None:
@@ -131,8 +141,34 @@ def check_stale_inputs(
     raise TaskFailedError(
         FailureCause.REJECTED,
         f"{problem}; move that away, write the input with the variables of its task instead of a pattern or a "
-        "directory, or add `old_outputs: keep` to use it",
+        f"directory, or add {_format_rule(spec, 'keep')} to use it",
     )
+
+
+def check_named_inputs(directory: Path, spec: JobSpec, inputs: Iterable[Entry]) -> None:
+    """Raise `TaskFailedError` if a job names the output of an upstream task that only an earlier run has produced.
+
+    Any other file with the form of such an output is a source like all others.
+    """
+    forms = PathPatterns(() if spec.old_outputs_rule == "keep" else spec.upstream_outputs)
+    names = [e.path for e in inputs if e.task == NO_TASK and e.kind == "file" and e.source and e.path in forms]
+    if not names:
+        return
+    makers = OutputMakers(directory)
+    records = {"": read_record(directory, directory)}
+    if spec.results_dir:
+        records[f"{spec.results_dir}/"] = read_record((directory / spec.results_dir).resolve(), directory)
+
+    def is_result(name: str, version: str) -> bool:
+        is_delivered = any(record.has_path(name.removeprefix(prefix)) for prefix, record in records.items())
+        return is_delivered or makers.find(name, version) is not None
+
+    if old := [name for name, version in list_versions(directory, names).items() if is_result(name, version)]:
+        raise TaskFailedError(
+            FailureCause.REJECTED,
+            f"its input {format_names(old)} is an output of an earlier run, which no task of this run has written; "
+            f"remove it from the job, or add {_format_rule(spec, 'keep')} to use it",
+        )
 
 
 def list_outdated_deliveries(directory: Path, upstream: FileView) -> list[str]:

@@ -94,6 +94,28 @@ def test_job_in_the_project_stops_at_a_foreign_file_in_a_replaced_directory(tmp_
     assert (tmp_path / "total").read_text() == "new\n"
 
 
+@pytest.mark.parametrize(("workdir", "to"), [("project", "results"), ("private", "out"), ("private", ".")])
+def test_job_stops_at_a_named_output_that_only_an_earlier_run_has_made(
+    tmp_path: Path, terminal: Terminal, workdir: str, to: str
+) -> None:
+    count = {
+        "for_each": "{{ params.samples }}",
+        "outputs": "out/{{ item }}",
+        "shell": "echo {{ item }} > {{ outputs }}",
+    }
+    total = {"inputs": ["out/a", "out/b", "out/mine"], "outputs": "total", "shell": "cat {{ inputs }} > total"}
+    fields = {"publish": {"files": ["out"], "to": to}, "params": {"samples": ["a", "b"]}}
+    defaults = {"workdir": workdir, "old_outputs": "replace"}
+    write_workflow(tmp_path, {"count": count, "total": total}, defaults=defaults, **fields)
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/mine").write_text("mine\n")
+    assert "warning" not in terminal.check_output("run", "w.yaml")
+    result = terminal.run("run", "w.yaml", "-p", 'samples=["a"]')
+    assert "its input out/b is an output of an earlier run" in result.stdout + result.stderr
+    write_workflow(tmp_path, {"count": count, "total": total | {"old_outputs": "keep"}}, defaults=defaults, **fields)
+    terminal.check_output("run", "w.yaml", "-p", 'samples=["a"]')
+
+
 def test_mirror_moves_an_only_copy_to_the_backups(tmp_path: Path, terminal: Terminal) -> None:
     task = {"for_each": "{{ params.samples }}", "outputs": "out/{{ item }}", "shell": "echo {{ item }} > {{ outputs }}"}
     publish = {"files": ["out"], "to": ".", "mirror": True}

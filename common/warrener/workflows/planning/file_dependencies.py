@@ -156,6 +156,10 @@ def infer_file_dependencies(
         message = "too many inputs and outputs may refer to the same files to work out the dependencies between them"
         problems.append(ValidationProblem(("tasks",), f"{message}; give the files of each step their own directory"))
         return FileDependencies({}, needs_params=False)
+    for n, forms in matcher.other_items.items():
+        if tasks[n].kind is TaskKind.JOB:
+            result = by_task.setdefault(n, TaskFileDependencies())
+            result.upstream_outputs += tuple(sorted(forms.difference(result.upstream_outputs)))
     order = Ancestry([{*needs, *by_task[n].edges} if n in by_task else needs for n, needs in enumerate(declared)])
     for n, outputs, index_hint in CompanionFinder(tasks, known, order.is_before).iter_jobs():
         result = by_task.setdefault(n, TaskFileDependencies())
@@ -221,6 +225,8 @@ class _FileMatcher:
         self._expansions: dict[tuple[str, str], tuple[Sequence[PathPattern], PathIndex] | None] = {}
         self._overlaps: dict[PathPattern, list[tuple[PathPattern, Overlap]]] = {}
         self._comparisons = 0
+        self.other_items: defaultdict[int, set[str]] = defaultdict(set)
+        """For each task, the forms of the outputs that it would read if their maps had other items."""
         outputs = {n: paths for n, task in enumerate(tasks) if (paths := list_declared_paths(task, "outputs"))}
         self.inputs = {n: uses for n in range(len(tasks) if outputs else 0) if (uses := [*self.iter_inputs(n)])}
         # The tasks that update a file in place are kept apart, because they are not compared with each other.
@@ -278,6 +284,8 @@ class _FileMatcher:
                 same_item = is_same_item(read.pattern, pattern) and self.has_same_items(read.n, written.n)
                 if exact := overlap if same_item else self._refine(read, written, overlap):
                     yield _Match(read, written, exact, same_item)
+                elif not read.is_listing and self._expand(written) is not None:
+                    self.other_items[read.n].add(to_stars(pattern))
 
     def _count_comparison(self) -> None:
         self._comparisons += 1
