@@ -6,9 +6,11 @@ The fast and standard tiers try fewer random cases than a run without `--tier`: 
 
 from __future__ import annotations
 
+import itertools
 import math
 import os
-from collections.abc import Collection
+import time
+from collections.abc import Collection, Iterator
 from random import Random
 from typing import TypeVar
 
@@ -30,3 +32,10 @@ def sample(values: Collection[T], number: int) -> list[T]:
     """Return a seeded sample of `number` values in their original order, or all values if `TEST_ALL` is set."""
     chosen = set(Random(SEED).sample(range(len(values)), min(number, len(values))))
     return [value for index, value in enumerate(values) if RUN_ALL or index in chosen]
+
+
+def iter_randoms(cases: int) -> Iterator[Random]:
+    """Yield a seeded generator for each case of a fuzz test. With `TEST_FUZZ_S`, go on for that many seconds."""
+    until_s = time.monotonic() + float(os.environ.get("TEST_FUZZ_S") or 0)
+    for n in itertools.takewhile(lambda n: n < cases or time.monotonic() < until_s, itertools.count()):
+        yield Random(f"{SEED}/{n}")

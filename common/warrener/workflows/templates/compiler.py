@@ -63,6 +63,10 @@ def parse_template(text: str) -> list[nodes.Node]:
             f"{_format_excerpt(_skip_valid_templates(text))} cannot be parsed: "
             f"{_format_syntax_error(error.message or '')}; for two literal braces, write {{{{ '{{{{' }}}}"
         ) from error
+    except SyntaxError as error:  # Jinja takes any Unicode digit for a part of a number, and passes that to Python.
+        raise TemplateError(
+            f"{_format_excerpt(text)} cannot be parsed: a number can have only the digits 0 to 9"
+        ) from error
     except (RecursionError, ValueError, MemoryError) as error:
         raise TemplateError(f"the expression in {_format_excerpt(text)} is too deeply nested or too large") from error
 
@@ -78,7 +82,7 @@ def _skip_valid_templates(text: str) -> str:
     while (next_start := text.find(TEMPLATE_OPEN, start + len(TEMPLATE_OPEN))) > 0:
         try:
             _JINJA_ENVIRONMENT.parse(text[start:next_start])
-        except (TemplateSyntaxError, RecursionError, ValueError):
+        except (TemplateSyntaxError, SyntaxError, RecursionError, ValueError):
             break
         start = next_start
     return text[start:]

@@ -230,7 +230,9 @@ def _require_number(value: Json) -> int | float:
 
 
 def validate_constant(value: Json) -> Json:
-    """Return a literal value from a template unchanged. Raise `TemplateError` if it is infinite, NaN or too large."""
+    """Return a literal value from a template unchanged. Raise `TemplateError` if JSON or a database cannot hold it."""
+    if isinstance(value, str) and not value.isascii() and value.encode(errors="replace").decode() != value:
+        raise TemplateError("text contains invalid Unicode (a lone surrogate); write the character itself")
     return value if value is None or isinstance(value, (str, bool)) else _validate_number(value)
 
 
