@@ -231,10 +231,13 @@ async def test_wait_is_bounded_and_its_error_names_the_cause(web: WebServer) -> 
         await download(web.url("/a?signature=s3cr3t"), create_transfer(max_wait=timedelta(seconds=0.05)))
 
 
-async def test_pause_beyond_the_limit_fails_only_its_own_download(web: WebServer) -> None:
-    web.pages["/a"] = busy("86400")
+@pytest.mark.parametrize(
+    ("retry_after", "wait"), [("86400", "86400 s"), ("9" * 400, "more than 3650 days")], ids=["day", "infinite"]
+)
+async def test_pause_beyond_the_limit_fails_only_its_own_download(web: WebServer, retry_after: str, wait: str) -> None:
+    web.pages["/a"] = busy(retry_after)
     web.pages["/b"] = FakeResponse(TEXT)
-    with pytest.raises(TaskFailedError, match="HTTP 429 Too Many Requests, and asks to wait 86400 s"):
+    with pytest.raises(TaskFailedError, match=f"HTTP 429 Too Many Requests, and asks to wait {wait};"):
         await download(web.url("/a"))
     assert await download(web.url("/b")) == TEXT
 

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from warrener.core.backoff import compute_backoff_s
+from warrener.core.durations import MAX_DURATION
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.files.base import LoggedWait, wait_reporter
 
@@ -121,11 +122,16 @@ class BusyServerWait:
             raise ServerBusyError(reason)
         if self._waited_s + delay_s > self._limit_s:
             waited = f" after a wait of {self._waited_s:.0f} s" if self._waited_s else ""
-            asked = f", and asks to wait {asked_s:.0f} s" if asked_s else ""
+            asked = f", and asks to wait {_format_wait(asked_s)}" if asked_s else ""
             raise ServerBusyError(
                 f"{url.host} is busy: {reason}{waited}{asked}; try again later, or raise WARRENER_STAGE_MAX_WAIT, "
                 f"which limits the wait to {self._limit_s:g} s"
             )
+
+
+def _format_wait(wait_s: float) -> str:
+    """Describe a server's `Retry-After`, which can have so many digits that it is read as infinity."""
+    return f"{math.ceil(wait_s)} s" if wait_s <= MAX_DURATION.total_seconds() else f"more than {MAX_DURATION.days} days"
 
 
 def _extend_pause(url: httpx.URL, delay_s: float, reason: str) -> None:
