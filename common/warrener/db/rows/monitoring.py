@@ -18,6 +18,8 @@ from warrener.scheduling.scheduling_key import SchedulingKey
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 NO_RUN_END = _EPOCH
 """A time before the end of every run."""
+_MAX_USER_ERROR_LENGTH = 2_000
+"""An application's user cannot read the log, so one line must have room for all mistakes of an upload."""
 _MICROSECOND = timedelta(microseconds=1)
 _CURSOR_PATTERN = re.compile(r"([uf])([0-9]{1,17})-([0-9a-z]{16})(?:-([0-9]{1,17}))?")
 
@@ -102,16 +104,16 @@ class RunFailure:
         """Return the task and the error in one line for an application's user, without secrets or internal names."""
         task = self.task.removesuffix("[]")  # This helper lists the items of the map that the author has named.
         message = self.message.removeprefix(f"task '{task}', for_each: ")
-        error = summarize_error(self.cause, redact_secrets(strip_control_characters(message)))
+        error = summarize_error(self.cause, redact_secrets(strip_control_characters(message)), _MAX_USER_ERROR_LENGTH)
         text = ": ".join(filter(None, (to_single_line(task, MAX_LINE_LENGTH), error)))
         return text.replace(f"{LAUNCH_FILES_DIR}/", "")
 
 
-def summarize_error(cause: str, message: str) -> str:
+def summarize_error(cause: str, message: str, max_length: int = MAX_LINE_LENGTH) -> str:
     """Return an error in one line. An exit code says little, so the command's last line of stderr is added to it."""
     first, _, printed = message.strip().partition("\n")
-    summary = to_single_line(first, MAX_LINE_LENGTH) or cause
-    last = to_single_line(printed.rpartition("\n")[2].rpartition("\r")[2], MAX_LINE_LENGTH)
+    summary = to_single_line(first, max_length) or cause
+    last = to_single_line(printed.rpartition("\n")[2].rpartition("\r")[2], max_length)
     if cause != FailureCause.EXIT or not last:
         return summary
     return f"{last} ({summary.removeprefix('the command ended with ')})"
