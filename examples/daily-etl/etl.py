@@ -3,6 +3,7 @@
 import sqlite3
 from contextlib import closing
 from datetime import datetime
+from math import inf
 from pathlib import Path
 
 import duckdb
@@ -18,7 +19,13 @@ def extract(since: datetime | None, until: datetime) -> pd.DataFrame:
     query = "SELECT * FROM prices WHERE updated_at > ? AND updated_at <= ?"
     bounds = [since.isoformat() if since else "", until.isoformat()]
     with closing(sqlite3.connect("file:vendor.db?mode=ro", uri=True)) as db:
-        return pd.read_sql(query, db, params=bounds, parse_dates=["day", "updated_at"])
+        rows = pd.read_sql(query, db, params=bounds, parse_dates=["day", "updated_at"])
+    # SQLite accepts any value in any column. After a failure, the next run reads these rows again.
+    close, volume = (pd.to_numeric(rows[column], errors="coerce") for column in ("close", "volume"))
+    is_valid = rows.day.notna() & close.between(0, inf, "neither") & volume.between(0, inf, "left")
+    if not is_valid.all():
+        raise ValueError(f"These rows of vendor.db lack a valid day, price or volume:\n{rows[~is_valid].to_string()}")
+    return rows
 
 
 @task(retries=2)

@@ -18,7 +18,13 @@ defaults:
   timeout: 5m
 
 tasks:
+  check:                        # One job for all rows, so that the user learns of all mistakes at once.
+    for_each: {table: "{{ params.compounds }}", group_by: []}
+    inputs: "{{ file }}"
+    shell: python measurements.py {{ inputs }}
+
   fit:
+    needs: [check]
     for_each: {table: "{{ params.compounds }}"}
     inputs: "{{ file }}"
     outputs: "fits/{{ compound }}.json"

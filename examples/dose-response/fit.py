@@ -7,19 +7,16 @@ The model is that of `LL.4` in the R package drc (Ritz et al. 2015, doi:10.1371/
 Usage: python fit.py COMPOUND MEASUREMENTS.csv
 """
 
-import csv
 import json
 import math
 import statistics
 import sys
-from pathlib import Path
 from typing import NamedTuple
 
-MIN_DOSES = 5
+from measurements import Points, read_files
+
 MIN_SLOPE = 0.2
 MAX_SLOPE = 8.0
-
-Points = list[tuple[float, float]]
 
 
 class Curve(NamedTuple):
@@ -30,29 +27,6 @@ class Curve(NamedTuple):
     slope: float
     bottom: float
     top: float
-
-
-def read_points(path: Path) -> Points:
-    """Read the doses and responses, or exit with a message for the person who has uploaded the file."""
-    lines = path.read_text(encoding="utf-8-sig", errors="replace").splitlines()
-    reader = csv.DictReader(lines, restval="")
-    if not {"dose", "response"} <= set(reader.fieldnames or ()):
-        sys.exit(f"{path.name} must be a CSV file with the columns dose and response.")
-    points = []
-    for row in reader:
-        try:
-            dose = float(row["dose"])
-            response = float(row["response"])
-        except ValueError:
-            sys.exit(f"Line {reader.line_num} of {path.name} must have a number for the dose and one for the response.")
-        if not (0 < dose < math.inf and math.isfinite(response)):
-            sys.exit(f"Line {reader.line_num} of {path.name} must have a dose above 0 and a finite response.")
-        points.append((dose, response))
-    if len({dose for dose, _ in points}) < MIN_DOSES:
-        sys.exit(f"{path.name} must have at least {MIN_DOSES} different doses.")
-    if len({response for _, response in points}) == 1:
-        sys.exit(f"All responses in {path.name} are the same.")
-    return points
 
 
 def compute_fraction(dose: float, ic50: float, slope: float) -> float:
@@ -93,7 +67,7 @@ def fit_curve(points: Points) -> Curve:
 
 def main(compound: str, path: str) -> None:
     """Print the curve, its coefficient of determination and the measurements."""
-    points = read_points(Path(path))
+    (points,) = read_files(path)
     curve = fit_curve(points)
     total_squares = statistics.pvariance([response for _, response in points]) * len(points)
     r_squared = 1 - curve.squared_error / total_squares

@@ -112,6 +112,8 @@ def format_cells(tag: str, cells: list[str]) -> str:
 
 def main(unit: str, *paths: str) -> None:
     """Write both files, with the most potent compound first."""
+    if not paths:
+        sys.exit("The sheet of compounds has no rows. Add one for each compound, below the column names.")
     fits = [Fit(**json.loads(Path(path).read_text())) for path in paths]
     fits.sort(key=lambda fit: (not fit.has_ic50, fit.ic50))
     header = ["Compound", f"IC50 ({unit})", "Slope", "Bottom", "Top", "R²"]

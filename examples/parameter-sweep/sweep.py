@@ -38,6 +38,8 @@ def fit(log_gamma: float, data: Data) -> Pipeline:
 
 @workflow
 def tune(tolerance: float = 0.02) -> Pipeline:
+    if not 0 < tolerance <= 1:  # Otherwise, the loop might never end.
+        raise ValueError(f"The tolerance must be above 0 and at most 1, not {tolerance}.")
     data = prepare.submit()  # Tasks get the value of this future, which the workflow function never loads.
     best, step = -3.0, 1.0
     while True:

@@ -9,6 +9,8 @@ LABEL_WIDTH = 180
 BAR_WIDTH = 400
 
 plot, *calls = map(Path, sys.argv[1:])
+if not calls:
+    sys.exit("There are no patients. Add a row to pairs.csv.")
 qualities = {}
 for path in calls:
     for line in path.read_text().splitlines():

@@ -175,6 +175,26 @@ def test_dose_response_reports_each_compound(tmp_path: Path) -> None:
     assert (report.count("<svg"), report.count("<polyline")) == (4, 3)
 
 
+@pytest.mark.slow
+def test_dose_response_tells_its_user_all_mistakes_of_an_upload(tmp_path: Path) -> None:
+    example = Example("dose-response", tmp_path)
+    (example.directory / "samples/a.csv").write_text("dose,response\n1,25,74,9\n")
+    (example.directory / "samples/c.csv").write_text("Dose;Response\n1;n/a\n")
+    done = example.terminal.run("run", "dose-response.yaml", "-p", "compounds=samples/compounds.csv")
+    assert done.returncode == 1
+    assert "In a.csv (line 2): there are more cells" in done.stdout + done.stderr
+    assert "In c.csv (line 2): the response must be" in done.stdout + done.stderr
+
+
+@pytest.mark.slow
+def test_dose_response_fails_on_a_sheet_without_rows(tmp_path: Path) -> None:
+    example = Example("dose-response", tmp_path)
+    (example.directory / "empty.csv").write_text("compound,file\n")
+    done = example.terminal.run("run", "dose-response.yaml", "-p", "compounds=empty.csv")
+    assert done.returncode != 0
+    assert "has no rows" in done.stdout + done.stderr
+
+
 # ── the READMEs ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
