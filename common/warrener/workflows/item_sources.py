@@ -1,15 +1,29 @@
-"""Lists the matches of a `for_each` glob, and reads its tables and lists. A worker does this when the map starts."""
+"""Lists the matches of a `for_each` glob, and reads its tables and lists. A worker does this when the map starts.
+
+The result travels in pages, and any worker may be asked for any page. Each one lists or reads once, and keeps that
+snapshot in memory for the later pages. A worker without the snapshot takes its own. For files, that must have the same
+digest. For a glob, it continues after the last path, so every file that exists all the while is listed exactly once.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import json
 import os
+import secrets
+import sys
+from bisect import bisect_right
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import chain, tee
+from operator import attrgetter
 from pathlib import Path
-from typing import TYPE_CHECKING
+from threading import Lock
+from typing import TYPE_CHECKING, NamedTuple
+
+from cachetools import TTLCache
 
 from warrener.core.backoff import retry_while_unavailable
 from warrener.core.errors import FailureCause, TaskFailedError
@@ -19,20 +33,24 @@ from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView, is_selected, is_user_table
 from warrener.files.transfers.base import ObjectStoreTransfer
+from warrener.fs.project_roots import current_project
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
 from warrener.messages.files import Layer
-from warrener.workflows.job_inputs import SourceReader, match_source_paths, suggest_path
+from warrener.workflows.job_inputs import SourceReader, iter_source_paths, suggest_path
 from warrener.workflows.planning.item_builder import build_items, finish, iter_input_paths
 from warrener.workflows.planning.item_paths import ItemPath
 from warrener.workflows.planning.map_items import (
+    MAX_GLOB_MATCHES,
     MAX_ITEM_FILE_BYTES,
+    MAX_LISTING_BYTES,
     PAGE_BYTES,
     ItemSourceSpec,
     ListingCursor,
     ListingPage,
     ListingSpec,
+    format_too_many_matches,
     list_links,
 )
 from warrener.workflows.spec.globs import match_glob, to_star_pattern
@@ -44,10 +62,43 @@ if TYPE_CHECKING:
 
 _PIECE_CHARS = 4_000
 """The length of the pieces in which files are sent. One must fit into a page even if every character is escaped."""
+_ENTRY_BYTES = 200
+"""Roughly the memory that a match of a glob needs apart from its characters."""
 
 
 class InvalidItemsError(TaskFailedError):
     """A file exists but cannot give items, because of its name or its content."""
+
+
+class TooManyItemsError(InvalidItemsError):
+    """A glob or the files of a `for_each` exceed a limit."""
+
+
+class _Snapshot(NamedTuple):
+    """All entries of a listing, in the ascending order of their keys. `version` is as in `ListingCursor`."""
+
+    keys: list[str]
+    entries: list[Json]
+    version: str
+    memory_bytes: int
+
+    def get_page(self, after: str) -> ListingPage:
+        """Return a page of the entries whose keys come after a given one."""
+        start = bisect_right(self.keys, after)
+        available_bytes = PAGE_BYTES
+        for n in range(start, len(self.keys)):
+            available_bytes -= len(json.dumps(self.entries[n])) + 2
+            if n > start and len(json.dumps(self.keys[n])) > available_bytes:
+                cursor = ListingCursor(after=self.keys[n - 1], version=self.version)
+                return ListingPage(items=self.entries[start:n], next=cursor)
+        return ListingPage(items=self.entries[start:], next=None)
+
+
+_snapshots = TTLCache[tuple[str | None, str, str | None], _Snapshot](
+    4 * MAX_LISTING_BYTES, ttl=3_600, getsizeof=attrgetter("memory_bytes")
+)
+"""The listings in progress, by project, source and version. Losing one only costs the time to take it again."""
+_snapshots_lock = Lock()
 
 
 async def read_page(
@@ -57,54 +108,70 @@ async def read_page(
     """Return the next page of a listing. With `report_wait`, this waits for hosts and buckets that are unreachable.
 
     Raises:
-        TaskFailedError: If nothing matches, or a file is missing, invalid or not allowed.
+        TaskFailedError: If nothing matches, a limit is exceeded, or a file is missing, invalid or not allowed.
         MissingContentError: If an output of an upstream task is no longer stored.
     """
     source = spec.source
-    version = None
-    upstream = await files.load(layers)
-    upload = await files.load_upload(source.code)
-    entries: Mapping[str, Json]
-    try:
+
+    async def list_matches(upstream: FileView, upload: UploadedFiles | None) -> dict[str, Json]:
+        limit = spec.max_items
+        if is_url(source.pattern):
+            request = partial(list_url_glob_items, source, get_object_store(source.pattern), max_items=limit)
+            return await (retry_while_unavailable(request, report_wait) if report_wait else request())
+        report = report_wait or (lambda _: None)
+        remote = await list_remote_glob_items(source, site, report, wait_for_host=bool(report_wait), max_items=limit)
+        return remote or await run_in_thread(list_glob_items, source, upstream, access, upload, limit)
+
+    async def take_snapshot() -> _Snapshot:
+        upstream = await files.load(layers)
+        upload = await files.load_upload(source.code)
         if source.files:
-            texts = [await _read_file(source, n, files, upstream, upload, access) for n in range(len(source.files))]
-            version = hashlib.sha256(json.dumps(texts).encode()).hexdigest()[:32]
-            if spec.cursor.version not in (None, version):
-                message = f"{' or '.join(source.files)} changed while it was being read; run the workflow again"
-                raise TaskFailedError(FailureCause.ERROR, message)
-            if spec.cursor.version is None:
-                await run_in_thread(_check_table_inputs, spec, texts, upstream, upload, access)
-            pieces = ([n, t[i : i + _PIECE_CHARS]] for n, t in enumerate(texts) for i in range(0, len(t), _PIECE_CHARS))
-            entries = {f"{n:08}": piece for n, piece in enumerate(pieces)}
-        elif is_url(source.pattern):
-            request = partial(list_url_glob_items, source, get_object_store(source.pattern))
-            entries = await (retry_while_unavailable(request, report_wait) if report_wait else request())
-        else:
-            report = report_wait or (lambda _: None)
-            can_wait = report_wait is not None
-            remote = await list_remote_glob_items(source, site, report, wait_for_host=can_wait)
-            entries = (
-                remote if remote is not None else await run_in_thread(list_glob_items, source, upstream, access, upload)
-            )
+            return await _read_files(spec, files, upstream, upload, access)
+        items = await list_matches(upstream, upload)
+        memory_bytes = sum(2 * len(path) + _ENTRY_BYTES for path in items)
+        return _Snapshot([*items], [*items.values()], spec.cursor.version or secrets.token_hex(16), memory_bytes)
+
+    listing = current_project.get(), source.model_dump_json()
+    with _snapshots_lock:
+        snapshot = _snapshots.get((*listing, spec.cursor.version))
+    try:
+        snapshot = snapshot or await take_snapshot()
     except OSError as error:
         subject = f"read {' and '.join(source.files)}" if source.files else f"list {source.pattern}"
         raise TaskFailedError(FailureCause.ERROR, f"cannot {subject}: {error}") from error
-    return get_page(entries, spec.cursor.after, version)
+    page = snapshot.get_page(spec.cursor.after)
+    with _snapshots_lock, suppress(ValueError):  # A snapshot may exceed the whole capacity.
+        if page.next is None:
+            _snapshots.pop((*listing, snapshot.version), None)
+        else:
+            _snapshots[*listing, snapshot.version] = snapshot
+    return page
 
 
-def get_page(entries: Mapping[str, Json], after: str, version: str | None = None) -> ListingPage:
-    """Return a page of the entries whose keys come after a given one. The keys must be in ascending order."""
-    page: list[Json] = []
-    available_bytes = PAGE_BYTES
-    for key, entry in entries.items():
-        if key > after:
-            length = len(json.dumps(entry)) + 2
-            if page and length + len(json.dumps(key)) > available_bytes:
-                return ListingPage(items=page, next=ListingCursor(after=after, version=version))
-            page.append(entry)
-            after = key
-            available_bytes = available_bytes - length
-    return ListingPage(items=page, next=None)
+async def _read_files(
+    spec: ListingSpec, files: RunFiles, upstream: FileView, upload: UploadedFiles | None, access: LocalAccess
+) -> _Snapshot:
+    source = spec.source
+    texts = [await _read_file(source, n, files, upstream, upload, access) for n in range(len(source.files))]
+    check_listing_size(source, texts)
+    version = hashlib.sha256(json.dumps(texts).encode()).hexdigest()[:32]
+    if spec.cursor.version not in (None, version):
+        message = f"{' or '.join(source.files)} changed while it was being read; run the workflow again"
+        raise TaskFailedError(FailureCause.ERROR, message)
+    if spec.cursor.version is None:
+        await run_in_thread(_check_table_inputs, spec, texts, upstream, upload, access)
+    pieces: list[Json] = [
+        [n, text[i : i + _PIECE_CHARS]] for n, text in enumerate(texts) for i in range(0, len(text), _PIECE_CHARS)
+    ]
+    return _Snapshot([f"{n:08}" for n in range(len(pieces))], pieces, version, sum(map(sys.getsizeof, texts)))
+
+
+def check_listing_size(spec: ItemSourceSpec, entries: Iterable[Json]) -> None:
+    """Raise `TooManyItemsError` if the items of a glob, or the texts of some files, are too long to be stored."""
+    if len(json.dumps([*entries])) > MAX_LISTING_BYTES:
+        subject = f"the text of {' and '.join(spec.files)}" if spec.files else f"the list of {spec.pattern}"
+        message = f"{subject} has more than {MAX_LISTING_BYTES:,} bytes as JSON; divide it among several tasks or runs"
+        raise TooManyItemsError(FailureCause.ERROR, message)
 
 
 async def _read_file(  # noqa: PLR0917 - the places to search
@@ -209,8 +276,9 @@ def _check_table_inputs(
 
 
 def list_glob_items(
-    spec: ItemSourceSpec, upstream: FileView | None, access: LocalAccess, upload: UploadedFiles | None = None
-) -> dict[str, Json]:
+    spec: ItemSourceSpec, upstream: FileView | None, access: LocalAccess, upload: UploadedFiles | None = None,
+    max_items: int = MAX_GLOB_MATCHES,
+) -> dict[str, Json]:  # fmt: skip
     """Return the items of a glob by path, sorted by path. This blocks on disk I/O.
 
     Args:
@@ -218,10 +286,11 @@ def list_glob_items(
         upstream: The outputs of the upstream tasks, or None to list only the files that exist before the run.
         access: The paths that this host may read.
         upload: The files that were uploaded with the workflow.
+        max_items: The limit, at which the search stops.
 
     Raises:
-        TaskFailedError: If nothing matches, if a matching name cannot be used as an item, or if this host may not read
-            the files.
+        TaskFailedError: If nothing or too much matches, if a matching name cannot be used as an item, or if this host
+            may not read the files.
         OSError: If a directory cannot be examined.
     """
     pattern = normalize_path(to_star_pattern(spec.pattern))
@@ -231,27 +300,28 @@ def list_glob_items(
         depth = pattern.count("/") + 1
         paths += {"/".join(entry.path.split("/")[:depth]) for entry in upstream.select(pattern)}
         places.append("the outputs of the upstream tasks")
-    hint = ""
-    sources = list[str]()
+    uploaded = list[str]()
     if upload is not None and not is_external_path(pattern):
-        sources += upload.manifest.match(pattern)
+        uploaded += upload.manifest.match(pattern)
         places.append("the uploaded files")
+    fixed = pattern.partition("*")[0].rpartition("/")[0]
     if (base := _get_source_directory(spec, access, is_optional=bool(places or spec.code))) is not None:
-        fixed = pattern.partition("*")[0].rpartition("/")[0]
         access.resolve(base / fixed)  # Do not reveal whether a forbidden file exists.
-        reader = SourceReader(access, None)
-        for path in match_source_paths(base, pattern):
-            reader.resolve(path if path[0] == "/" else f"{base}/{path}")
-            sources.append(path)
         places.append(fixed or "/" if pattern.startswith("/") else str(spec.directory))
-        hint = suggest_path(base, fixed) if fixed and not sources else ""
-    paths += (path for path in sources if upstream is None or not upstream.is_replaced(path))
-    return _build_items(spec, paths, f"in {' or in '.join(places) or 'the uploaded files'}{hint}")
+    local, examined = tee(iter_source_paths(base, pattern) if base else ())
+    sources = (path for path in chain(uploaded, local) if upstream is None or not upstream.is_replaced(path))
+    items = _match(spec, chain(paths, sources), max_items)
+    reader = SourceReader(access, None)
+    for path in sorted(examined):
+        reader.resolve(path if path[0] == "/" else f"{base}/{path}")
+    hint = suggest_path(base, fixed) if base and fixed and not items and not uploaded else ""
+    return _validate_matches(spec, items, f"in {' or in '.join(places) or 'the uploaded files'}{hint}")
 
 
 async def list_remote_glob_items(
-    spec: ItemSourceSpec, site: SiteLayout, report_wait: WaitReporter = lambda _: None, *, wait_for_host: bool = True
-) -> dict[str, Json] | None:
+    spec: ItemSourceSpec, site: SiteLayout, report_wait: WaitReporter = lambda _: None, *, wait_for_host: bool = True,
+    max_items: int = MAX_GLOB_MATCHES,
+) -> dict[str, Json] | None:  # fmt: skip
     """Return the items of an absolute glob whose jobs run on a remote target, or None for any other glob.
 
     A glob inside the workflow's directory is also left to `list_glob_items`, which raises the same errors.
@@ -259,7 +329,6 @@ async def list_remote_glob_items(
     from warrener.core.ids import DEFAULT_PROJECT
     from warrener.files.base import wait_reporter
     from warrener.files.relay import RelayedStore, list_hosts
-    from warrener.fs.project_roots import current_project
 
     if not spec.pattern.startswith("/") or spec.pattern.startswith(f"{spec.directory}/"):
         return None
@@ -267,17 +336,29 @@ async def list_remote_glob_items(
         return None
     wait_reporter.set(report_wait)
     store = RelayedStore(site, current_project.get() or DEFAULT_PROJECT, host.store, can_wait=wait_for_host)
-    return _build_items(spec, await store.match_paths(normalize_path(to_star_pattern(spec.pattern))), f"on {host.host}")
+    paths = await store.match_paths(normalize_path(to_star_pattern(spec.pattern)))
+    return _validate_matches(spec, await run_in_thread(_match, spec, paths, max_items), f"on {host.host}")
 
 
-async def list_url_glob_items(spec: ItemSourceSpec, transfer: ObjectStoreTransfer) -> dict[str, Json]:
+async def list_url_glob_items(
+    spec: ItemSourceSpec, transfer: ObjectStoreTransfer, *, max_items: int = MAX_GLOB_MATCHES
+) -> dict[str, Json]:
     """Return the items of a glob in an object store. Raises `TaskFailedError` like `list_glob_items`."""
-    return _build_items(spec, [*await transfer.match(normalize_path(to_star_pattern(spec.pattern)))], "in its bucket")
+    paths = await transfer.match(normalize_path(to_star_pattern(spec.pattern)))
+    return _validate_matches(spec, await run_in_thread(_match, spec, paths, max_items), "in its bucket")
 
 
-def _build_items(spec: ItemSourceSpec, paths: list[str], where: str) -> dict[str, Json]:
-    """Return the items for those paths that match a glob. `where` ends the error message if there are none."""
-    items = match_glob(spec.pattern, paths)
+def _match(spec: ItemSourceSpec, paths: Iterable[str], max_items: int) -> dict[str, Json]:
+    """Return the items for those paths that match a glob, or raise `TooManyItemsError`."""
+    items = match_glob(spec.pattern, paths, max_items)
+    if len(items) > max_items:
+        raise TooManyItemsError(FailureCause.ERROR, f"{spec.pattern}: {format_too_many_matches(max_items)}")
+    check_listing_size(spec, items.values())
+    return items
+
+
+def _validate_matches(spec: ItemSourceSpec, items: dict[str, Json], where: str) -> dict[str, Json]:
+    """Return the items of a glob if they are valid. `where` ends the error message if there are none."""
     if not items:
         raise TaskFailedError(FailureCause.ERROR, f"no file matches {spec.pattern} {where}")
     for path in items:

@@ -24,8 +24,8 @@ import stat
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from difflib import get_close_matches
-from functools import lru_cache
-from itertools import filterfalse, islice, takewhile
+from functools import lru_cache, partial
+from itertools import chain, filterfalse, islice, takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -886,15 +886,27 @@ def _iter_argument_texts(node: object, *, is_path: bool = False) -> Iterator[tup
 
 def match_source_paths(directory: Path, pattern: str) -> list[str]:
     """Return the existing paths that match a pattern, following symlinks. A relative one is relative to `directory`."""
-    paths = ["/" if pattern.startswith("/") else ""]
+    return sorted(iter_source_paths(directory, pattern), key=lambda path: path.split("/"))
+
+
+def iter_source_paths(directory: Path, pattern: str) -> Iterator[str]:
+    """Yield the results of `match_source_paths` in any order, and read no more of a directory than is needed."""
+    paths: Iterator[str] = iter(["/" if pattern.startswith("/") else ""])
     for part in filter(None, pattern.split("/")):
-        paths = [
-            path
-            for prefix in (os.path.join(parent, "") for parent in paths)
-            for name in (_list_directory(directory / prefix) if "*" in part else [part])
-            if matches_glob(part, name) and os.path.exists(_join(directory, path := prefix + name))
-        ]
+        paths = chain.from_iterable(map(partial(_iter_children, directory, part), paths))
     return paths
+
+
+def _iter_children(directory: Path, part: str, parent: str) -> Iterator[str]:
+    prefix = os.path.join(parent, "")
+    if "*" not in part:
+        if os.path.exists(_join(directory, prefix + part)):
+            yield prefix + part
+        return
+    with suppress(OSError), os.scandir(directory / prefix) as entries:
+        for entry in entries:
+            if matches_glob(part, entry.name) and (not entry.is_symlink() or os.path.exists(entry.path)):
+                yield prefix + entry.name
 
 
 def suggest_path(directory: Path, name: str) -> str:
@@ -903,7 +915,7 @@ def suggest_path(directory: Path, name: str) -> str:
     for depth in range(len(parts)):
         prefix = "".join(f"{part}/" for part in parts[:depth])
         rest = "".join(f"/{part}" for part in parts[depth + 1 :])
-        if "*" not in prefix and not match_source_paths(directory, prefix + parts[depth]):
+        if "*" not in prefix and not any(iter_source_paths(directory, prefix + parts[depth])):
             similar = get_close_matches(parts[depth], _list_directory(directory / prefix)[:_MAX_SUGGESTIONS], n=1)
             return f"; did you mean {prefix + similar[0] + rest!r}?" if similar else ""
     return ""

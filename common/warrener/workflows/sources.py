@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import math
 import re
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -30,16 +31,30 @@ from warrener.files.local_access import NO_DIRECTORY_MESSAGE, LocalAccess
 from warrener.files.manifest import Entry, FileView, has_overlap
 from warrener.scheduling.critical_paths import find_downstream
 from warrener.workflows.command_words import CommandWord
-from warrener.workflows.item_sources import InvalidItemsError, list_glob_items, read_source_file
-from warrener.workflows.job_inputs import InputResolver, SourceReader, match_source_paths, suggest_path
+from warrener.workflows.item_sources import (
+    InvalidItemsError,
+    TooManyItemsError,
+    check_listing_size,
+    list_glob_items,
+    read_source_file,
+)
+from warrener.workflows.job_inputs import (
+    InputResolver,
+    SourceReader,
+    iter_source_paths,
+    match_source_paths,
+    suggest_path,
+)
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.graph import ITEM_CHAIN_ADVICE
 from warrener.workflows.planning.item_builder import LinkedItems, build_items, finish, iter_input_paths
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, OutputIndex, list_variables
 from warrener.workflows.planning.map_items import (
     ItemSourceSpec,
+    ListingSpec,
     MapItem,
     build_listing,
+    chunk_built_items,
     get_item_fields,
     list_links,
     parse_item_chunk,
@@ -217,10 +232,11 @@ def find_source_paths(definition: Mapping[str, Json], directory: Path) -> list[s
     index = PathIndex([*filter(None, not_sources), "results", ".warrener"])
     found = set[str]()
     for word in words:
-        for match in match_source_paths(directory, word.text)[:1]:
+        for match in iter_source_paths(directory, word.text):
             is_written = has_overlap([match], map(str, index.iter_candidates(match)))
             if not is_written and not (word.is_fragment and (directory / match).is_dir()):
                 found.add(word.text)
+                break
     return sorted(found)
 
 
@@ -356,7 +372,9 @@ class KnownRun:
             if may_grow or any(link.n in self.incomplete for link in links):
                 self.incomplete.add(task.n)
             builder = build_items(task.spec, {}, linked, listed=listed, is_partial=task.n in self._partial)
-            self.items[task.n] = finish(builder)
+            items = finish(builder)
+            deque(chunk_built_items(items), maxlen=0)  # Check their size, as a scheduler will.
+            self.items[task.n] = items
         except (TemplateError, InvalidItemsError) as error:
             self._partial.add(task.n)
             is_certain = not (task.n in self.preceded or task.n in self.optional or self._item_problems)
@@ -373,17 +391,30 @@ class KnownRun:
             return None, fields.keys().isdisjoint(("over", "matrix"))
         with_upstream = task.n in self.preceded
         try:
-            if (source := self._get_source(task.n)) is None or (with_upstream and source.in_run and not source.files):
+            if (listing := self._get_listing(task.n)) is None:
                 return None, False
-            if not source.files:  # Upstream tasks may add matches to those in the workflow's directory.
-                return [*list_glob_items(source, None, _OWN_FILES).values()], not source.in_run
+            if not (source := listing.source).files:  # Upstream tasks may add matches to those in the directory.
+                matches = None if with_upstream and source.in_run else self._list_matches(listing)
+                return matches, matches is not None and not source.in_run
             names = [name for n, name in enumerate(source.files) if n not in source.produced]
             texts = [(name, read_source_file(source, name, _OWN_FILES)) for name in names]
+            check_listing_size(source, (text for _, text in texts))
         except InvalidItemsError:
             raise
         except (TaskFailedError, OSError):
             return None, False
         return texts or None, not (source.produced or with_upstream)
+
+    def _list_matches(self, listing: ListingSpec) -> list[Json] | None:
+        """Return the items of a glob, or None if there are too many, but an upstream task may replace them."""
+        source = listing.source
+        try:
+            return [*list_glob_items(source, None, _OWN_FILES, max_items=listing.max_items).values()]
+        except TooManyItemsError:
+            outputs = (to_wildcards(text) for task in self.templates for text in list_outputs(task))
+            if source.in_run and has_overlap(outputs, _list_source_paths(source)):
+                return None
+            raise
 
     def list_items(self, n: int) -> list[Mapping[str, Json]]:
         """Return the known variables for each instance of a task. One without any stands for the unknown ones."""
@@ -399,10 +430,13 @@ class KnownRun:
         return [*found, {}] if not found or n in self._partial else found
 
     def _get_source(self, n: int) -> ItemSourceSpec | None:
+        return listing.source if (listing := self._get_listing(n)) else None
+
+    def _get_listing(self, n: int) -> ListingSpec | None:
         task = self.planned[n]
         with suppress(TemplateError):
             if self.known is not None and task.is_unresolved and "source" in get_item_fields(task.spec):
-                return build_listing(task.spec, self.known).source
+                return build_listing(task.spec, self.known)
         return None
 
     def render(self, task: TaskPlan, item: Mapping[str, Json]) -> dict[str, Json]:
@@ -473,7 +507,7 @@ class KnownRun:
                     message = f"{origin}: {name} is an output of '{writer}'; to wait for it, add needs: [{writer}]"
                     yield ValidationProblem(location, message)
                     break
-                if (directory or name.startswith("/")) and match_source_paths(Path(directory or "/"), name):
+                if (directory or name.startswith("/")) and any(iter_source_paths(Path(directory or "/"), name)):
                     matched.add(location)
                 elif not (
                     has_overlap(uploaded, [name])

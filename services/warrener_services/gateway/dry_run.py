@@ -14,6 +14,7 @@ import json
 import re
 import sys
 from bisect import bisect_left, insort
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -96,6 +97,7 @@ from warrener.workflows.planning.map_items import (
     ListingSpec,
     MapItem,
     build_listing,
+    chunk_built_items,
     list_links,
     parse_item_chunk,
 )
@@ -675,7 +677,9 @@ class _RunPredictor:
 
         def build() -> list[MapItem]:
             with CpuTimeLimit(self._gateway.cpu_clock, MAX_LONG_STEP_S):
-                return finish(steps)
+                items = finish(steps)
+                deque(chunk_built_items(items), maxlen=0)  # Check their size, as a scheduler will.
+                return items
 
         return await asyncio.to_thread(build)
 

@@ -43,6 +43,8 @@ _NATURAL_KEY_PATTERN = re.compile(r"\w[\w.+@=,: -]{0,63}(?<! )")
 """The values that can name an item. They contain nothing that is special in a URL, a glob or a quoted string."""
 MAX_ITEMS_CHARS = 64 * 1024 * 1024
 """The maximum total length of the items of one map."""
+MAX_BUILT_ITEMS_CHARS = 2 * MAX_ITEMS_CHARS
+"""The same with their keys, outputs and links, as they are stored."""
 ITEM_SOURCE_FIELDS = frozenset({"over", "matrix", "include", "exclude", "literal", "templated", "batch", "max_items"})
 """The `for_each` fields that define the list of items. They are dropped once that list has been computed."""
 
@@ -290,6 +292,17 @@ def chunk_items(items: Sequence[MapItem]) -> Iterator[ItemChunk]:
             yield from _chunk_by_length(chunk, start)
 
 
+def chunk_built_items(items: Sequence[MapItem]) -> Iterator[ItemChunk]:
+    """Yield the results of `chunk_items`. Raise `TemplateError` as soon as they are too long to be stored."""
+    length = 0
+    for chunk in chunk_items(items):
+        if (length := length + len(chunk[1])) > MAX_BUILT_ITEMS_CHARS:
+            raise TemplateError(
+                f"the items have more than {MAX_BUILT_ITEMS_CHARS:,} characters; use fewer columns or rows"
+            )
+        yield chunk
+
+
 def _chunk_by_length(items: Sequence[Json], start: int) -> Iterator[ItemChunk]:
     texts = list[str]()
     length = 0
@@ -312,15 +325,20 @@ def parse_item_chunk(text: str) -> list[MapItem]:
 
 
 MAX_ITEM_FILE_BYTES = 16 * 1024 * 1024
-"""The maximum total size of the files that one `for_each` names."""
+"""The maximum size of a file that a `for_each` names."""
 MAX_GLOB_MATCHES = 250_000
+MAX_LISTING_BYTES = 64 * 1024 * 1024
+"""The maximum size as JSON of the matches of one glob, or of the texts of all files that one `for_each` names."""
 PAGE_BYTES = MAX_OUTPUT_BYTES - 1024
 """The maximum total size of the entries in one page, as JSON."""
 _MAX_PATH_LENGTH = 4_096
 
 
 class ListingCursor(BaseModel):
-    """Where the next page of a listing starts. `version` reveals that a file has changed between two pages."""
+    """Where the next page of a listing starts.
+
+    For files, `version` is a digest of their texts. For a glob, it is a random name for this one listing.
+    """
 
     model_config = ConfigDict(frozen=True, defer_build=True)
 
@@ -370,6 +388,13 @@ class ListingSpec(TaskKindSpec):
         """Return what `build_items` needs as `listed`, given the entries of all pages."""
         files = enumerate(self.source.files)
         return [(name, "".join(text for of, text in entries if of == n)) for n, name in files] or entries
+
+
+def format_too_many_matches(max_items: int) -> str:
+    """Return the error message for a glob with more matches than the `max_items` of its `ListingSpec`."""
+    if max_items < MAX_GLOB_MATCHES:
+        return f"more than {max_items:,} files match; narrow the glob, or raise max_items"
+    return f"more than {max_items:,} files match, which is the limit for a glob; narrow it, or match their directories"
 
 
 def build_listing(spec: Mapping[str, Json], context: Mapping[str, Json], task_queue: str = "") -> ListingSpec:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from operator import itemgetter
 
 from warrener.core.json_utils import Json
 from warrener.core.shell_and_paths import is_url, normalize_path
@@ -77,12 +78,13 @@ def get_glob_error(glob: str) -> str | None:
     return None
 
 
-def match_glob(glob: str, paths: Iterable[str]) -> dict[str, Json]:
+def match_glob(glob: str, paths: Iterable[str], max_items: int | None = None) -> dict[str, Json]:
     """Return the items that a glob finds among some paths.
 
     Args:
         glob: A valid glob whose templates have been rendered.
         paths: Normalized paths, in any order. They are data, and never act as patterns.
+        max_items: Stop reading `paths` as soon as there is one item more than this.
 
     Returns:
         The items by path, sorted by path. An item is the path itself if the glob has no variables, the matched text if
@@ -91,14 +93,18 @@ def match_glob(glob: str, paths: Iterable[str]) -> dict[str, Json]:
     """
     pattern = _WILDCARD_PATTERN.sub("*", normalize_path(glob))
     wildcards = _WILDCARD_PATTERN.findall(glob)
-    items: dict[str, Json] = {}
-    seen: set[tuple[str, ...]] = set()
-    for path in sorted(paths):
-        values = bind_wildcards(pattern, wildcards, path)
-        if values is not None and (matched := tuple(values.values()) or (path,)) not in seen:
-            seen.add(matched)
-            items[path] = matched[0] if len(matched) == 1 else values
-    return items
+    variables = [*dict.fromkeys(wildcard[1:-1] for wildcard in wildcards if wildcard != "*")]
+    first_paths: dict[tuple[str, ...], str] = {}
+    for path in paths:
+        if (values := bind_wildcards(pattern, wildcards, path)) is not None:
+            matched = tuple(values.values()) or (path,)
+            first_paths[matched] = min(path, first_paths.get(matched, path))
+            if max_items is not None and len(first_paths) > max_items:
+                break
+    return {
+        path: matched[0] if len(matched) == 1 else dict(zip(variables, matched, strict=True))
+        for matched, path in sorted(first_paths.items(), key=itemgetter(1))
+    }
 
 
 def bind_wildcards(pattern: str, wildcards: Sequence[str], path: str) -> dict[str, str] | None:

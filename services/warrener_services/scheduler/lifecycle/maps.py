@@ -45,8 +45,7 @@ from warrener.scheduling.stored_spec import EMPTY_SPEC, StoredSpec
 from warrener.scheduling.task_policy import TaskPolicy
 from warrener.workflows.planning.item_builder import Steps, build_items
 from warrener.workflows.planning.map_items import (
-    MAX_ITEM_FILE_BYTES,
-    MAX_ITEMS_CHARS,
+    MAX_LISTING_BYTES,
     ItemChunk,
     ItemLink,
     ItemSourceSpec,
@@ -54,7 +53,8 @@ from warrener.workflows.planning.map_items import (
     ListingSpec,
     MapItem,
     build_listing,
-    chunk_items,
+    chunk_built_items,
+    format_too_many_matches,
     has_reader,
     list_links,
 )
@@ -154,14 +154,9 @@ def _build_and_open(
 def _to_chunks(builder: Steps[list[MapItem]]) -> Steps[tuple[int, list[ItemChunk]]]:
     items = yield from builder
     chunks = list[ItemChunk]()
-    length = 0
-    for chunk in chunk_items(items):
+    for chunk in chunk_built_items(items):
         yield from itertools.repeat(None, _BUILD_STEPS if chunks else 0)
         chunks.append(chunk)
-        if (length := length + len(chunk[1])) > 2 * MAX_ITEMS_CHARS:
-            raise TemplateError(
-                f"the items have more than {2 * MAX_ITEMS_CHARS:,} characters; use fewer columns or rows"
-            )
     return len(items), chunks
 
 
@@ -676,7 +671,8 @@ def _cancel_items(tick: Tick, active_map: ActiveMap) -> None:
 # A reader is treated like an item from an earlier list of the map: it is cancelled with the map, and is never rerun.
 
 
-_MAX_STORED_BYTES = 2 * MAX_ITEM_FILE_BYTES
+_MAX_STORED_BYTES = MAX_LISTING_BYTES + 1024 * 1024
+"""A guard against faulty workers. The others enforce `MAX_LISTING_BYTES`, to which the pages add a little."""
 _MIN_PAGE_BYTES = 8_192
 """The minimum size charged for a page, because each page costs an attempt and a query when the list is built."""
 
@@ -745,7 +741,7 @@ def _advance_request(request: ListingSpec, output: str) -> tuple[ListingSpec, st
     if not _is_valid_page(page.items, request.source):
         raise ValueError("the worker did not return a valid page; check that worker's log")
     if count > request.max_items:
-        raise ValueError(f"more than {request.max_items:,} files match; narrow the glob, or raise max_items")
+        raise ValueError(format_too_many_matches(request.max_items))
     if stored_bytes > _MAX_STORED_BYTES:
         raise ValueError(f"the file's items exceed {_MAX_STORED_BYTES:,} bytes as JSON; split the file")
     new = {

@@ -25,6 +25,7 @@ from warrener.fs.site_layout import SiteLayout
 from warrener.messages.reports import AttemptOutcome, ReportBatch
 from warrener.worker.attempt_runner import discard_log
 from warrener.worker.executor import AssignedAttempt
+from warrener.workflows import item_sources
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.map_items import MAX_ITEM_FILE_BYTES, parse_item_chunk
 from warrener_services.data_staging.executor import StageExecutor
@@ -164,6 +165,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
     reading.begin(TWO_PAGES)
     reading.harness.deliver(reading.read_page())
     reading.file.write_text("c")
+    item_sources._snapshots.clear()  # Another worker serves the next page.
     reading.read_all_pages()
     reading.assert_failed("names changed while it was being read")
     reading.rerun()
