@@ -6,8 +6,8 @@ level. At each of the last two levels, the project's file takes precedence over 
 
 Only commands and clients that a user starts read these files. `Settings.read`, which services use, does not.
 
-This module imports only the standard library until `Configuration.read_settings` is called, because a client needs it
-before it starts the embedded server.
+This module imports no large library until `Configuration.read_settings` is called, because a client needs it before it
+starts the embedded server.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from warrener.config.secret_files import FILE_SUFFIX, read_setting_files
 from warrener.core.errors import InvalidSettingsError
 from warrener.core.shell_and_paths import split_stage_roots
+from warrener.core.text import decode_text
 
 if TYPE_CHECKING:
     from warrener.config.settings import Settings
@@ -293,7 +294,7 @@ def _parse_file(file: Path) -> tuple[list[ConfiguredValue], list[str]]:
     import tomllib
 
     try:
-        text = file.read_text(encoding="utf-8")
+        text = decode_text(file.read_bytes()).replace("\r\n", "\n").replace("\r", "\n")
         top_level = tomllib.loads(text)
     except OSError as error:
         raise InvalidSettingsError(f"cannot read {file}: {error.strerror}") from error

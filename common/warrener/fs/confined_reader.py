@@ -10,6 +10,7 @@ import os
 import re
 from pathlib import Path
 
+from warrener.core.text import decode_text
 from warrener.core.validation_messages import format_name
 from warrener.fs.safe_io import open_parent, read_regular_file
 
@@ -45,7 +46,7 @@ class ConfinedFileReader:
         Raises:
             MissingFileError: If the file does not exist.
             UnreadableFileError: If the file is outside the directory, exceeds a limit, cannot be read, or is not plain
-                UTF-8 text.
+                text.
         """
         display_name = format_name(name)
         self._files_left -= 1
@@ -55,12 +56,13 @@ class ConfinedFileReader:
         parts = self._resolve_parts(name, display_name)
         try:
             data = self._read_bytes(parts)
+            self._bytes_left -= len(data)
+            text = decode_text(data)
         except (FileNotFoundError, NotADirectoryError):
             raise MissingFileError(f"there is no file '{display_name}'") from None
         except OSError as error:
             raise UnreadableFileError(f"'{display_name}' cannot be read: {error.strerror}") from error
-        self._bytes_left -= len(data)
-        return _decode_text(data, display_name)
+        return _check_plain_text(text, display_name)
 
     def _resolve_parts(self, name: str, display_name: str) -> tuple[str, ...]:
         """Resolve all symlinks in a path, and return its components relative to the directory.
@@ -84,11 +86,7 @@ class ConfinedFileReader:
             return read_regular_file(parts[-1], min(MAX_FILE_BYTES, self._bytes_left), dir_fd=dir_fd)
 
 
-def _decode_text(data: bytes, display_name: str) -> str:
-    try:
-        text = data.decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        raise UnreadableFileError(f"'{display_name}' is not valid UTF-8 text (byte {error.start})") from error
+def _check_plain_text(text: str, display_name: str) -> str:
     if found := _CONTROL_CHAR_PATTERN.search(text):
         line = text.count("\n", 0, found.start()) + 1
         raise UnreadableFileError(f"'{display_name}' is not plain text: line {line} has a control character")

@@ -24,6 +24,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO, BinaryIO
 
 from warrener.core import system
+from warrener.core.text import decode_text
 from warrener.fs.permissions import create_directory
 
 _MAX_PATH_PARTS = 1_000
@@ -209,16 +210,15 @@ MAX_INPUT_BYTES = 64 * 1024 * 1024
 
 
 def read_text_limited(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> str:
-    """Read UTF-8 text from a file, a pipe or a device, reading at most one byte beyond the limit.
+    """Read text from a file, a pipe or a device, reading at most one byte beyond the limit.
 
     Returns:
         The text without a byte order mark, and with line feeds as line endings.
 
     Raises:
-        OSError: If the source cannot be read or is longer than `max_bytes`.
-        UnicodeDecodeError: If the source is not UTF-8.
+        OSError: If the source cannot be read or is longer than `max_bytes`, or if `decode_text` refuses it.
     """
-    return read_bytes(source, max_bytes).decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
+    return decode_text(read_bytes(source, max_bytes)).replace("\r\n", "\n").replace("\r", "\n")
 
 
 def read_bytes(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> bytes:

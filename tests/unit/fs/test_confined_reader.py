@@ -18,7 +18,7 @@ def reader(tmp_path: Path) -> ConfinedFileReader:
     (directory / "text").write_text("text")
     (directory / "inside").symlink_to("text")
     (directory / "outside").symlink_to("../secret")
-    (directory / "bytes").write_bytes(b"a\xff")
+    (directory / "bytes").write_bytes(b"a\0")
     os.mkfifo(directory / "fifo")
     return ConfinedFileReader(directory)
 
@@ -36,7 +36,7 @@ def test_symlink_within_directory_is_followed(reader: ConfinedFileReader) -> Non
         ("missing", "there is no file 'missing'"),
         ("fifo", "'fifo' cannot be read: it is not a file"),
         (".", "'.' cannot be read"),
-        ("bytes", "'bytes' is not valid UTF-8 text (byte 1)"),
+        ("bytes", "'bytes' cannot be read: it is binary"),
     ],
 )
 def test_only_text_files_inside_the_directory_are_read(reader: ConfinedFileReader, name: str, message: str) -> None:
