@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 import runpy
+import shutil
+import sqlite3
+import subprocess
 import sys
+from contextlib import closing
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -140,3 +145,23 @@ def test_granule_with_gaps_has_no_slopes() -> None:
     np.save("g.npy", [[1, np.nan], [-32768, -5]])
     error = get_error("satellite-ingest/slope.py", "g.npy", "out.npy")
     assert error == "g.npy lacks a valid elevation in 2 of its cells, first at [0, 1]."
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("close", [None, -1.0, float("inf"), "1,25"])
+def test_invalid_price_is_not_extracted(close: float | str | None) -> None:
+    with closing(sqlite3.connect("vendor.db")) as db, db:
+        db.execute("CREATE TABLE prices (day TEXT, close REAL, volume INTEGER, updated_at TEXT)")
+        db.execute("INSERT INTO prices VALUES ('2008-10-14', ?, 5, '2008-10-15T00:00:00+00:00')", [close])
+    extract = runpy.run_path(str(EXAMPLES / "daily-etl/etl.py"))["extract"]
+    with pytest.raises(ValueError, match=r"(?s)rows of vendor\.db lack a valid .*2008-10-14"):
+        extract(None, datetime(2009, 1, 1, tzinfo=UTC))
+
+
+@pytest.mark.samtools
+def test_reads_are_simulated_for_sheets_from_a_spreadsheet() -> None:
+    shutil.copy(EXAMPLES / "variant-calling/prepare.py", ".")
+    Path("pairs.csv").write_text("Study 1;;\n Patient;Normal;Tumour\n;;\nP1; P1N ;P1T\n", encoding="utf-8-sig")
+    Path("samples.csv").write_text("Sample\tLane\tFASTQ_1\nP1N\tL1\tdata/n.fq\n", encoding="utf-16")
+    assert subprocess.check_output([sys.executable, "prepare.py"], text=True) == "P1 chr2:1308 chr10:496\n"
+    assert Path("data/n.fq").read_text().startswith("@L1.0\n")
