@@ -142,7 +142,7 @@ def test_every_wrong_day_is_named() -> None:
 
 
 def test_granule_with_gaps_has_no_slopes() -> None:
-    np.save("g.npy", [[1, np.nan], [-32768, -5]])
+    np.save("g.npy", np.array([[1, np.nan], [-32768, -5]]))
     error = get_error("satellite-ingest/slope.py", "g.npy", "out.npy")
     assert error == "g.npy lacks a valid elevation in 2 of its cells, first at [0, 1]."
 
