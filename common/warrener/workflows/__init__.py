@@ -7,6 +7,7 @@ sources.py            finds the files that a run would read from the workflow's 
 job_inputs.py         resolves the complete inputs of a job, with command_words.py for the files that it names
 script_config.py      finds the scripts that do not read the workflow's parameters
 spec/                 the models for workflow and task fields, their defaults, and the JSON Schema for editors
+tables/               reads CSV, TSV and Excel tables
 templates/            compiles and evaluates `{{ … }}` templates
 planning/             validates the task graph, and builds the plan of a run
 scheduling_policy.py  the scheduling policy that administrators define
