@@ -219,6 +219,7 @@ def _count_tasks(client: Client, run: RunDetailView, noted: list[TaskView]) -> C
         if task.items is None:
             counts += _count_task(task, noted)
             continue
+        noted += [task] if task.has_note and task.state is TaskState.SUCCEEDED else []
         counts["not started"] += task.items.size - sum(task.items.counts.values())
         if task.items.counts.get(TaskState.SUCCEEDED, 0) > task.items.cached:
             page = client.list_tasks(run.id, group=task.name, state=[TaskState.SUCCEEDED], limit=1_000)

@@ -13,7 +13,6 @@ import os
 import secrets
 import sys
 from bisect import bisect_right
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -54,6 +53,8 @@ from warrener.workflows.planning.map_items import (
     list_links,
 )
 from warrener.workflows.spec.globs import match_glob, to_star_pattern
+from warrener.workflows.tables.reader import decode_table
+from warrener.workflows.tables.records import TableError
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
 
@@ -219,15 +220,9 @@ def _check_size(name: str, size_bytes: int) -> None:
 
 def _decode(name: str, data: bytes) -> str:
     try:
-        text = data.decode("utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig")
-    except UnicodeDecodeError as error:
-        text = data[: error.start].decode(errors="replace") + "\0"
-    if "\0" in text:
-        line = text.count("\n", 0, text.index("\0")) + 1
-        raise InvalidItemsError(
-            FailureCause.ERROR, f"{name}:{line}: this is not text in UTF-8; in Excel, save it as CSV UTF-8"
-        )
-    return text
+        return decode_table(name, data)
+    except TableError as error:
+        raise InvalidItemsError(FailureCause.ERROR, str(error)) from error
 
 
 def _check_table_inputs(

@@ -176,6 +176,7 @@ def find_missing_inputs(
     *,
     is_remote: bool = False,
     has_gateway: bool = False,
+    notes: list[str] | None = None,
 ) -> list[ValidationProblem]:
     """Return a problem for each input that does not exist, and that nothing in the run may still create.
 
@@ -187,6 +188,7 @@ def find_missing_inputs(
         uploaded: The paths of the files that are uploaded with the workflow.
         is_remote: Whether jobs run on another host, where absolute paths may exist that do not exist here.
         has_gateway: Whether the run goes to a shared server, whose workers may have such paths too.
+        notes: Gets a line for each table of which something was skipped.
     """
     if is_remote and (misplaced := [*islice(_find_jobs_in_project(definition), MAX_PROBLEMS)]):
         return misplaced
@@ -198,6 +200,8 @@ def find_missing_inputs(
         return []  # Planning a large workflow takes seconds.
     problems: dict[tuple[JsonPath, str], ValidationProblem] = {}
     run = KnownRun(definition, params)
+    if notes is not None:
+        notes += dict.fromkeys(run.notes)
     for problem in run.find_missing_inputs(uploaded, is_remote=is_remote or has_gateway):
         problems.setdefault((problem.path, problem.message), problem)
         if len(problems) > MAX_PROBLEMS:
@@ -303,6 +307,7 @@ class KnownRun:
         known: The values of `params` and `run`, if it can.
         incomplete: The tasks that may get items for which none of their `items` stands.
         listings: The matches of the globs, and the texts of the tables.
+        notes: What was skipped in those tables.
         preceded: The numbers of the tasks before which a file may appear that no task declares.
         optional: The numbers of the tasks that a condition may skip.
         items: The items of the maps, and of the tasks that gather. A value that is not known yet is `UNKNOWN`.
@@ -329,6 +334,7 @@ class KnownRun:
         self._partial = set[int]()
         self.incomplete = set[int]()
         self.listings: list[Json] = []
+        self.notes: list[str] = []
         self._item_problems: list[ValidationProblem] = []
         self.preceded = set[int]()
         self.optional = set[int]()
@@ -371,7 +377,9 @@ class KnownRun:
             may_grow = not is_complete and ("table" not in fields or task.n in self.preceded)
             if may_grow or any(link.n in self.incomplete for link in links):
                 self.incomplete.add(task.n)
-            builder = build_items(task.spec, {}, linked, listed=listed, is_partial=task.n in self._partial)
+            builder = build_items(
+                task.spec, {}, linked, listed=listed, is_partial=task.n in self._partial, notes=self.notes
+            )
             items = finish(builder)
             deque(chunk_built_items(items), maxlen=0)  # Check their size, as a scheduler will.
             self.items[task.n] = items

@@ -7,7 +7,7 @@ item_builder.py             builds the items of a task, each with the upstream i
 gathered_inputs.py          leaves out the files of skipped items, and absent optional outputs
 required_results.py         finds the published results that skips have left out
 item_paths.py               renders the paths of items, and finds the items that write a path
-tables.py                   parses and joins CSV and TSV tables
+tables.py                   joins the tables of a map, and splits its lists into lines
 file_dependencies.py        the dependencies that follow from inputs and outputs
 companions.py               finds the outputs that lie beside the inputs of other jobs, such as indexes
 path_patterns.py            compares paths that contain wildcards and templates

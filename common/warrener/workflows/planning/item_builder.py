@@ -22,17 +22,17 @@ import posixpath
 import re
 import unicodedata
 from collections import defaultdict
-from collections.abc import Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import reduce
-from itertools import islice, product
+from functools import partial, reduce
+from itertools import chain, islice, product
 from typing import Final, NamedTuple, TypeVar
 
 from jinja2 import nodes
 
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.task_states import TaskState
-from warrener.core.validation_messages import suggest_name
+from warrener.core.validation_messages import format_name, suggest_name
 from warrener.files.manifest import LAUNCH_FILES_DIR, is_inner_path, is_user_table, iter_parents
 from warrener.scheduling.maps import DEFAULT_MAX_ITEMS
 from warrener.workflows.planning.item_paths import UNKNOWN, ItemPath, ItemSelector, OutputIndex, PatternIndex
@@ -48,9 +48,10 @@ from warrener.workflows.planning.map_items import (
     parse_alternatives,
     resolve_values,
 )
-from warrener.workflows.planning.tables import format_values, iter_lines, join_tables, parse_table
+from warrener.workflows.planning.tables import ItemTable, format_values, iter_lines, join_tables, read_item_table
 from warrener.workflows.spec.control_flow import RESERVED_NAMES
 from warrener.workflows.spec.globs import bind_wildcards, list_wildcards, to_star_pattern
+from warrener.workflows.tables.layout import fold_name
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition
 from warrener.workflows.templates.filters import (
     TemplateError,
@@ -93,7 +94,7 @@ def finish(steps: Steps[T]) -> T:
 
 def build_items(
     spec: Mapping[str, Json], context: Mapping[str, Json], linked: Sequence[LinkedItems | None], *,
-    listed: Iterable[Json] | None = None, is_partial: bool = False,
+    listed: Iterable[Json] | None = None, is_partial: bool = False, notes: list[str] | None = None,
 ) -> Steps[list[MapItem]]:  # fmt: skip
     """Build the items of a map, or the only item of a task that gathers.
 
@@ -105,11 +106,12 @@ def build_items(
             each file that the `for_each` names.
         is_partial: Whether some lists or files are not known yet, as before the run. A variable that would come from
             those is `UNKNOWN`, so that one item stands for all the real ones.
+        notes: Gets a line for each table of which something was skipped.
 
     Raises:
         TemplateError: If the items are invalid. The message starts with the table's line, if there is one.
     """
-    builder = _ItemBuilder(spec, context, is_partial=is_partial)
+    builder = _ItemBuilder(spec, context, is_partial=is_partial, on_note=([] if notes is None else notes).append)
     return builder.build(linked, listed)
 
 
@@ -180,8 +182,11 @@ class _Group(NamedTuple):
 class _ItemBuilder:
     def __init__(
         self, spec: Mapping[str, Json], context: Mapping[str, Json], *,
-        is_partial: bool,
+        is_partial: bool, on_note: Callable[[str], object],
     ) -> None:  # fmt: skip
+        self._spec = spec
+        self._on_note = on_note
+        self._table: ItemTable | None = None
         self._fields = get_item_fields(spec)
         self._runs_once = "for_each" not in spec or self._fields.get("group_by") == []
         self._context = {**spec["known"], **context}
@@ -201,7 +206,7 @@ class _ItemBuilder:
         self._selector = ItemSelector(**self._fields["selection"]) if "selection" in self._fields else None
 
     def build(self, linked: Sequence[LinkedItems | None], listed: Iterable[Json] | None) -> Steps[list[MapItem]]:
-        for position, upstream in enumerate(linked):
+        for position, upstream in enumerate(linked if "table" in self._fields else self._match_names(linked)):
             if upstream is not None:
                 yield from self._load_link(position, upstream)
             elif not self._is_partial:
@@ -231,6 +236,20 @@ class _ItemBuilder:
         return (yield from self._name_items(items)) if items and not items[0].key else items
 
     # ── The rows ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _match_names(self, linked: Sequence[LinkedItems | None]) -> list[LinkedItems | None]:
+        """Let the rows of upstream tables also have the names that this task writes in another case."""
+        firsts: list[MapItem | None] = []
+        whole: list[LinkedItems | None] = []
+        for upstream in linked:
+            items = iter(upstream.items if upstream else ())
+            firsts.append(first := next(items, None))
+            whole.append(upstream and upstream._replace(items=chain([first] if first else [], items)))
+        missing = {*self._keys, *self._fields.get("uses", ())}.difference(*(one.variables for one in firsts if one))
+        for n, (upstream, first) in enumerate(zip(whole, firsts, strict=True)):
+            if upstream and first and first.origin and (aliases := _find_aliases(missing, first.variables)):
+                whole[n] = upstream._replace(items=map(partial(_add_aliases, aliases), upstream.items))
+        return whole
 
     def _load_link(self, position: int, upstream: LinkedItems) -> Steps[None]:
         link = self._links[position]
@@ -343,12 +362,13 @@ class _ItemBuilder:
         if not files:
             yield MapItem("", {})
             return
-        table = reduce(join_tables, (parse_table(*file) for file in files))
         name = self._fields["as"]
+        templates = {field: value for field, value in self._spec.items() if field != "known"}
+        needed = {*self._keys, *self._fields.get("uses", ()), *_list_attributes(name, templates)} - {name}
+        table = self._table = reduce(join_tables, (read_item_table(*file, needed, self._on_note) for file in files))
         # A column such as `run` or `read length` is only available as `item.run` or `item['read length']`.
         names = [column for column in table.columns if column.isidentifier() and column not in RESERVED_NAMES]
-        headers = ", ".join(f"{file}:1" for file, _ in files)
-        self._check_columns(MapItem("", dict.fromkeys((name, *names)), origin=headers))
+        self._check_columns(MapItem("", dict.fromkeys((name, *names)), origin=table.origin))
         limit = MAX_ITEM_EDGES if "group_by" in self._fields else self._fields.get("max_items", DEFAULT_MAX_ITEMS)
         # A column that names only the outputs is a label, even if an upload has the same name.
         labels = {name for path in self._outputs for name in path.names}
@@ -369,16 +389,24 @@ class _ItemBuilder:
         sources = self._sources.values()
         columns = {*first.variables}.union(*(source.columns for source in sources))
         origin = first.origin or next((source.rows[0].origin for source in sources if source.rows), "")
-        header = _Row({}, re.sub(r":\d+(?=, |$)", ":1", origin))
+        header = _Row({}, self._table.origin if self._table else re.sub(r":\d+(?=, |$)", ":1", origin))
         for name in columns.intersection(self._fields.get("wildcards", ())) & first.variables.keys():
             raise _build_error(header, f"{name} is a column, so write {{{{ {name} }}}} in outputs, and not {{{name}}}")
         has_all_sources = all(source.rows for source in sources)  # Otherwise, not all columns are known.
         for name in (*self._keys, *self._fields.get("uses", ())) if has_all_sources and not self._is_partial else ():
             if name not in columns:
+                known = ", ".join(
+                    map(format_name, (self._table.columns if self._table else sorted(columns - {"item"}))[:30])
+                )
+                found = (
+                    f"the header has {known}; if that line is a title, start it with #"
+                    if self._table
+                    else f"it can use {known}"
+                )
                 if is_user_table(origin):
-                    raise _build_error(header, f"the column {name} is missing; the first line must name the columns")
-                known = ", ".join(sorted(columns - {"item"})[:30])
-                hint = suggest_name(name, columns) or f"; it can use {known}"
+                    advice = found if self._table else "the first line must name the columns"
+                    raise _build_error(header, f"the column {name} is missing; {advice}")
+                hint = suggest_name(name, columns) or f"; {found}"
                 if self._upstream:
                     hint += (
                         "" if hint.endswith("?") else "."
@@ -474,7 +502,7 @@ class _ItemBuilder:
         """Do steps 3 and 4."""
         item = group.item
         writers = [writer for row in group.rows for writer in row.writers]
-        if self._inputs or self._outputs:
+        if self._inputs or self._outputs or "group_by" in self._fields:
             item = self._add_source_columns(_Group(item._replace(is_skipped=self._is_skipped(item)), group.rows))
             if "when" in self._fields and item.variables is not group.item.variables:
                 item = item._replace(is_skipped=self._is_skipped(item))
@@ -498,7 +526,23 @@ class _ItemBuilder:
         for position, index in dict.fromkeys(writers):
             needs[position].append(index)
         outputs = [name for path in self._outputs for name in self._render(path, item, item.variables, is_input=False)]
+        if self._runs_once and self._table:
+            item = item._replace(variables={**self._list_columns(group, files.values()), **item.variables})
         return MapItem(item.key, item.variables, needs, outputs, item.origin, files, item.is_skipped)
+
+    def _list_columns(self, group: _Group, gathered: Iterable[Sequence[InputFile]]) -> dict[str, Json]:
+        """Return the columns that a task with `group_by: []` uses as lists, unless its gathered files bring them."""
+        names = self._own_columns.intersection(self._fields.get("uses", ())).difference(
+            *(path.names for path in self._inputs), *(files[0].values for files in gathered if files)
+        )
+        self._check_compared(names)
+        rows = [row for row in group.rows if not row.is_skipped]
+        return {name: [row.variables[name] for row in rows] for name in sorted(names)}
+
+    def _check_compared(self, lists: set[str]) -> None:
+        for name in () if self._is_partial else self._compared & lists:
+            advice = "to leave some out, put the condition on the task that writes them"
+            raise TemplateError(f"`when` compares {name}, which is the list of all gathered values; {advice}")
 
     def _has_writer_list(self, path: ItemPath) -> bool:
         """Return False for an input that may drop out of its list, if all maps that write it have no items."""
@@ -573,9 +617,7 @@ class _ItemBuilder:
         rows = self._select_rows(group, path, unbound)
         if self._inputs[1:] and not any(path.render({**row.variables, **group.item.variables}) for row in rows):
             return []  # The cell is empty in all rows, as the second read is for a single-end sample.
-        for name in () if self._is_partial else self._compared & {*unbound, *columns}:
-            advice = "to leave some out, put the condition on the task that writes them"
-            raise TemplateError(f"`when` compares {name}, which is the list of all gathered values; {advice}")
+        self._check_compared({*unbound, *columns})
         for row in rows:
             all_writers += row.writers
             if UNKNOWN in row.variables.values() and not (row.is_skipped or self._is_partial):
@@ -744,6 +786,26 @@ class _ItemBuilder:
             else:
                 return [*named.values()]
         return [item._replace(key=str(n)) for n, item in enumerate(items)]
+
+
+def _list_attributes(variable: str, value: Json) -> set[str]:
+    """Return the names that a spec looks up in a variable, as in `item.run` and `item['read length']`."""
+    if isinstance(value, str):
+        pattern = rf"""(?<![\w.]){variable}(?:\.(\w++)(?!\()|\[['"]([^'"]++)['"]\])"""
+        return {attribute or key for attribute, key in re.findall(pattern, value)}
+    parts = value.values() if isinstance(value, Mapping) else value if isinstance(value, list | tuple) else ()
+    return {name for part in parts for name in _list_attributes(variable, part)}
+
+
+def _find_aliases(names: Iterable[str], variables: Collection[str]) -> dict[str, str]:
+    """Return the variable for each name that differs from exactly one only in case."""
+    similar = {name: [other for other in variables if fold_name(other) == fold_name(name)] for name in names}
+    return {name: others[0] for name, others in sorted(similar.items()) if len(others) == 1}
+
+
+def _add_aliases(aliases: Mapping[str, str], item: MapItem) -> MapItem:
+    added = {name: item.variables[other] for name, other in aliases.items() if other in item.variables}
+    return item._replace(variables={**item.variables, **added})
 
 
 def _list_compared(condition: str | None) -> set[str]:

@@ -63,7 +63,7 @@ class ForEachSpec(ShortFormModel):
     literal: bool = Field(default=False, strict=True)
     """Whether the listed items are data, in which `{{` is plain text. Items from a file are always data."""
     table: Annotated[tuple[str, ...], Field(max_length=10), OneOrMany()] = ()
-    """A CSV or TSV file with a header, or several to join. Each row is an item, and each column a variable."""
+    """A CSV, TSV or .xlsx file with a header, or several to join. Each row is an item, each column a variable."""
     group_by: Annotated[tuple[str, ...], Field(max_length=20), OneOrMany()] | None = None
     """Columns of `table`. Rows with equal values in them are one item, which gathers their inputs. `[]` is all rows."""
     lines: str | None = None

@@ -60,7 +60,9 @@ RunProjectOption = Annotated[str | None, typer.Option(help="The run's project.")
 ClassOption = Annotated[str | None, typer.Option("--class", help="The class of all tasks, e.g. urgent or batch.")]
 _SweepFileOption = Annotated[
     Path | None,
-    typer.Option(metavar="ROWS", dir_okay=False, help="Submit one run per row of this .csv or .jsonl file."),
+    typer.Option(
+        metavar="ROWS", dir_okay=False, help="Submit one run per row of this .csv, .tsv, .xlsx or .jsonl file."
+    ),
 ]
 _ExpiresOption = Annotated[
     str | None,
@@ -307,11 +309,15 @@ def _find_problems(definition: WorkflowDefinition, read_params: ParamsReader | N
     params = {} if read_params is None else read_params(definition.params)
     if read_params is not None:
         definition.resolve_params(params)
-    return [
+    notes: list[str] = []
+    problems = [
         *definition.find_static_problems(),
         *find_unknown_references(definition),
-        *find_missing_inputs(definition, params, has_gateway=_is_on_other_host(definition)),
+        *find_missing_inputs(definition, params, has_gateway=_is_on_other_host(definition), notes=notes),
     ]
+    for note in notes:
+        print_stderr(f"note: {note}")
+    return problems
 
 
 def _is_on_other_host(definition: WorkflowDefinition) -> bool:

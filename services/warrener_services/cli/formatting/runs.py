@@ -247,7 +247,7 @@ def format_state_counts(view: RunDetailView | RunGraphView | TaskGroupView) -> s
 def format_task_note(task: TaskView) -> str:
     """Return a one-line note with the progress of a task or its items, or with the reason why it ended."""
     if task.items is not None and task.state in (TaskState.DEFERRED, TaskState.SUCCEEDED):
-        return format_map_progress(task.items)
+        return format_map_progress(task.items) + (f"; {task.message}" if task.has_note and task.message else "")
     if task.progress is not None and task.state in LEASED_STATES:
         return format_attempt_progress(task.progress)
     note = task.message or ("" if task.state in IN_FLIGHT_STATES else task.cause) or ""

@@ -184,7 +184,7 @@ def is_tolerated(task: TaskView) -> bool:
 def format_task_note(task: TaskView) -> str:
     """Return one line with the progress of a task or its items, or with the reason why it ended."""
     if task.items is not None and task.state in (TaskState.DEFERRED, TaskState.SUCCEEDED):
-        return format_map_progress(task.items)
+        return format_map_progress(task.items) + (f"; {task.message}" if task.has_note and task.message else "")
     if task.progress is not None and task.state in LEASED_STATES:
         percent = "" if task.progress.fraction is None else f"{100 * task.progress.fraction:.0f} %"
         return shorten(", ".join(filter(None, (percent, task.progress.message))), MAX_REASON_CHARS)

@@ -134,7 +134,9 @@ def _build_and_open(
             listed = join_pages(tick, tick.tx.tasks.load([reader])[reader])
         context = build_context(unresolved_spec, results)
         linked = load_linked_items(tick, row.run, fields)
-        active_map.builder = _to_chunks(build_items(unresolved_spec, context, linked, listed=listed))
+        active_map.notes.clear()
+        steps = build_items(unresolved_spec, context, linked, listed=listed, notes=active_map.notes)
+        active_map.builder = _to_chunks(steps)
     try:
         for step in itertools.count(1):
             next(active_map.builder)
@@ -147,6 +149,9 @@ def _build_and_open(
         raise TaskFailedError(FailureCause.TEMPLATE, f"task '{row.name}', for_each: {problem}") from problem
     _discard_pages(tick, active_map.row)
     save_items(tick, row.run, row.n, chunks)
+    if "table" in fields:
+        tick.tasks.set_flag(row, TaskFlag.HAS_NOTE, value=bool(active_map.notes))
+        row.message = "; ".join(active_map.notes) or None
     _open_with_items(tick, row, fields, size)
     return True
 
@@ -168,7 +173,8 @@ def _discard_pages(tick: Tick, row: MapTaskRow) -> None:
 
 def _open_with_items(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int) -> None:
     if not size:
-        succeed_task(tick, row, TaskTransition.RESOLVE, cause=None, message="it has no items", output="[]")
+        note = f"; {row.message}" if TaskFlag.HAS_NOTE in row.flags and row.message else ""
+        succeed_task(tick, row, TaskTransition.RESOLVE, cause=None, message=f"it has no items{note}", output="[]")
         return
     map_row = MapTaskRow(row.run, row.n, row.shard, tick.get_last_task_number(row.run) + 1, size)
     _register_map(tick, ActiveMap(map_row, parse_map_policy(fields)))

@@ -62,6 +62,8 @@ class ActiveMap:
     items: list[MapItem] = field(default_factory=list)
     builder: Steps[tuple[int, list[ItemChunk]]] | None = None
     """Builds its list, and returns the number of items and their chunks. Another scheduler would start over."""
+    notes: list[str] = field(default_factory=list)
+    """What the builder has skipped in the map's tables."""
     last_item: TaskRow | None = None
     """The most recently created item."""
     forecast_count: int = 0

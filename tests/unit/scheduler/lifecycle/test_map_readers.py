@@ -184,7 +184,7 @@ def test_file_changed_between_pages_fails_map_and_retry_rereads_it(reading: MapR
         (lambda file: file.symlink_to("names"), "no upstream task has written"),
         (lambda file: (file.touch(), os.truncate(file, MAX_ITEM_FILE_BYTES + 1)), "bytes; split it"),
         (lambda file: file.write_text("1" * 70_000), "names:1: the line is not JSON"),
-        (lambda file: file.write_bytes(b'1\n\n"\xff"'), "names:3: this is not text in UTF-8"),
+        (lambda file: file.write_bytes(b'1\n\n"\0"'), "names: it is binary"),
         (lambda file: file.write_text("1e999"), "names:1: the line is not JSON"),
         (lambda file: file.write_text("[" * 9_000 + "]" * 9_000), "names:1: the line is not JSON"),
         (lambda file: file.write_text("1\n" * 100_001), "more than 100,000 lines; raise max_items"),

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.workflows.loader import load_workflow
-from warrener.workflows.planning.tables import Table, join_tables, parse_table
+from warrener.workflows.planning.tables import ItemTable, join_tables, read_item_table
 from warrener.workflows.sources import KnownRun, find_missing_inputs
 
 ALIGN = {"for_each": {"table": "s.csv"}, "inputs": "{{ fq }}", "outputs": "out/{{ sample }}_{{ lane }}.bam"}
@@ -24,14 +24,9 @@ MERGE = {"inputs": ALIGN["outputs"], "outputs": "bam/{{ sample }}"}
 HEADER = "sample,lane,fq\n"
 
 
-def to_table(rows: list[Any], delimiter: str = ",") -> Table:
+def to_table(rows: list[Any], delimiter: str = ",") -> ItemTable:
     csv.writer(text := StringIO(), delimiter=delimiter).writerows(rows)
-    return parse_table("t", text.getvalue())
-
-
-@given(st.lists(st.tuples(st.sampled_from(["007", "NA", "1e3"]), st.text(',;"\r\n #ü1'))), st.sampled_from(",;\t"))
-def test_cells_are_read_as_they_were_written(rows: list[tuple[str, str]], delimiter: str) -> None:
-    assert [(row.cells["a"], row.cells["b"]) for row in to_table(["ab", *rows], delimiter).rows] == rows
+    return read_item_table("t", text.getvalue(), (), print)
 
 
 @given(
@@ -72,12 +67,12 @@ def test_sheet_from_excel_names_its_items(tmp_path: Path, encoding: str) -> None
 @pytest.mark.parametrize(("rows", "tasks", "expected"), [
     ("A,1,a.fq\n\nA,1,b.fq", {}, "s.csv:4: duplicate key: s.csv:2 also has sample 'A' and lane '1'"),
     ("A_1,1,a.fq\nA,1_1,a.fq", {}, "s.csv:3: the items with sample 'A' and lane '1_1' and with sample 'A_1'"),
-    ("A,1,a.fq\nB,1", {}, "s.csv:3: the header has 3 cells, but this row has 2"),
+    ("A,1,a.fq\nB,1", {}, "s.csv:3: the cell fq is empty"),
     ('A,1,"a.fq\nB,1,b.fq', {}, "s.csv:2: the row cannot be parsed"),
     ("A,1,a.fq\nB,1,c.fq", {}, "s.csv:3: c.fq does not exist"),
     ("A,1,", {}, "s.csv:2: the cell fq is empty"),
     (",1,a.fq", {}, "s.csv:2: the cell sample, '', is empty"),
-    ("A ,1,a.fq", {}, "s.csv:2: the cell sample, 'A ', starts or ends with a space"),
+    ('"A ",1,a.fq', {}, "s.csv:2: the cell sample, 'A ', starts or ends with a space"),
     ("A,1,*.fq", {}, "s.csv:2: the cell fq, '*.fq', has *"),
     ("../../A,1,a.fq", {}, "s.csv:2: the output out/../../A_1.bam would be outside the run"),
     ("A,1,a.fq", {"m": MERGE | {"shell": "echo {{ smaple }}"}}, "s.csv:1: the task uses smaple, but has no such"),
@@ -138,6 +133,39 @@ def test_gathered_files(tmp_path: Path, task: dict[str, Any], expected: dict[str
     tasks = {"t": task, **others, "none": {"for_each": [], "outputs": "none/{{ item }}"}}
     items = KnownRun(load_workflow(save(tmp_path, SHEET, tasks)), {}).items[1]
     assert {item.key: [[file.path for file in files] for files in item.files.values()] for item in items} == expected
+
+
+def test_later_tasks_find_columns_in_another_case(tmp_path: Path) -> None:
+    tasks = {"m": MERGE | {"outputs": "pool/{{ group }}"}}
+    run = KnownRun(load_workflow(save(tmp_path, b"Liver study\nSample;LANE;Fq;Group\nA;1;a.fq;x\n", tasks)), {})
+    assert [[item.outputs for item in run.items[n]] for n in (0, 1)] == [[["out/A_1.bam"]], [["pool/x"]]]
+    assert run.notes == ["s.csv: skipped line 1"]
+
+
+def test_attribute_of_the_item_finds_its_column(tmp_path: Path) -> None:
+    task = {"for_each": {"table": "s.csv"}, "shell": "echo {{ item.run }} {{ item['read length'] }}"}
+    [item] = KnownRun(load_workflow(save(tmp_path, b"Run,Read Length\nSRR1,150\n", {"align": task})), {}).items[0]
+    assert item.variables["item"] == {"run": "SRR1", "read length": "150"}
+
+
+def test_missing_column_is_reported_with_the_header(tmp_path: Path) -> None:
+    [problem] = find_missing_inputs(load_workflow(save(tmp_path, b"# note\nid,lane,fq\nA,1,a.fq\n", {})), {})
+    assert problem.message.startswith("s.csv:2: the task uses sample, but has no such column; the header has id, lane")
+
+
+def test_row_names_do_not_join_tables_unless_they_are_used() -> None:
+    def join(*needed: str) -> list[str]:
+        tables = (read_item_table("t.csv", text, needed, print) for text in (",a\n0,x\n1,y\n", ",b\n0,p\n1,q\n"))
+        return [row.cells["a"] + row.cells["b"] for row in join_tables(*tables).rows]
+
+    assert (join(), join("row_name")) == (["xp", "xq", "yp", "yq"], ["xp", "yq"])
+
+
+@pytest.mark.parametrize("fields", [{}, {"outputs": "x"}, {"inputs": "a.fq"}])
+def test_one_group_of_all_rows_has_columns_as_lists(tmp_path: Path, fields: dict[str, str]) -> None:
+    task = {"for_each": {"table": "s.csv", "group_by": []}, "shell": "echo {{ sample }}", **fields}
+    [item] = KnownRun(load_workflow(save(tmp_path, SHEET, {"align": task})), {}).items[0]
+    assert item.variables["sample"] == ["B", "B", "A"]
 
 
 @pytest.mark.parametrize(("name", "field"), [("samples.tsv", "table"), ("config/my-samples.txt", "lines")])
