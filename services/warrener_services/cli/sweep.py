@@ -1,22 +1,21 @@
-"""Implement `warrener submit --param-file`, which submits one run per row of a CSV or JSON Lines file.
+"""Implement `warrener submit --param-file`, which submits one run per row of a table or a JSON Lines file.
 
-The file is read twice, so that all rows are validated before the first run is submitted. Neither pass keeps the rows in
-memory, so the file can be of any length. Each run's idempotency key is derived from the workflow and the parameters.
-Repeating the command therefore finds the existing runs, and continues an interrupted submission.
+All rows are validated before the first run is submitted. Only the file's text stays in memory, and is parsed again for
+each pass. Each run's idempotency key is derived from the workflow and the parameters. Repeating the command therefore
+finds the existing runs, and continues an interrupted submission.
 """
 
 from __future__ import annotations
 
-import csv
 import hashlib
 import json
+import re
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
-from typing import TextIO
 
 from warrener.api.base import MAX_PAGE_SIZE
 from warrener.api.runs import RunRequest
@@ -27,19 +26,24 @@ from warrener.core.cpu_limit import get_thread_cpu_s
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError, WarrenerError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.validation_messages import describe_value, format_name, suggest_name
+from warrener.fs.safe_io import read_bytes
 from warrener.messages.base import split_into_batches
 from warrener.packaging.uploads import Upload
-from warrener.workflows.loader import parse_plain_scalar, parse_yaml
-from warrener.workflows.param_layers import build_layer, merge_params
+from warrener.workflows.param_layers import merge_params
+from warrener.workflows.param_values import ValueReader
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes
-from warrener.workflows.spec.params import STRING_PARAM_TYPES, ParamSpec, find_param
+from warrener.workflows.spec.params import ParamSpec, flatten_params
+from warrener.workflows.tables.reader import Table, decode_table, parse_table
+from warrener.workflows.tables.records import TableError
+from warrener.workflows.tables.workbooks import WORKBOOK_SUFFIXES
 from warrener_services.cli.formatting.terminal import OverloadRetryPrinter, format_json, print_line, print_stderr
 from warrener_services.cli.options import open_client
 
-MAX_LINE_CHARS = 1024 * 1024
-"""The maximum length of a line."""
-_SCALAR_TYPES = ("integer", "number", "boolean")
+MAX_PARAM_FILE_BYTES = 256 * 1024 * 1024
+"""The maximum size of the file."""
+_TABLE_SUFFIXES = (".csv", ".tsv", ".txt", *WORKBOOK_SUFFIXES)
+_JSON_LINES_SUFFIXES = (".jsonl", ".ndjson")
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,44 +55,46 @@ class SweepFileEntry:
     problems: list[str] = field(default_factory=list)
 
 
-def read_param_rows(file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepFileEntry]:
-    """Yield the rows of a parameter file, skipping blank lines.
-
-    Raises:
-        InvalidRequestError: If the file cannot be opened or decoded.
-        InvalidWorkflowError: If a format error makes it impossible to read any further.
-    """
-    reader = {".csv": _read_csv_rows, ".jsonl": _read_json_rows, ".ndjson": _read_json_rows}.get(file.suffix.lower())
-    if reader is None:
-        raise InvalidRequestError(f"--param-file {file}: the file name must end in .csv or .jsonl")
+def read_param_file(file: Path) -> str:
+    """Return the text for `iter_param_rows`. Raise `InvalidRequestError` if the file cannot be read or decoded."""
+    if file.suffix.lower() not in (*_TABLE_SUFFIXES, *_JSON_LINES_SUFFIXES):
+        raise InvalidRequestError(f"--param-file {file}: the file name must end in .csv, .tsv, .xlsx or .jsonl")
     try:
-        with file.open(encoding="utf-8-sig", newline="") as text:
-            yield from reader(text, file, specs)
+        return decode_table(str(file), read_bytes(file, MAX_PARAM_FILE_BYTES))
     except OSError as error:
         raise InvalidRequestError(f"--param-file {file}: cannot be read: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise InvalidRequestError(f"--param-file {file}: it is not valid UTF-8") from error
+    except TableError as error:
+        raise InvalidRequestError(f"--param-file {error}") from error
 
 
-def _read_lines(text: TextIO, file: Path) -> Iterator[str]:
-    number = 0
-    while line := text.readline(MAX_LINE_CHARS + 1):
-        number += 1
-        if len(line) > MAX_LINE_CHARS:
-            raise InvalidWorkflowError([f"{file}:{number}: the line is longer than {MAX_LINE_CHARS:,} characters"])
-        yield line.removeprefix("\ufeff")  # In concatenated files, each part may start with a byte order mark.
+def iter_param_rows(
+    file: Path, text: str, specs: Mapping[str, ParamSpec], on_note: Callable[[str], object] = str
+) -> Iterator[SweepFileEntry]:
+    """Yield the rows of a parameter file. After the last one, `on_note` is told what was skipped, if anything.
+
+    Raises:
+        InvalidWorkflowError: If a format error makes it impossible to read any further.
+    """
+    if file.suffix.lower() in _JSON_LINES_SUFFIXES:
+        yield from _iter_json_rows(text)
+        return
+    try:
+        table = parse_table(str(file), text, {*specs, *flatten_params(specs)})
+        _check_header(table, specs)
+        yield from _iter_table_rows(table, ValueReader(specs))
+    except TableError as error:
+        raise InvalidWorkflowError([str(error)]) from None
+    if skipped := table.describe_skipped():
+        on_note(f"{file}: {skipped}")
 
 
-# JSON Lines
-
-
-def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepFileEntry]:
-    del specs  # JSON values are already typed.
-    for number, line in enumerate(_read_lines(text, file), start=1):
-        if not line.strip():
+def _iter_json_rows(text: str) -> Iterator[SweepFileEntry]:
+    # In concatenated files, each part may start with a byte order mark.
+    for number, line in enumerate(re.finditer(r"\ufeff?([^\r\n]*)(?:\r\n?|\n|\Z)", text), start=1):
+        if not line[1].strip():
             continue
         try:
-            value = json.loads(line)
+            value = json.loads(line[1])
         except (ValueError, RecursionError):
             yield SweepFileEntry(number, {}, ['expected a JSON object, such as {"year": 2012}'])
             continue
@@ -100,65 +106,33 @@ def _read_json_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) ->
             )
 
 
-# CSV
-
-
-def _read_csv_rows(text: TextIO, file: Path, specs: Mapping[str, ParamSpec]) -> Iterator[SweepFileEntry]:
-    """Read a CSV file whose header row names the parameters. An empty cell omits its parameter."""
-    table = csv.reader(_read_lines(text, file), strict=True)
-    names: list[str] = []
-    line = 1
-    while True:
-        try:
-            cells = next(table, None)
-        except csv.Error as error:
-            raise InvalidWorkflowError(
-                [f"{file}:{line}: this row is not valid CSV ({error}); quotes may be missing"]
-            ) from None
-        if cells is None:
-            return
-        if cells and not names:
-            names = _parse_csv_header(cells, f"{file}:{line}", specs)
-        elif cells:
-            yield _parse_csv_row(line, names, cells, specs)
-        line = table.line_num + 1
-
-
-def _parse_csv_header(cells: list[str], location: str, specs: Mapping[str, ParamSpec]) -> list[str]:
-    names = [cell.strip() for cell in cells]
+def _check_header(table: Table, specs: Mapping[str, ParamSpec]) -> None:
+    location = f"{table.name}:{table.line}"
     problems = [
-        f"{location}: the header must list parameters, "
+        f"{location}: the first column has no name; name it after a parameter, or remove it"
+        if table.has_row_names and not n
+        else f"{location}: the header must list parameters, "
         f"but the workflow has no {format_name(name)!r}{suggest_name(name, specs)}"
-        for name in names
-        if name.partition(".")[0] not in specs
-    ]
-    problems += [
-        f"{location}: the column {name} appears twice" for name in dict.fromkeys(names) if names.count(name) > 1
+        for n, name in enumerate(table.columns)
+        if name and name.partition(".")[0] not in specs
     ]
     if problems:
         raise InvalidWorkflowError(problems)
-    return names
 
 
-def _parse_csv_row(line: int, names: list[str], cells: list[str], specs: Mapping[str, ParamSpec]) -> SweepFileEntry:
-    if len(cells) != len(names):
-        return SweepFileEntry(line, {}, [f"the row has {len(cells)} cells, but the header has {len(names)}"])
-    row = SweepFileEntry(line, {})
-    for name, cell in zip(names, cells, strict=True):
-        if cell:
-            try:
-                value = _parse_cell(find_param(specs, name) or ParamSpec(), cell)
-                row.params.update(merge_params(row.params, build_layer(name, value)))
-            except InvalidWorkflowError:
-                row.problems.append(f"params.{name}: {describe_value(cell)} is not a valid YAML value")
-    return row
-
-
-def _parse_cell(spec: ParamSpec, cell: str) -> Json:
-    """Parse a cell according to its parameter's type. Strings are kept as they are."""
-    if spec.type in STRING_PARAM_TYPES:
-        return cell
-    return parse_plain_scalar(cell.strip()) if spec.type in _SCALAR_TYPES else parse_yaml(cell, "cell")[0]
+def _iter_table_rows(table: Table, reader: ValueReader) -> Iterator[SweepFileEntry]:
+    """Yield the rows of a table whose header names the parameters. An empty cell omits its parameter."""
+    for line, cells in table.iter_rows():
+        row = SweepFileEntry(line, {})
+        for number, (name, cell) in enumerate(zip(table.columns, cells, strict=True), start=1):
+            if cell and not name:
+                row.problems.append(f"column {number} has no name; name it after a parameter, or remove it")
+            elif cell:
+                try:
+                    row.params.update(merge_params(row.params, reader.read_text(name, cell, f"params.{name}")))
+                except InvalidWorkflowError as error:
+                    row.problems.extend(error.problems)
+        yield row
 
 
 _MAX_BATCH_CHARS = 256 * 1024
@@ -188,8 +162,9 @@ class ParameterSweep:
         Raises:
             InvalidRequestError: If any row is invalid. In that case, nothing is submitted.
         """
+        text = read_param_file(self.file)
         started_s = get_thread_cpu_s()
-        rows = self._validate_rows()
+        rows = self._validate_rows(text)
         row_s = max(get_thread_cpu_s() - started_s, 1e-6) / rows
         batch_size = max(1, min(MAX_PAGE_SIZE, int(_MAX_BATCH_PLANNING_S / row_s)))
         summary = _SweepSummary(as_json=as_json)
@@ -198,11 +173,11 @@ class ParameterSweep:
             with open_client(self.definition.directory, submits=True, on_busy=OverloadRetryPrinter()) as client:
                 definition = client.upload_workflow(
                     LoadedWorkflow(self.definition, self.package, Path.cwd(), {}, configuration=self.configuration),
-                    (row.params for row in self._read_rows()),
+                    (row.params for row in self._read_rows(text)),
                     project=self.run.project,
                     on_progress=print_stderr,
                 )
-                for batch in self._build_batches(batch_size):
+                for batch in self._build_batches(text, batch_size):
                     summary.add(client.submit_many(definition, batch, owner=self.owner))
                     progress.report(summary.runs)
         except (WarrenerError, KeyboardInterrupt):
@@ -210,11 +185,11 @@ class ParameterSweep:
             raise
         summary.finish()
 
-    def _validate_rows(self) -> int:
+    def _validate_rows(self, text: str) -> int:
         """Validate all rows, and return their number."""
         rows = invalid = 0
         progress = _SweepProgressPrinter("checked {:,} rows")
-        for row in self._read_rows():
+        for row in self._read_rows(text, lambda note: print_stderr(f"note: {note}")):
             rows += 1
             if problems := row.problems or self._validate_params(row.params):
                 invalid += 1
@@ -229,23 +204,23 @@ class ParameterSweep:
             raise InvalidRequestError(f"{self.file} has no rows, so there is nothing to submit")
         return rows
 
-    def _read_rows(self) -> Iterator[SweepFileEntry]:
+    def _read_rows(self, text: str, on_note: Callable[[str], object] = str) -> Iterator[SweepFileEntry]:
         """Yield each row merged with the shared parameters. The row's own values take precedence."""
-        for row in read_param_rows(self.file, self.definition.params):
+        for row in iter_param_rows(self.file, text, self.definition.params, on_note):
             yield replace(row, params=merge_params(self.run.params, row.params))
 
     def _validate_params(self, params: Mapping[str, Json]) -> list[str]:
         facts = RunAttributes("0" * 16, self.owner or get_default_owner(), self.run.logical_time, self.run.priority)
         try:
-            self.definition.plan(params, run=facts)
+            self.definition.plan(ValueReader(self.definition.params).read_json(params), run=facts)
         except InvalidWorkflowError as error:
             return list(error.problems)
         return []
 
-    def _build_batches(self, batch_size: int) -> Iterator[list[RunRequest]]:
+    def _build_batches(self, text: str, batch_size: int) -> Iterator[list[RunRequest]]:
         runs = (
             self.run.model_copy(update={"params": row.params, "key": self._build_run_key(row.params)})
-            for row in self._read_rows()
+            for row in self._read_rows(text)
         )
         return split_into_batches(
             runs, lambda run: len(dump_json(run.params)), max_items=batch_size, max_size=_MAX_BATCH_CHARS

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,7 @@ from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.workflows.planning.definition import WorkflowDefinition
-from warrener_services.cli.sweep import MAX_LINE_CHARS, SweepFileEntry, read_param_rows
+from warrener_services.cli.sweep import SweepFileEntry, iter_param_rows, read_param_file
 
 PARAMS = WorkflowDefinition.parse(
     {
@@ -27,20 +26,20 @@ PARAMS = WorkflowDefinition.parse(
 
 def rows(file: Path, text: str | bytes) -> list[SweepFileEntry]:
     file.write_bytes(text if isinstance(text, bytes) else text.encode())
-    return list(read_param_rows(file, PARAMS))
+    return list(iter_param_rows(file, read_param_file(file), PARAMS))
 
 
 def test_csv_cells_are_parsed_by_parameter_type(tmp_path: Path) -> None:
     table = (
         '\ufeffday, n ,rate,deep,sizes,any,table\r\n007,7,2,true,"[1, 2]",x,http://h\n\n"a\nb",,,,,,\n'
-        "c, 8 ,1e3,no,3,4,\n"
+        "c, 8 ,1e3,FALSE,[3],4,\n"
     )
     assert rows(tmp_path / "rows.csv", table) == [
         SweepFileEntry(
             2, {"day": "007", "n": 7, "rate": 2, "deep": True, "sizes": [1, 2], "any": "x", "table": "http://h"}
         ),
         SweepFileEntry(4, {"day": "a\nb"}),
-        SweepFileEntry(6, {"day": "c", "n": 8, "rate": 1000.0, "deep": "no", "sizes": 3, "any": 4}),
+        SweepFileEntry(6, {"day": "c", "n": 8, "rate": 1000.0, "deep": False, "sizes": [3], "any": 4}),
     ]
 
 
@@ -60,9 +59,10 @@ def test_json_lines_keep_their_types_and_report_invalid_rows(tmp_path: Path) -> 
     ("text", "description"),
     [
         ("dya,n\nx,1\n", "rows.csv:1: the header must list .* has no 'dya'; did you mean 'day'"),
-        ("day,day\nx,1\n", "rows.csv:1: the column day appears twice"),
-        ('day,n\nx,1\n"y,2\nz,3\n', "rows.csv:3: this row is not valid CSV"),
-        ("day\n" + "x" * (MAX_LINE_CHARS + 1), "rows.csv:2: the line is longer"),
+        ("day,day\nx,1\n", "rows.csv:1: two columns have the name 'day'"),
+        ('day,n\nx,1\n"y,2\nz,3\n', "rows.csv:3: the row cannot be parsed"),
+        ("day,rate\nx,1,5\n", "rows.csv:2: .* decimal comma"),
+        (",day\n0,x\n", "rows.csv:1: the first column has no name"),
     ],
 )  # fmt: skip
 def test_invalid_csv_error_includes_line_number(tmp_path: Path, text: str, description: str) -> None:
@@ -70,25 +70,26 @@ def test_invalid_csv_error_includes_line_number(tmp_path: Path, text: str, descr
         rows(tmp_path / "rows.csv", text)
 
 
-def test_row_with_wrong_cell_count_is_reported(tmp_path: Path) -> None:
-    (row,) = rows(tmp_path / "rows.csv", "day,n\nx\n")
-    assert row.problems == ["the row has 1 cells, but the header has 2"]
+def test_cell_without_a_column_name_is_reported(tmp_path: Path) -> None:
+    (row,) = rows(tmp_path / "rows.csv", "day,\nx,1\n")
+    assert row.problems == ["column 2 has no name; name it after a parameter, or remove it"]
+
+
+def test_sheet_as_people_save_it_is_read_with_a_note() -> None:
+    notes: list[str] = []
+    found = [*iter_param_rows(Path("r.tsv"), "Pilot study\nDay\tN\n# first\nx \t 2\ny\n", PARAMS, notes.append)]
+    assert found == [SweepFileEntry(4, {"day": "x", "n": 2}), SweepFileEntry(5, {"day": "y"})]
+    assert notes == ["r.tsv: skipped lines 1 and 3"]
 
 
 def test_unsupported_or_unreadable_file_is_rejected(tmp_path: Path) -> None:
     for name, content, description in (
-        ("rows.xlsx", b"", "must end in .csv"), ("rows.csv", b"day\n\xff\xfe\n", "not valid UTF-8"),
+        ("rows.ods", b"", "must end in .csv"), ("rows.csv", b"day\n\0\n", "it is binary"),
     ):  # fmt: skip
         with pytest.raises(InvalidRequestError, match=description):
             rows(tmp_path / name, content)
     with pytest.raises(InvalidRequestError, match="cannot be read: No such file"):
-        list(read_param_rows(tmp_path / "none.csv", PARAMS))
-
-
-def test_large_file_is_read_lazily(tmp_path: Path) -> None:
-    endless = tmp_path / "endless.jsonl"
-    endless.write_text('{"n": 1}\n' * 200_000)
-    assert len(list(islice(read_param_rows(endless, PARAMS), 3))) == 3
+        read_param_file(tmp_path / "none.csv")
 
 
 @given(st.text(alphabet='ab1,"\n\r [{:}]*&!', max_size=60))

@@ -12,7 +12,7 @@ from warrener.core.errors import InvalidRequestError
 from warrener.workflows.loader import load_workflow
 from warrener_services.cli.__main__ import app
 from warrener_services.cli.commands.init import _TEMPLATES_DIR, TEMPLATES, write_template
-from warrener_services.cli.sweep import read_param_rows
+from warrener_services.cli.sweep import iter_param_rows
 
 
 @pytest.mark.parametrize("template", TEMPLATES)
@@ -20,7 +20,12 @@ def test_template_has_valid_workflow_and_param_rows(template: str, tmp_path: Pat
     written = write_template(template, tmp_path / "new")
     definition = load_workflow(tmp_path / "new" / f"{template}.yaml")
     assert definition.name == template
-    rows = [row for path in written if path.suffix == ".csv" for row in read_param_rows(path, definition.params)]
+    rows = [
+        row
+        for path in written
+        if path.suffix == ".csv"
+        for row in iter_param_rows(path, path.read_text(), definition.params)
+    ]
     assert not [row.problems for row in rows if row.problems]
 
 
