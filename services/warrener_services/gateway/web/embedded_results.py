@@ -15,6 +15,7 @@ from markupsafe import Markup
 
 from warrener.core.errors import ConflictError, NotFoundError
 from warrener.core.sizes import format_size
+from warrener.core.text import decode_text
 from warrener_services.gateway.run_reader import FileStart
 from warrener_services.gateway.web.documents import (
     STORAGE_SCRIPT,
@@ -104,7 +105,10 @@ class _Embedder:
             return EmbeddedFile(file, is_part=True)
         if get_document_type(path) in ("html", "markdown"):
             self._is_incomplete = False
-            document = self._embed_document(file, content.decode("utf-8-sig", "replace"))
+            try:
+                document = self._embed_document(file, decode_text(content))
+            except OSError as error:
+                return EmbeddedFile(file, problem=error.strerror or "")
             return EmbeddedFile(file, problem=_TOO_LARGE) if self._is_incomplete else document
         preview = preview_file(path, FileStart(len(content), "", content))
         if preview.image_type:

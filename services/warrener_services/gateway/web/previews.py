@@ -6,8 +6,6 @@ described it (see `warrener.sdk.previews`).
 
 from __future__ import annotations
 
-import csv
-import io
 import re
 import zlib
 from collections.abc import Iterator, Sequence
@@ -17,22 +15,31 @@ from itertools import islice
 
 from warrener.core.json_utils import Json
 from warrener.core.sizes import format_binary_size
+from warrener.core.text import decode_text
+from warrener.fs.threads import run_in_thread
 from warrener.messages.run_files import MAX_PREVIEW_BYTES
 from warrener.sdk.encoding import PREVIEW, VALUE, get_tag, to_plain, to_readable
-from warrener_services.gateway.run_reader import FileStart
+from warrener.workflows.tables.layout import MAX_ROWS_ABOVE_HEADER, SEPARATORS
+from warrener.workflows.tables.reader import parse_table
+from warrener.workflows.tables.records import TableError
+from warrener.workflows.tables.workbooks import convert_workbook, is_workbook, parse_worksheets
+from warrener_services.gateway.run_reader import FileStart, RunReader
 from warrener_services.gateway.web.documents import DocumentType, get_document_type
 from warrener_services.gateway.web.formatting import format_json, format_value
 
 START_BYTES = 128 * 1024
-"""How much of a file `preview_file` needs."""
+"""How much of most files `preview_file` needs."""
+_MAX_UNPACKED_BYTES = 4 * MAX_PREVIEW_BYTES
 _HEAD_BYTES = 16 * 1024
 _MAX_ROWS = 50
 _MAX_COLUMNS = 30
 _MAX_CELL_CHARS = 200
 _MAX_LINES = 200
 _MAX_PARTS = 20
+_MAX_GZIP_MEMBERS = 256
 _MAX_PIXELS = 100_000_000
-_DELIMITERS = {"csv": ",", "tsv": "\t", "vcf": "\t"}
+_TABLE_SUFFIXES = (".csv", ".tsv", ".vcf")
+_GZIP_SIGNATURE = b"\x1f\x8b"
 _IMAGE_PATTERNS = {
     "image/png": rb"\x89PNG\r\n",
     "image/jpeg": rb"\xff\xd8\xff",
@@ -57,6 +64,7 @@ class Preview:
         document_type: The type of a report. One in Markdown also has its `text`.
         problem: Why the content cannot be shown.
         is_partial: Whether some of the table or text is left out.
+        note: Which lines or worksheets were skipped.
     """
 
     title: str = ""
@@ -69,10 +77,22 @@ class Preview:
     document_type: DocumentType | None = None
     problem: str = ""
     is_partial: bool = False
+    note: str = ""
+
+
+async def load_preview(reader: RunReader, path: str, first_entry: int = 0) -> tuple[FileStart, Preview]:
+    """Return the beginning of a file or a directory of a run, and the file's preview."""
+    file = await reader.read_start(path, _get_start_bytes(path), first_entry=first_entry)
+    return file, await run_in_thread(preview_file, path, file)
+
+
+def _get_start_bytes(path: str) -> int:
+    # A workbook can only be read whole, and a VCF file may list thousands of contigs above its header.
+    return MAX_PREVIEW_BYTES if is_workbook(path) or path.lower().endswith((".vcf", ".vcf.gz")) else START_BYTES
 
 
 def preview_file(path: str, file: FileStart) -> Preview:
-    """Return the preview of a file from its first `START_BYTES`."""
+    """Return the preview of a file from its beginning."""
     document_type = get_document_type(path)
     if document_type in ("html", "pdf") and file.size_bytes:
         return Preview(path=path, document_type=document_type)
@@ -80,46 +100,98 @@ def preview_file(path: str, file: FileStart) -> Preview:
     if not head:
         problem = "The file is large, and is not stored at the run's site." if file.size_bytes else "The file is empty."
         return Preview(problem=problem)
-    if document_type == "markdown":
-        text = head[:START_BYTES].decode("utf-8-sig", "replace")
-        return Preview(path=path, text=text, document_type=document_type, is_partial=file.size_bytes > START_BYTES)
     if image_type := next((name for name, pattern in _IMAGE_PATTERNS.items() if re.match(pattern, head)), ""):
         pixels = int.from_bytes(head[16:20]) * int.from_bytes(head[20:24]) if image_type == "image/png" else 0
         if file.size_bytes > MAX_PREVIEW_BYTES or pixels > _MAX_PIXELS:
             limits = f"{format_binary_size(MAX_PREVIEW_BYTES)} or {_MAX_PIXELS:,} pixels"
             return Preview(problem=f"The image has more than {limits}.")
         return Preview(path=path, image_type=image_type)
-    return _preview_data(path, head)
+    if is_workbook(path):
+        return _preview_workbook(file)
+    return _preview_data(path, head, is_partial=file.size_bytes > len(head))
 
 
-def _preview_data(path: str, head: bytes) -> Preview:
-    is_partial = False
-    if head.startswith(b"\x1f\x8b"):
-        try:
-            stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
-            head = stream.decompress(head, _HEAD_BYTES)
-        except zlib.error:
-            head = b""
+def _preview_workbook(file: FileStart) -> Preview:
+    if file.size_bytes > MAX_PREVIEW_BYTES:
+        return Preview(problem=f"The workbook has more than {format_binary_size(MAX_PREVIEW_BYTES)}.")
+    name = "workbook.xlsx"
+    try:
+        text = convert_workbook(name, file.content, MAX_ROWS_ABOVE_HEADER, _MAX_UNPACKED_BYTES)
+    except TableError as error:
+        return Preview(problem=str(error).partition(": ")[2].partition(";")[0])
+    if table := _preview_table(name, text, is_partial=False):
+        return table
+    sheets = parse_worksheets(name, text)
+    if not sheets:
+        return Preview(problem="The workbook is empty.")
+    return _preview_text("".join("\t".join(cells) + "\n" for _, cells in sheets[0].rows), is_partial=len(sheets) > 1)
+
+
+def _preview_data(path: str, head: bytes, *, is_partial: bool) -> Preview:
+    name = path.lower().removesuffix(".gz")
+    is_markdown = get_document_type(path) == "markdown"
+    max_bytes = _get_start_bytes(path) if is_markdown or name.endswith(_TABLE_SUFFIXES) else _HEAD_BYTES
+    if head.startswith(_GZIP_SIGNATURE):
+        head, is_complete = _inflate(head, max_bytes + 2)
         if not head:
             return Preview(problem="The compressed file is damaged or empty.")
-        is_partial = not stream.eof or bool(stream.unused_data)
-    is_partial = is_partial or len(head) > _HEAD_BYTES
-    text = head[:_HEAD_BYTES].decode("utf-8-sig", "replace")
-    text = (is_partial and text.rpartition("\n")[0]) or text
-    if "\0" in text or text.count("\ufffd") > len(text) / 10:
+        is_partial = is_partial or not is_complete
+    is_partial = is_partial or len(head) > max_bytes
+    try:
+        text = decode_text(_cut_between_characters(head, max_bytes) if is_partial else head)
+    except OSError:
         return Preview(problem="The file is neither text nor an image.")
-    return _preview_text(text, path.lower().removesuffix(".gz").rpartition(".")[2], is_partial=is_partial)
+    if is_markdown:
+        return Preview(path=path, text=text, document_type="markdown", is_partial=is_partial)
+    text = (is_partial and text[: max(text.rfind("\n"), text.rfind("\r"), 0)]) or text
+    table = _preview_table(name, text, is_partial=is_partial) if name.endswith(_TABLE_SUFFIXES) else None
+    return table or _preview_text(text, is_partial=is_partial)
 
 
-def _preview_text(text: str, extension: str, *, is_partial: bool) -> Preview:
-    if delimiter := _DELIMITERS.get(extension):
-        with suppress(csv.Error, ValueError):  # A malformed table is shown as text.
-            records = (line for line in io.StringIO(text, newline="") if line.strip() and not line.startswith("##"))
-            header, *rows = csv.reader(records, delimiter=delimiter)
-            is_cut = is_partial or len(rows) > _MAX_ROWS or max(map(len, (header, *rows))) > _MAX_COLUMNS
-            return Preview(columns=_format_row(header), rows=[*map(_format_row, rows[:_MAX_ROWS])], is_partial=is_cut)
-    lines = text.splitlines(keepends=True)
-    return Preview(text="".join(lines[:_MAX_LINES]), is_partial=is_partial or len(lines) > _MAX_LINES)
+def _inflate(data: bytes, max_bytes: int) -> tuple[bytes, bool]:
+    """Return the beginning of a gzip file's content, and whether that is all. `bgzip` writes many short members."""
+    content = bytearray()
+    with suppress(zlib.error):
+        for _ in range(_MAX_GZIP_MEMBERS):
+            stream = zlib.decompressobj(zlib.MAX_WBITS | 16)
+            content += stream.decompress(data, max_bytes - len(content))
+            data = stream.unused_data
+            if not (stream.eof and data) or len(content) >= max_bytes:
+                return bytes(content), stream.eof and not data
+    return bytes(content), False
+
+
+def _cut_between_characters(data: bytes, max_bytes: int) -> bytes:
+    """Shorten the beginning of a file so that it ends inside no character of UTF-8 or UTF-16."""
+    last = min(max_bytes, len(data) - 2) // 2 * 2
+    for end in range(last, max(last - 1024, 0), -2):
+        is_continuation = 0x80 <= data[end] <= 0xBF  # noqa: PLR2004 - the later bytes of a character in UTF-8
+        if not is_continuation and {*data[end : end + 2]}.isdisjoint(b"\xdc\xdd\xde\xdf"):  # a low surrogate
+            return data[:end]
+    return data[:max_bytes]
+
+
+def _preview_table(name: str, text: str, *, is_partial: bool) -> Preview | None:
+    """Return the preview of a table, or None if a value might appear under the wrong heading."""
+    try:
+        table = parse_table(name, text, is_preview=True)
+        rows = [*islice(table.iter_rows(), _MAX_ROWS + 1)]
+    except TableError:
+        return None
+    is_unsplit = len(table.columns) == 1 and any(separator in row.cells[0] for row in rows for separator in SEPARATORS)
+    if not table.is_certain or table.unnamed_columns or is_unsplit:
+        return None
+    return Preview(
+        columns=_format_row(table.columns),
+        rows=[_format_row(row.cells) for row in rows[:_MAX_ROWS]],
+        is_partial=is_partial or len(rows) > _MAX_ROWS or len(table.columns) > _MAX_COLUMNS,
+        note=table.describe_skipped(),
+    )
+
+
+def _preview_text(text: str, *, is_partial: bool) -> Preview:
+    shown = "".join(text[:_HEAD_BYTES].splitlines(keepends=True)[:_MAX_LINES])
+    return Preview(text=shown, is_partial=is_partial or len(shown) < len(text))
 
 
 def preview_value(output: Json) -> list[Preview]:

@@ -8,10 +8,12 @@ import pickle
 from collections import defaultdict
 from fractions import Fraction
 from importlib import import_module
+from io import BytesIO
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from openpyxl import Workbook
 
 from warrener.sdk.encoding import strip_previews
 from warrener.sdk.previews import add_previews
@@ -39,6 +41,59 @@ def encode(value: Any) -> Any:
 def test_compressed_table_shows_its_first_rows() -> None:
     found = preview("a.CSV.gz", gzip.compress(b"a,b\n" + b'1,"x,y"\n' * 100_000))
     assert found == Preview(columns=["a", "b"], rows=[["1", "x,y"]] * 50, is_partial=True)
+
+
+@pytest.mark.parametrize(("path", "text", "table", "note"), [
+    ("a.tsv", '"mean"\t"p"\n"g1"\t1\t2\n', [["", "mean", "p"], ["g1", "1", "2"]], ""),
+    ("a.tsv", 'a\tb\n1\t"x\n2\ty\n', [["a", "b"], ["1", '"x'], ["2", "y"]], ""),
+    ("a.csv", "a,b\n##1,x\n", [["a", "b"], ["##1", "x"]], ""),
+    ("a.csv", "# by R, 4.1, today\na,b\n1,2\n", [["a", "b"], ["1", "2"]], "skipped line 1"),
+    ("a.csv", "# x,y\n1,2\n", [["# x", "y"], ["1", "2"]], ""),
+    ("a.csv", "a;a\n1,5;2\n", [["a", "a"], ["1,5", "2"]], ""),
+])  # fmt: skip
+def test_values_are_under_their_headings(path: str, text: str, table: list[list[str]], note: str) -> None:
+    assert preview(path, text.encode()) == Preview(columns=table[0], rows=table[1:], note=note)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a,b\n1,5,2\n",
+        "# note, by me\na,b\n1,2\n",
+        "Project,Liver,\na,b,c\n1,2,3\n",
+        "Counts\na\tb\nc\t2\n",
+        'a\tb\n1\t"x\n2\ty"\n',
+    ],
+)
+def test_ambiguous_table_is_shown_as_text(text: str) -> None:
+    assert preview("a.csv", text.encode()) == Preview(text=text)
+
+
+def test_vcf_shows_its_variants_below_thousands_of_contigs() -> None:
+    contigs = b"##contig=<ID=chrUn_KI270302v1,length=2274,assembly=GRCh38>\n" * 1_500
+    parts = (contigs, contigs, b"#CHROM\tPOS\tINFO\nchr1\t7\tDP=3;AF=0.5,0.1\n", b"")
+    rows = [["chr1", "7", "DP=3;AF=0.5,0.1"]]
+    expected = Preview(columns=["#CHROM", "POS", "INFO"], rows=rows, note="skipped lines 1-3000")
+    assert preview("a.vcf", b"".join(parts)) == preview("a.vcf.gz", b"".join(map(gzip.compress, parts))) == expected
+
+
+def test_workbook_shows_its_first_worksheet() -> None:
+    workbook = Workbook()
+    for row in (["a", "b"], [1.0, "#N/A"]):
+        workbook.worksheets[0].append(row)
+    workbook.create_sheet("other").append(["c"])
+    workbook.save(file := BytesIO())
+    expected = Preview(columns=["a", "b"], rows=[["1", "#N/A"]], note="skipped all worksheets but 'Sheet'")
+    assert preview("a.xlsx", file.getvalue()) == expected
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+@pytest.mark.parametrize("start", ["", "a", "ab", "abc"])
+def test_text_that_is_cut_inside_a_character_keeps_its_encoding(start: str, encoding: str) -> None:
+    text = start + "é日😀" * 3_000
+    shown = preview("a.txt", text.encode(encoding)).text
+    assert shown[:1_000] == text[:1_000]
+    assert text.startswith(shown)
 
 
 def test_endless_line_is_inflated_only_in_part() -> None:

@@ -36,7 +36,7 @@ from warrener_services.gateway.request_errors import describe_error
 from warrener_services.gateway.routes.dependencies import GatewayDep
 from warrener_services.gateway.run_reader import RunReader, open_run
 from warrener_services.gateway.web.documents import STORAGE_SCRIPT, get_document_type, get_media_type, insert_at_start
-from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file
+from warrener_services.gateway.web.previews import Preview, load_preview
 from warrener_services.gateway.web.rendering import get_base_path, render
 from warrener_services.gateway.web.run_results import list_published_files
 
@@ -64,8 +64,7 @@ async def show_file(request: Request, run: str, path: _PathQuery, gateway: Gatew
     row = await _find_run_with_file(gateway, run, path)
     reader = await open_run(gateway, row.id)
     try:
-        file = await reader.read_start(path, START_BYTES)
-        preview = preview_file(path, file)
+        file, preview = await load_preview(reader, path)
     except WarrenerError as error:
         file = None
         preview = Preview(problem=str(error))
@@ -84,7 +83,7 @@ async def get_content(request: Request, run: str, path: _PathQuery, gateway: Gat
         if document_type == "pdf":
             name = {"Content-Disposition": f"inline; filename*=UTF-8''{quote(posixpath.basename(path), safe='')}"}
             return await reader.respond(request, path, "application/pdf", _FRAME_HEADERS | name)
-        if image_type := preview_file(path, await reader.read_start(path, START_BYTES)).image_type:
+        if image_type := (await load_preview(reader, path))[1].image_type:
             return await reader.respond(request, path, image_type, _IMAGE_HEADERS)
         raise NotFoundError(f"{path[:200]} cannot be shown; download it instead")
     except WarrenerError as error:

@@ -42,7 +42,7 @@ from warrener_services.gateway.web.grids import SAMPLES_PER_PAGE, load_sample_gr
 from warrener_services.gateway.web.internal_tasks import hide_in_graph, hide_in_timeline
 from warrener_services.gateway.web.live import is_live_render
 from warrener_services.gateway.web.log_viewer import Level, load_log_tail, load_run_log
-from warrener_services.gateway.web.previews import START_BYTES, Preview, preview_file
+from warrener_services.gateway.web.previews import Preview, load_preview
 from warrener_services.gateway.web.rendering import get_base_path, render
 from warrener_services.gateway.web.result_tables import ROWS_PER_PAGE, load_result_table
 from warrener_services.gateway.web.run_results import RunResults, load_run_results
@@ -305,10 +305,10 @@ async def _load_files(gateway: GatewayContext, run: str, path: str, start: int) 
     """Return a page of a directory, or the preview of a file, or the reason why neither can be read."""
     try:
         reader = await open_run(gateway, run)
-        page = await reader.read_start(path, START_BYTES, first_entry=start)
+        page, preview = await load_preview(reader, path, start)
     except (NotFoundError, ConflictError) as error:
         return {"listing": None, "preview": Preview(problem=str(error))}
-    return {"listing": page, "preview": preview_file(path, page) if page.entries is None else None}
+    return {"listing": page, "preview": preview if page.entries is None else None}
 
 
 def _read_query(request: Request, *names: str) -> dict[str, str]:
