@@ -289,7 +289,7 @@ class JobFiles(JobStorage):
             entries = await retry(files.share, entries, self.host.get_store(dispatch.project))
         try:  # The context has been on the job's host, which is not trusted.
             inputs, input_digest, warnings, origins = _CONTEXT.validate_json(collected.context)
-            outputs = _add_notes(Manifest(entries), spec, origins)
+            outputs = _add_notes(Manifest(entries), dispatch.task_name, spec, origins)
             digest = collected.output_manifest if len(outputs) == len(entries) else ""
             with translate_os_errors("cannot store the job's outputs"):
                 digest = digest or (await retry(files.save, outputs) if outputs else "")
@@ -343,7 +343,7 @@ class JobFiles(JobStorage):
             await run_in_thread(record_locations, adopted)
             others = (entry._replace(source="") for entry in entries)
             outputs = Manifest([*others, *await files.share(adopted)]).validate()
-            noted = _add_notes(outputs, spec, _find_origins(resolved))
+            noted = _add_notes(outputs, assignment.dispatch.task_name, spec, _find_origins(resolved))
             assignment.files = TaskFiles(
                 outputs=await files.save(noted) if noted else "",
                 output_digest=outputs.content_digest if outputs else "",
@@ -492,10 +492,9 @@ def _find_origins(resolved: ResolvedInputs) -> list[Origin]:
     return Lineage(selected.upstream).find_origins(selected.spec.inputs, resolved.entries)
 
 
-def _add_notes(outputs: Manifest, spec: JobSpec, origins: Sequence[Origin]) -> Manifest:
+def _add_notes(outputs: Manifest, task: str, spec: JobSpec, origins: Sequence[Origin]) -> Manifest:
     """Return the outputs of a job with what `publish` needs to know to replace them later."""
-    varying = (name for name in spec.outputs if "*" in name or name in spec.optional)
-    notes = build_notes(outputs, varying, origins if outputs else ())
+    notes = build_notes(outputs, task, spec.outputs, {*spec.optional}, origins if outputs else ())
     return Manifest([*notes, *outputs]) if notes else outputs
 
 
