@@ -24,6 +24,7 @@ import structlog
 from warrener.config.settings import Settings
 from warrener.core.errors import InvalidRequestError, WarrenerError, flatten_exceptions
 from warrener.core.gc_tuning import end_service_imports, set_gc_thresholds
+from warrener.core.utf8_mode import restart_in_utf8_mode
 from warrener.runtime.crash_points import arm_from_environment
 from warrener.runtime.logs import configure_logs
 
@@ -49,6 +50,7 @@ def run_service(run: Callable[[Settings], Awaitable[None]], *, name: str, settin
     Returns:
         The exit code for the process.
     """
+    restart_in_utf8_mode()
     from warrener.membership.discovery import discover_settings
     from warrener.membership.serf.agent import run_configured_agent
     from warrener.runtime.config_sync import sync_dynamic_config

@@ -13,6 +13,7 @@ from typing import Annotated, Any
 import typer
 
 from warrener.core.errors import ChoiceRequiredError, InvalidRequestError, NotificationWarning, WarrenerError
+from warrener.core.utf8_mode import restart_in_utf8_mode
 from warrener_services.cli.command_groups import ExtensibleCommandGroup, load_command_app
 from warrener_services.cli.core_commands import CORE_COMMANDS
 from warrener_services.cli.formatting.terminal import print_error, print_stderr
@@ -159,4 +160,5 @@ def main(early_start: AbstractContextManager[object] | None = None) -> None:
 
 
 if __name__ == "__main__":
+    restart_in_utf8_mode()
     main()

@@ -32,6 +32,7 @@ from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidRequestError, TaskFailedError
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.shell_and_paths import is_url
+from warrener.core.utf8_mode import get_utf8_variables
 from warrener.files.base import WaitReporter
 from warrener.files.directory_store import DigestMismatchError, DirectoryStore
 from warrener.files.manifest import Entry, FileView, Manifest, PathPatterns, is_inner_path
@@ -138,7 +139,8 @@ class FunctionJobs:
         parts = (text[start : start + _ENV_VALUE_CHARS] for start in range(0, len(text), _ENV_VALUE_CHARS))
         # A workflow function must iterate over a set in the same order when it is replayed. It shares its preloaded
         # libraries with its tasks, so these get the same seed.
-        env = {"PYTHONHASHSEED": "0", **spec.env, **{f"{CALL_ENV_PREFIX}{n}": part for n, part in enumerate(parts)}}
+        env = {"PYTHONHASHSEED": "0", **get_utf8_variables(), **spec.env}
+        env |= {f"{CALL_ENV_PREFIX}{n}": part for n, part in enumerate(parts)}
         argv = (self._choose_interpreter(spec), "-u", "-c", BOOTSTRAP, str(code["sdk"]))
         return spec.model_copy(update={"argv": argv, "env": env})
 

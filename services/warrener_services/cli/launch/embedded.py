@@ -18,11 +18,13 @@ from pathlib import Path
 
 from warrener.client.state_directory import ServerClaim, read_record
 from warrener.core.gc_tuning import begin_service_imports, has_user_modules
+from warrener.core.utf8_mode import restart_in_utf8_mode
 from warrener_services.cli.launch.control import ControlServer
 
 
 def main(state: str, project: str, lock_fd: str, listener_fd: str) -> None:
     """Run the services until the server is no longer needed."""
+    restart_in_utf8_mode()
     begin_service_imports()
     last_exit_handler = ExitStack()
     atexit.register(last_exit_handler.close)  # The handlers that are registered later run before it.

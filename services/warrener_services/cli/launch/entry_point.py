@@ -22,6 +22,8 @@ import signal
 import socket
 import sys
 
+from warrener.core.utf8_mode import restart_in_utf8_mode
+
 # ruff: noqa: PTH100, PTH113, PTH118, PTH120, PTH123
 
 TYPE_CHECKING = False
@@ -37,6 +39,7 @@ _FORWARDED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQU
 
 def main() -> None:
     """Run a command, in a child of the command server if possible."""
+    restart_in_utf8_mode()
     if can_hand_over(sys.argv[1:]) and None not in (sys.stdin, sys.stdout, sys.stderr):
         connection = socket.socket(socket.AF_UNIX)
         if child := _request_child(connection):
