@@ -18,6 +18,7 @@ from warrener.workflows.loader import load_workflow, set_directory
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.sources import find_missing_inputs
 from warrener.workflows.spec.params import ParamSpec
+from warrener.workflows.spec.value_types import ValueType
 
 if TYPE_CHECKING:
     from warrener.packaging.python_definitions import CallerOptions
@@ -52,6 +53,8 @@ class LoadedWorkflow:
     """The lines of a Python workflow's decorators that have `target="local"`."""
     configuration: tuple[Json, ...] = ()
     """The files from which its values have come; see `warrener.workflows.configuration_files`."""
+    value_types: frozenset[ValueType] = frozenset()
+    """The notes about `params`, which become part of the definition."""
 
 
 def load_workflow_file(

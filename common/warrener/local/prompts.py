@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json
-from warrener.workflows.loader import parse_param_text
+from warrener.workflows.param_values import ValueReader
 from warrener.workflows.spec.params import ParamSpec, resolve_params
 
 
@@ -24,7 +24,7 @@ def _ask(name: str, spec: ParamSpec) -> Json:
         sys.stderr.flush()
         text = input()
         try:
-            given = {name: parse_param_text(spec, text, name)} if text else {}
+            given = ValueReader({name: spec}).read_text(name, text, name) if text else {}
             return resolve_params({name: spec}, given, (), "field")[name]
         except InvalidWorkflowError as error:
             sys.stderr.write(f"{error.problems[0]}\n")

@@ -21,7 +21,14 @@ from typing import Any, NamedTuple
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.core.task_queues import LOCAL_TARGET
-from warrener.core.validation_messages import JsonPath, ValidationProblem, format_path, format_problems, suggest_name
+from warrener.core.validation_messages import (
+    JsonPath,
+    ValidationProblem,
+    find_non_json,
+    format_path,
+    format_problems,
+    suggest_name,
+)
 from warrener.files.manifest import FUNCTIONS_DIR, VARIABLES_DIR
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.fs.project_environment import find_project_python
@@ -29,7 +36,6 @@ from warrener.fs.python_projects import find_project_root
 from warrener.packaging.function_packages import FunctionPackage
 from warrener.packaging.python_parameters import (
     WorkflowParameter,
-    declare_fields,
     list_computed_defaults,
     list_parameters,
 )
@@ -61,6 +67,7 @@ from warrener.workflows.loader import inline_software_files
 from warrener.workflows.param_layers import as_replacement
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.params import (
+    OTHER_FIELDS,
     ParamSpec,
     fill_defaults,
     parse_params,
@@ -180,26 +187,33 @@ class DefinitionBuilder:
         """The workflow's directory."""
         return find_project_root(self.file)
 
-    def declare_params(self) -> dict[str, ParamSpec]:
-        """Return the parameters that the signature declares."""
+    def declare_params(self, *, has_shapes: bool = False) -> dict[str, ParamSpec]:
+        """Return the parameters that the signature declares, optionally with the types of what is inside them."""
         problems: list[ValidationProblem] = []
-        declared = parse_params(self._declarations, problems)
+        declared = parse_params(self._list_declarations(has_shapes=has_shapes), problems)
         if problems:
             raise InvalidWorkflowError(format_problems(problems, lambda path: f"{self._location}: {format_path(path)}"))
         return declared
 
+    def _list_declarations(self, *, has_shapes: bool) -> dict[str, Json]:
+        return {
+            name: fields | (self._parameters[name].declare_shape() if has_shapes else {})
+            for name, fields in self._declarations.items()
+        }
+
     def declare_nested_params(self) -> dict[str, ParamSpec]:
-        """Like `declare_params`, but with the fields of dataclasses and pydantic models; see `declare_fields`."""
-        declared = self.declare_params()
+        """Return the parameters for reading and listing values, with the `fields` of dataclasses and models."""
+        declared = self.declare_params(has_shapes=True)
         for name, spec in declared.items():
-            declared[name] = spec.model_copy(update={"fields": declare_fields(self._parameters[name].hint)})
+            if spec.shape is not None and spec.shape.fields and {*spec.shape.fields} != {OTHER_FIELDS}:
+                declared[name] = spec.model_copy(update={"fields": spec.shape.fields})
         return declared
 
     def check_fields(self, layer: Mapping[str, Any]) -> None:
-        """Reject the unknown and invalid keys in the values for dataclasses and pydantic models."""
-        nested = {name: spec for name, spec in self.declare_nested_params().items() if spec.fields}
-        mappings = {name: layer[name] for name in nested if isinstance(layer.get(name), dict)}
-        if problems := validate_layer(nested, mappings):
+        """Reject what is unknown or invalid inside those values that are JSON."""
+        nested = {name: spec for name, spec in self.declare_params(has_shapes=True).items() if spec.shape}
+        values = {name: layer[name] for name in nested if name in layer and not any(find_non_json(layer[name]))}
+        if problems := validate_layer(nested, values):
             raise InvalidWorkflowError(format_problems(problems))
 
     def merge_defaults(self, layer: Mapping[str, Any]) -> dict[str, Any]:
@@ -228,7 +242,9 @@ class DefinitionBuilder:
         """
         constants = ConstantStore()
         fixed = self._encode_constants(arguments or {}, constants)
-        declarations = {name: fields for name, fields in self._declarations.items() if name not in fixed}
+        # A call from Python may contradict an annotation, as it could without Warrener.
+        declarations = self._list_declarations(has_shapes=caller is None)
+        declarations = {name: fields for name, fields in declarations.items() if name not in fixed}
         # A deployed workflow computes such a default in each run, as a script would.
         computed = list_computed_defaults(self._workflow.function) & declarations.keys() if arguments is None else set()
         for name in computed:

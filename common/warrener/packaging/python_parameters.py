@@ -16,22 +16,20 @@ import typing
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import date
 from enum import Enum
-from pathlib import Path, PurePath
+from pathlib import PurePath
 from types import NoneType
 from typing import Any
 
-from pydantic import BaseModel, RootModel
-
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
+from warrener.core.validation_messages import ValidationProblem
 from warrener.packaging.user_code import locate_function
 from warrener.sdk.conversion import convert, describe_type, get_field_types
 from warrener.sdk.encoding import SerializationError
-from warrener.sdk.parameter_types import declare_type, get_main_type, list_alternatives
+from warrener.sdk.parameter_types import declare_inside, declare_type, get_main_type, list_alternatives
 from warrener.sdk.serialization import to_plain_json
-from warrener.workflows.spec.params import OTHER_FIELDS, ParamSpec
+from warrener.workflows.spec.params import parse_params
 
 
 @dataclass(frozen=True)
@@ -60,6 +58,17 @@ class WorkflowParameter:
             return {**fields, "default": self.to_json(self.default)}
         return {**fields, "required": NoneType not in list_alternatives(self.hint)}
 
+    def declare_shape(self) -> dict[str, Json]:
+        """Return the `shape` to add to that entry. An annotation that its own default contradicts has none."""
+        inside = (
+            {"shape": {"type": "any"}}
+            if self.hint is Any and self.default is not inspect.Parameter.empty
+            else declare_inside(self.hint)
+        )
+        problems: list[ValidationProblem] = []
+        parse_params({"value": self.declare() | inside}, problems)
+        return {} if problems else inside
+
     def describe(self) -> dict[str, Json]:
         """Return the details of the tag `data`: the type, and for the web UI's form, the fields of a dataclass."""
         details = {"as": describe_type(self.hint)}
@@ -87,46 +96,6 @@ class WorkflowParameter:
         if value is None and not self.is_optional:
             raise ValueError("None is not allowed; to allow it, annotate the parameter with `… | None`")
         return convert(value, describe_type(self.hint))
-
-
-def declare_fields(hint: Any, outer: tuple[type, ...] = ()) -> dict[str, ParamSpec] | None:
-    """Return the fields of a dataclass or a pydantic model, or None for another type.
-
-    The result is for parsing, checking and listing values. The class itself supplies the defaults of missing fields.
-    `outer` has the classes that contain this one.
-    """
-    cls = get_main_type(hint)
-    if not isinstance(cls, type) or cls in outer or issubclass(cls, RootModel):
-        return None
-    fields: dict[str, ParamSpec] = {}
-    if issubclass(cls, BaseModel):
-        for name, info in cls.model_fields.items():
-            spec = _declare_field(info.annotation, info.default, (*outer, cls), is_required=info.is_required())
-            spec = spec.model_copy(update={"description": info.description or ""})
-            fields |= dict.fromkeys((name, info.alias or name), spec)
-        has_aliases = any(info.validation_alias != info.alias for info in cls.model_fields.values())
-        if has_aliases or cls.model_config.get("extra") == "allow" or cls.model_computed_fields:
-            fields[OTHER_FIELDS] = ParamSpec()
-    elif dataclasses.is_dataclass(cls):
-        hints = get_field_types(cls)
-        for field in dataclasses.fields(cls):
-            is_required = field.init and field.default is field.default_factory is dataclasses.MISSING
-            field_hint = hints.get(field.name, Any)
-            fields[field.name] = _declare_field(field_hint, field.default, (*outer, cls), is_required=is_required)
-    return fields or None
-
-
-def _declare_field(hint: Any, default: Any, outer: tuple[type, ...], *, is_required: bool) -> ParamSpec:
-    main = get_main_type(hint)
-    fields = declare_fields(hint, outer)
-    # Other types have several forms as JSON, which only their conversion can check.
-    is_plain = fields or main in (bool, int, float, str, Path, date) or typing.get_origin(main) is typing.Literal
-    return ParamSpec(
-        **(declare_type(main) if is_plain else {}),
-        default=default if type(default) in (bool, int, float, str) else None,
-        required=is_required and NoneType not in list_alternatives(hint) and main is not Any,
-        fields=fields,
-    )
 
 
 def _is_equivalent(converted: Any, given: Any) -> bool:

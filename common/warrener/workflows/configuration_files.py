@@ -14,9 +14,12 @@ from typing import Final, NamedTuple
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.json_utils import Json
 from warrener.fs.safe_io import read_text_limited
-from warrener.workflows.loader import parse_params_file
 from warrener.workflows.param_layers import as_replacement, drop_markers, merge_params
+from warrener.workflows.param_values import ValueReader
+from warrener.workflows.spec.params import parse_workflow_params
+from warrener.workflows.spec.value_types import ValueType
 from warrener.workflows.spec.workflow import ConfigurationSource
+from warrener.workflows.workflow_values import parse_values_file, read_files
 
 CONFIGURATION_FIELD: Final = "configuration_files"
 """The field of a definition that lists its `ConfigurationSource` entries."""
@@ -29,10 +32,12 @@ class Configuration(NamedTuple):
 
     config: Mapping[str, Json]
     params: Mapping[str, Json]
+    types: frozenset[ValueType] = frozenset()
+    """The notes about the files that have been read again."""
 
     def list_differences(self, other: Configuration) -> list[str]:
         """Return the dotted names of the values that a run would see differently."""
-        return [*_iter_differences(*(drop_markers(merge_params(*side)) for side in (self, other)))]
+        return [*_iter_differences(*(drop_markers(merge_params(side.config, side.params)) for side in (self, other)))]
 
 
 def parse_configuration_sources(definition: Mapping[str, Json]) -> list[Json]:
@@ -62,7 +67,10 @@ def read_configuration_files(paths: Iterable[str]) -> dict[str, str]:
 
 
 def apply_edits(
-    sources: Sequence[Mapping[str, Json]], texts: Mapping[str, str], current: Configuration
+    definition: Mapping[str, Json],
+    sources: Sequence[Mapping[str, Json]],
+    texts: Mapping[str, str],
+    current: Configuration,
 ) -> tuple[Configuration, list[Json]]:
     """Return a run's values and sources as they are with the present texts of its files.
 
@@ -76,12 +84,18 @@ def apply_edits(
         if any(path not in texts for path in source["paths"]):
             updated.append(source)
             continue
-        layers = [parse_params_file(texts[path], path)[0] for path in source["paths"]]
-        if source.get("values") is None:
-            current = current._replace(config=merge_params(*layers))
+        is_config = source.get("values") is None
+        declared = {"params": definition.get("params")} if is_config else {**definition, "config": current.config}
+        reader = ValueReader(parse_workflow_params(declared, []))
+        layer = read_files(
+            reader, [parse_values_file(texts[path], path) for path in source["paths"]], is_config=is_config
+        )
+        current = current._replace(types=current.types | reader.types)
+        if is_config:
+            current = current._replace(config=layer)
             updated.append(source)
         else:
-            values = merge_params(*layers, source.get("overrides", {}))
+            values = merge_params(layer, source.get("overrides", {}))
             current = current._replace(params=_apply_changes(current.params, source["values"], values))
             updated.append({**source, "values": values})
     return current, updated

@@ -26,7 +26,8 @@ from warrener.core.validation_messages import (
 )
 from warrener.core.yaml_shorthands import ensure_list
 from warrener.scheduling.retries import Duration, PositiveDuration
-from warrener.workflows.loader import build_locator, parse_yaml, read_source_file
+from warrener.workflows.loader import read_source_file
+from warrener.workflows.yaml_reader import build_locator, parse_yaml
 from warrener_plugins.autoscaler.policy import ScalingPolicy
 
 _APP_QUEUE_PATTERN = re.compile(r"call\.(.+)")

@@ -26,8 +26,9 @@ from warrener.core.validation_messages import convert_validation_error, format_p
 from warrener.core.yaml_shorthands import ensure_list
 from warrener.scheduling.alerts import OWNER_ALERT_KINDS, TASK_FAILURE_KINDS, Alert, AlertKind, Severity
 from warrener.scheduling.retries import PositiveDuration
-from warrener.workflows.loader import parse_yaml, read_source_file
+from warrener.workflows.loader import read_source_file
 from warrener.workflows.spec.notify import describe_webhook, is_webhook, validate_webhook_url
+from warrener.workflows.yaml_reader import parse_yaml
 
 _TIME_PATTERN = re.compile(r"([01]?[0-9]|2[0-4]):([0-5][0-9])")
 Day = Literal["mon", "tue", "wed", "thu", "fri", "sat", "sun"]

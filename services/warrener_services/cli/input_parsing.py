@@ -28,9 +28,13 @@ from warrener.core.json_utils import Json
 from warrener.core.timezones import to_utc
 from warrener.core.validation_messages import MAX_PROBLEMS, MAX_SUGGESTION_CANDIDATES, format_path
 from warrener.fs.safe_io import read_text_limited
-from warrener.workflows.loader import ParamTextParser, load_workflow, parse_params_file, parse_yaml
+from warrener.workflows.loader import load_workflow
 from warrener.workflows.param_layers import REPLACE_KEY, merge_params
-from warrener.workflows.spec.params import ParamSpec, fill_defaults
+from warrener.workflows.param_values import ValueReader
+from warrener.workflows.spec.params import ParamSpec, fill_defaults, parse_workflow_params
+from warrener.workflows.spec.value_types import ValueType
+from warrener.workflows.workflow_values import parse_values_file, read_files
+from warrener.workflows.yaml_reader import parse_yaml
 from warrener_services.cli.formatting.terminal import print_stderr
 
 if TYPE_CHECKING:
@@ -80,7 +84,8 @@ def read_workflow(
         select: Reduces the workflow of a YAML file to what the run needs.
     """
     sources: list[Json] = []
-    read = partial(read_params, pairs=pairs, files=params_files, on_source=sources.append)
+    types = set[ValueType]()
+    read = partial(read_params, pairs=pairs, files=params_files, on_source=sources.append, on_types=types.update)
     with prepare_attachments(code_dir, env) as attachments:
         uploaded = attachments.package.paths if attachments.package else ()
 
@@ -90,7 +95,8 @@ def read_workflow(
         if file == "-":
             definition = read_definition(file, check, attachments)
             params = read(definition.params)
-            return LoadedWorkflow(definition, attachments.package, Path.cwd(), params, configuration=(*sources,))
+            workflow = LoadedWorkflow(definition, attachments.package, Path.cwd(), params, configuration=(*sources,))
+            return replace(workflow, value_types=frozenset(types))
         path, name = split_workflow_name(file)
         workflow = load_workflow_file(
             path,
@@ -105,7 +111,8 @@ def read_workflow(
     if is_sweep:
         workflow = replace(workflow, params=read(workflow.definition.params))
     configuration = (*workflow.configuration, *sources[-1:])
-    return replace(workflow, package=attachments.package or workflow.package, configuration=configuration)
+    package = attachments.package or workflow.package
+    return replace(workflow, package=package, configuration=configuration, value_types=frozenset(types))
 
 
 def read_stdin() -> str:
@@ -116,8 +123,6 @@ def read_stdin() -> str:
         return read_text_limited(sys.stdin.buffer)
     except OSError as error:
         raise InvalidWorkflowError([f"stdin: cannot be read: {error.strerror}"]) from error
-    except UnicodeDecodeError as error:
-        raise InvalidWorkflowError([f"stdin: is not valid UTF-8 (byte {error.start})"]) from error
 
 
 def parse_datetime(text: str) -> datetime:
@@ -165,17 +170,24 @@ def read_params(
     pairs: Sequence[str],
     files: Sequence[Path] = (),
     on_source: Callable[[Json], None] = lambda _: None,
+    *,
+    on_types: Callable[[set[ValueType]], None] = lambda _: None,
+    earlier: Mapping[str, Json] | None = None,
 ) -> dict[str, Json]:
     """Merge the parameters in some files and in `name=value` pairs, in that order. Warn about likely misspellings.
 
-    `on_source` receives the `ConfigurationSource` of the files, if they can be read again.
+    `on_source` receives the `ConfigurationSource` of the files, if they can be read again, and `on_types` the notes
+    for scripts. `earlier` has the values of the run that these change.
 
     Raises:
         InvalidRequestError: If a file or a pair is invalid.
     """
-    layers = [parse_params_file(_read_text(str(file), f"--params {file}"), str(file))[0] for file in files]
-    overrides = _parse_declared_pairs(declared, pairs, "-p", "a parameter")
-    params = merge_params(*layers, overrides)
+    reader = ValueReader(declared)
+    reader.add_earlier(earlier or {})
+    from_files = read_files(reader, [parse_values_file(_read_text(str(f), f"--params {f}"), str(f)) for f in files])
+    overrides = _parse_declared_pairs(reader, pairs, "-p", "a parameter")
+    params = merge_params(from_files, overrides)
+    on_types(reader.types)
     if files and all(file.is_file() and not file.absolute().is_relative_to("/dev") for file in files):
         on_source({"paths": [str(file.absolute()) for file in files], "values": params, "overrides": overrides})
     for warning in _find_similar_keys(declared, fill_defaults(declared, {}), params, ("params",)):
@@ -202,12 +214,9 @@ def _find_similar_keys(
                 yield f"{format_path((*path, key))} is a new key; did you mean '{similar}'?"
 
 
-def _parse_declared_pairs(
-    declared: Mapping[str, ParamSpec], pairs: Sequence[str], option: str, label: str
-) -> dict[str, Json]:
+def _parse_declared_pairs(reader: ValueReader, pairs: Sequence[str], option: str, label: str) -> dict[str, Json]:
     values: dict[str, Json] = {}
     names = set[str]()
-    parser = ParamTextParser(declared)
     for pair in pairs:
         name, equals, text = pair.partition("=")
         if not equals or not name:
@@ -216,7 +225,7 @@ def _parse_declared_pairs(
             raise InvalidRequestError(f"{option} {pair!r}: {name} is set more than once")
         names.add(name)
         try:
-            values = merge_params(values, parser.parse(name, text, f"{option} {name}={text!r}"))
+            values = merge_params(values, reader.read_text(name, text, f"{option} {name}={text!r}"))
         except InvalidWorkflowError as error:
             raise InvalidRequestError(error.problems[0]) from error
     return values
@@ -231,7 +240,9 @@ def read_answer(client: Client, run: str, task: str, pairs: Sequence[str], *, ma
     with suppress(NotFoundError):  # A later run of the chain may have the task.
         fields = client.get_task(run, task).approval_fields if pairs or asks else {}
     declared = {name: ParamSpec.model_validate(spec) for name, spec in fields.items()}
-    return ask_for_values(declared) if asks else _parse_declared_pairs(declared, pairs, "--answer", "a value")
+    return (
+        ask_for_values(declared) if asks else _parse_declared_pairs(ValueReader(declared), pairs, "--answer", "a value")
+    )
 
 
 def read_run_params(
@@ -241,15 +252,13 @@ def read_run_params(
     files: Sequence[Path] = (),
     on_source: Callable[[Json], None] = lambda _: None,
 ) -> dict[str, Json]:
-    """Read new values for the parameters of a run. A value that is text stays text, such as `1.10`."""
-    current = client.get_params(run) if pairs else {}
-    return read_params({name: _declare_like(value) for name, value in current.items()}, pairs, files, on_source)
-
-
-def _declare_like(value: Json) -> ParamSpec:
-    if isinstance(value, dict):
-        return ParamSpec(default={}, fields={key: _declare_like(item) for key, item in value.items()})
-    return ParamSpec(type="string" if isinstance(value, str) else None, default=value)
+    """Read new values for the parameters of a run, as its workflow declares them."""
+    if not (pairs or files):
+        return {}
+    current = client.get_status(run, max_tasks=0)
+    workflow = client.get_workflow(current.workflow, project=current.project, source_run=current.id)
+    declared = parse_workflow_params(workflow.definition or {}, [])
+    return read_params(declared, pairs, files, on_source, earlier=client.get_params(run))
 
 
 def parse_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
@@ -278,6 +287,5 @@ def read_mapping(file: str) -> dict[str, Json]:
 def _read_text(file: str, label: str) -> str:
     try:
         return read_stdin() if file == "-" else read_text_limited(Path(file))
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not valid UTF-8"
-        raise InvalidRequestError(f"{label}: cannot be read: {reason}") from error
+    except OSError as error:
+        raise InvalidRequestError(f"{label}: cannot be read: {error.strerror}") from error

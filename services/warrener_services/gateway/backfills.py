@@ -173,7 +173,7 @@ async def _validate_runs(
     parts = []
     for first in range(0, len(times), MAX_PAGE_SIZE):
         body = await asyncio.to_thread(build_body, times[first : first + MAX_PAGE_SIZE])
-        parts.append(await validate_submission(gateway, deployed.project, body, has_stored_owner=True))
+        parts.append(await validate_submission(gateway, deployed.project, body, has_stored_owner=True, new_params=()))
     rows = [run for part in parts for run in part.rows]
     for run in rows:
         run.is_backfill = True

@@ -50,7 +50,7 @@ from warrener.events.workflow_links import find_loops, find_misspelled_datasets,
 from warrener.scheduling.alerts import AlertKind
 from warrener.scheduling.timetables.cron import SearchDirection
 from warrener.scheduling.timetables.schedule import EPSILON
-from warrener.workflows.loader import load_workflow, parse_yaml
+from warrener.workflows.loader import load_workflow
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.run_admission import build_definition_row, get_owner_rejection
@@ -67,6 +67,7 @@ from warrener.workflows.spec.schedule import (
     try_load_schedule,
 )
 from warrener.workflows.targets_config import diff_configs
+from warrener.workflows.yaml_reader import parse_yaml
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.directory_checks import find_unreachable_directory, list_directory_needs
 from warrener_services.gateway.notify_checks import check_recipients
@@ -189,6 +190,7 @@ async def _validate_run(
         deployed.project,
         json.dumps({**run, "params": merge_params(schedule_params, params), **extra}).encode(),
         has_stored_owner=keeps_owner,
+        new_params=[*params],
     )
 
 

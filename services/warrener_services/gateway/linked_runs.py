@@ -25,7 +25,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleOccurrenceRow
 from warrener.db.rows.tasks import TaskRow
 from warrener.scheduling.timetables.schedule import EPSILON
-from warrener.workflows.configuration_files import CONFIGURATION_FIELD, parse_configuration_sources
+from warrener.workflows.configuration_files import CONFIGURATION_FIELD, drop_unchanged, parse_configuration_sources
 from warrener.workflows.spec.directory import WORKFLOW_DIRECTORY_FIELDS
 from warrener_services.gateway.changed_inputs import check_definition, check_requested_files, describe_changed_inputs
 from warrener_services.gateway.context import GatewayContext
@@ -300,4 +300,6 @@ async def validate_like_run(
         "logical_time": None if run.logical_time is None else run.logical_time.isoformat(),
         **fields,
     }
-    return await validate_submission(gateway, run.project, dump_json(submission).encode(), has_stored_owner=True)
+    changed = [*drop_unchanged(params, json.loads(run.params))]
+    body = dump_json(submission).encode()
+    return await validate_submission(gateway, run.project, body, has_stored_owner=True, new_params=changed)

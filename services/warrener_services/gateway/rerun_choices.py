@@ -39,6 +39,7 @@ from warrener.workflows.configuration_files import (
 )
 from warrener.workflows.param_layers import merge_params
 from warrener.workflows.planning.default_cache import is_incoming_stage
+from warrener.workflows.spec.value_types import add_value_types
 from warrener_services.gateway.command_variables import list_unknown_variables
 from warrener_services.gateway.context import GatewayContext
 from warrener_services.gateway.explanation_formatting import format_list
@@ -229,7 +230,7 @@ async def _decide_configuration(
         texts = await asyncio.to_thread(read_configuration_files, paths) | texts
     is_chosen = RerunChoice.NEW_CONFIG in fields.choose
     try:
-        edited, updated = await asyncio.to_thread(apply_edits, sources, texts, earlier)
+        edited, updated = await asyncio.to_thread(apply_edits, definition, sources, texts, earlier)
     except InvalidWorkflowError as error:
         if is_chosen:
             raise
@@ -240,14 +241,20 @@ async def _decide_configuration(
     if not (names := kept.list_differences(edited)):
         return definition, dict(kept.params), False
     if not is_chosen:
-        files = " or ".join(map(shlex.quote, _list_edited_paths(sources, texts, earlier)))
+        files = " or ".join(map(shlex.quote, _list_edited_paths(definition, sources, texts, earlier)))
         raise _refuse_edit(request, f"{files} has changed since the run was submitted, in {format_list(names)}")
     config = {"config": edited.config} if edited.config or "config" in definition else {}
-    return {**definition, **config, CONFIGURATION_FIELD: updated}, dict(edited.params), True
+    return (
+        add_value_types({**definition, **config, CONFIGURATION_FIELD: updated}, edited.types),
+        dict(edited.params),
+        True,
+    )
 
 
-def _list_edited_paths(sources: Sequence[Json], texts: Mapping[str, str], earlier: Configuration) -> list[str]:
-    edited = (source for source in sources if earlier.list_differences(apply_edits([source], texts, earlier)[0]))
+def _list_edited_paths(
+    definition: Mapping[str, Json], sources: Sequence[Json], texts: Mapping[str, str], earlier: Configuration
+) -> list[str]:
+    edited = (one for one in sources if earlier.list_differences(apply_edits(definition, [one], texts, earlier)[0]))
     return list_configuration_paths(edited) or [*texts]
 
 

@@ -6,7 +6,7 @@ import asyncio
 import pickle
 import sys
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from warrener.api.runs import SubmitResponse
@@ -229,11 +229,17 @@ def _check_run_quotas(
 
 
 async def validate_submission(
-    gateway: GatewayContext, project: str, body: bytes, *, has_stored_owner: bool = False
+    gateway: GatewayContext,
+    project: str,
+    body: bytes,
+    *,
+    has_stored_owner: bool = False,
+    new_params: Collection[str] | None = None,
 ) -> ValidatedSubmission:
     """Validate a submission on the event loop, in a thread or in a subprocess, so as not to block other requests.
 
-    With `has_stored_owner`, the owner in `body` is that of an existing run or deployment, and is not checked.
+    With `has_stored_owner`, the owner in `body` is that of an existing run or deployment, and is not checked. For
+    `new_params`, see `parse_submission`.
 
     Raises:
         MalformedRequestError: If the body does not match the API schema.
@@ -245,7 +251,7 @@ async def validate_submission(
     shards = gateway.get_shard_count()
     files = await gateway.get_admin_files()
     caller = BUILT_IN_ADMIN if has_stored_owner else current_access.get().caller
-    run_check = partial(parse_submission, body, now, shards, project, files, caller=caller)
+    run_check = partial(parse_submission, body, now, shards, project, files, caller=caller, new_params=new_params)
     submission = None
     # With YAML anchors, a short text can expand into a very large document.
     if len(body) <= _MAX_INLINE_BYTES and b"&" not in body:

@@ -34,8 +34,8 @@ from warrener.db.base import Transaction
 from warrener.db.rows.monitoring import RecentRun
 from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
-from warrener.workflows.loader import ParamTextParser, format_param_text
 from warrener.workflows.param_layers import build_layer, get_nested_value, merge_params
+from warrener.workflows.param_values import ValueReader, format_param_text
 from warrener.workflows.spec.notify import hide_webhook_paths
 from warrener.workflows.spec.params import ParamSpec, fill_defaults, flatten_params, parse_workflow_params
 from warrener.workflows.spec.schedule import render_schedule_params, try_load_schedule
@@ -312,14 +312,14 @@ def parse_param_texts(
 ) -> dict[str, Json]:
     """Return a request's `params` together with its parsed `param_texts`, or raise `InvalidWorkflowError`."""
     params = dict(values)
-    parser = ParamTextParser(declared)
+    reader = ValueReader(declared)
     problems = list[str]()
     for name, text in texts.items():
         label = format_path(("params", name))
         if name in values:
             problems.append(f"{label}: is given in both `params` and `param_texts`; remove one")
         try:
-            params = merge_params(params, parser.parse(name, text, label))
+            params = merge_params(params, reader.read_text(name, text, label))
         except InvalidWorkflowError as error:
             problems += error.problems
     if problems:

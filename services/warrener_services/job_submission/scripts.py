@@ -10,9 +10,11 @@ every target and container in the way that inputs do, at any size, and nothing i
 # ruff: noqa: ARG002 - a script needs few of the arguments
 from __future__ import annotations
 
+import json
 import math
 import re
 from collections.abc import Mapping, Sequence
+from datetime import UTC, date, datetime
 from functools import cache
 from importlib.resources import files
 from pathlib import Path
@@ -25,6 +27,7 @@ from warrener.files.manifest import Entry, PathPatterns
 from warrener.fs.threads import run_in_thread
 from warrener.messages.dispatches import Dispatch
 from warrener.targets.base import ContainerMount
+from warrener.workflows.param_values import restore_types
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission import script_support
 from warrener_services.job_submission.errors import translate_os_errors
@@ -92,18 +95,28 @@ def _build_support_files(spec: JobSpec, timeout_s: float | None) -> dict[str, by
         "input": _group_files([*map(get_input_path, spec.inputs)], spec.file_groups.get("inputs")),
         "output": _group_files([path for path in spec.outputs if path not in logs], spec.file_groups.get("outputs")),
         "log": _group_files(logs, [(name, None) for name in spec.log] if isinstance(spec.log, dict) else None),
-        "params": spec.params,
+        **restore_types({"params": spec.params, "config": spec.config}, spec.value_types),
         "wildcards": {name: _format_wildcard(value) for name, value in spec.wildcards.items()},
         "resources": _describe_resources(spec, timeout_s),
         "threads": _count_threads(spec),
         "rule": spec.rule,
-        "config": spec.config,
         "replaced": [path for path in logs if path not in PathPatterns(spec.inputs)],  # As under Snakemake.
     }
     if _is_r(spec):
         return {"profile.R": _read_code("profile.R"), "values.R": format_r_value(values).encode(errors="replace")}
     code = {name: _read_code(name) for name in ("warrener_main.py", "warrener_script.py")}
-    return {**code, "values.json": dump_json(values).encode()}
+    return {**code, "values.json": json.dumps(_tag_types(values)).encode()}
+
+
+def _tag_types(value: Json) -> Json:
+    """Return a value in the form that `warrener_script.py` reads. No other key of a mapping can be NUL."""
+    if isinstance(value, Mapping) and all(isinstance(key, str) for key in value):
+        return {key: _tag_types(item) for key, item in value.items()}
+    if isinstance(value, Mapping):
+        return {"\0": "dict", "value": [[key, _tag_types(item)] for key, item in value.items()]}
+    if isinstance(value, date):
+        return {"\0": type(value).__name__, "value": value.isoformat()}
+    return [*map(_tag_types, value)] if isinstance(value, (list, tuple)) else value
 
 
 @cache
@@ -144,16 +157,27 @@ def _describe_resources(spec: JobSpec, timeout_s: float | None) -> dict[str, int
 
 
 def format_r_value(value: Json) -> str:
-    """Return a JSON value as an R expression. A list of strings, or of numbers and Booleans, becomes a vector."""
+    """Return a value as an R expression. A list of strings, of dates, or of numbers and Booleans becomes a vector."""
     if isinstance(value, Mapping):
         entries = ",\n".join(map(format_r_value, value.values()))
-        return f"structure(list({entries}), names = {format_r_value([*value])})"
+        return f"structure(list({entries}), names = {format_r_value([*map(str, value)])})"
     if isinstance(value, (list, tuple)):
         types = {*map(type, value)}
-        function = "c" if types <= {str} or types <= {bool, int, float} else "list"
+        function = "c" if types <= {str} or types <= {bool, int, float} or types == {date} else "list"
         return function + "(" + ",\n".join(map(format_r_value, value)) + ")"
     if isinstance(value, str):  # Other characters stay as they are, so that paths are valid in every locale.
         return '"' + _R_ESCAPED_PATTERN.sub(lambda found: f"\\{ord(found[0]):03o}", value) + '"'
+    return _format_r_scalar(value)
+
+
+def _format_r_scalar(value: Json) -> str:
+    if isinstance(value, datetime):  # As in YAML, a time without an offset is in UTC.
+        seconds = (value if value.tzinfo else value.replace(tzinfo=UTC)).timestamp()
+        return f'as.POSIXct({seconds}, origin = "1970-01-01", tz = "UTC")'
+    if isinstance(value, date):
+        return f'as.Date("{value}")'
     if value is None or isinstance(value, bool):
         return "NULL" if value is None else str(value).upper()
+    if isinstance(value, float) and not math.isfinite(value):
+        return "NaN" if math.isnan(value) else "Inf" if value > 0 else "-Inf"
     return f"{value}L" if isinstance(value, int) and abs(value) <= _MAX_R_INTEGER else repr(value)

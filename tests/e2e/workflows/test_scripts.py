@@ -306,3 +306,23 @@ def test_debug_runs_a_script_with_its_object(tmp_path: Path) -> None:
     write_project(terminal, {"a.py": "raise SystemExit(f'got {snakemake.params.n * 2}')"}, tasks={"a": task})
     assert terminal.run("run", "w.yaml").returncode == 1
     assert "got 42" in terminal.run("debug", "last/a", typed="./.command.sh\n", SHELL="/bin/sh").stderr
+
+
+@pytest.mark.parametrize("suffix", LANGUAGES)
+def test_configuration_keeps_its_keys_dates_and_infinities(terminal: Terminal, suffix: str) -> None:
+    scripts = {
+        "py": "c = snakemake.config\n"
+        "print(c['budget'][2030] * 2, c['limit'] > 9, c['day'].year, c['at'].hour, c['extra'][7], file=open('o', 'w'))",
+        "R": "c <- snakemake@config\n"
+        "words <- c(c$budget[['2030']] * 2L, if (c$limit > 9) 'True', format(c$day, '%Y'), as.POSIXlt(c$at)$hour)\n"
+        "writeLines(paste(c(words, c$extra[['7']]), collapse = ' '), 'o')",
+    }
+    files = {
+        f"s.{suffix}": scripts[suffix],
+        "config.yaml": "budget: {2030: 1_000}\nlimit: .inf\nday: 2013-01-01\nat: 2013-01-01 06:00:00\nextra: {}\n",
+        "mine.yaml": "extra: {7: seven}\n",
+    }
+    tasks = {"t": {"script": f"s.{suffix}", "outputs": "o"}}
+    write_project(terminal, files, config="config.yaml", tasks=tasks, publish="o")
+    terminal.check_output("run", "w.yaml", "--params", "mine.yaml", "-p", "day=2014-02-03")
+    assert read_result(terminal, "o") == "2000 True 2014 6 seven\n"

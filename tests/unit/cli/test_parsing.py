@@ -81,8 +81,8 @@ def test_directory_is_rejected_as_workflow_file(tmp_path: Path) -> None:
 def test_stdin_is_decoded_like_file(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'\xef\xbb\xbf{"a": "\xf0\x9f\x98\x80"}'), "utf-8"))
     assert read_mapping("-") == {"a": "\N{GRINNING FACE}"}
-    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"workflow: \xff"), "utf-8"))
-    with pytest.raises(InvalidWorkflowError, match=r"stdin: is not valid UTF-8 \(byte 10\)"):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x81"), "utf-8"))
+    with pytest.raises(InvalidWorkflowError, match="stdin: cannot be read: it is binary"):
         read_definition("-")
 
 

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 
 from warrener.core.durations import parse_duration
 from warrener.core.errors import InvalidRequestError
-from warrener.workflows.loader import parse_yaml
+from warrener.workflows.yaml_reader import parse_yaml
 from warrener_services.cli.__main__ import app
 
 CASES = parse_yaml(Path(__file__).with_name("third_party_schedules.yaml").read_text(), "cases")[0]

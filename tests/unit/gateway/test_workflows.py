@@ -12,7 +12,7 @@ from tests.support.events_harness import EventsHarness
 from tests.support.scheduler_harness import call
 from warrener.client.requests import HttpRequest
 from warrener.core.errors import InvalidRequestError
-from warrener.workflows.loader import format_param_text, parse_param_text
+from warrener.workflows.param_values import ValueReader, format_param_text
 from warrener.workflows.spec.params import ParamSpec
 from warrener.workflows.spec.schedule import describe_schedule, serialize_schedule
 
@@ -50,7 +50,7 @@ def test_run_is_started_from_the_texts_of_an_earlier_run(harness: EventsHarness)
     assert (view.source_run, [item.last_run for item in view.run_definitions]) == (source, [source])
     assert "secret-path" not in view.model_dump_json()
     assert [(param.required, param.default, param.choices) for param in view.params] == [
-        (False, "a", None), (True, None, None), (False, "fast", ["fast", '"1"']),
+        (False, "a", None), (True, None, None), (False, "fast", ["fast", "1"]),
     ]  # fmt: skip
     run = start_from_form(harness, "w", **{param.name: param.value for param in view.params})
     assert (run.params, run.owner, run.state, run.id != source) == (values, "ada", "running", True)
@@ -79,13 +79,14 @@ def test_default_from_the_schedule_is_the_value_that_the_run_gets(harness: Event
     assert day.default == start_from_form(harness, "w").params["day"] == "2026-03-02"
 
 
-_TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=8) | st.sampled_from(["true", "1.10", "null", "~"])
+_CHARACTERS = st.characters(exclude_categories=["Cs"], min_codepoint=1)
+_TEXTS = st.text(_CHARACTERS, max_size=8) | st.sampled_from(["true", "1.10", "null", "~"])
 _SCALARS = st.booleans() | st.integers(-(2**53), 2**53) | st.floats(allow_nan=False, allow_infinity=False) | _TEXTS
 
 
 @given(st.recursive(_SCALARS, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(_TEXTS, inner, max_size=3)))
 def test_value_of_any_type_survives_its_text(value: Any) -> None:
-    assert parse_param_text(ParamSpec(), format_param_text(ParamSpec(), value), "p") == value
+    assert ValueReader({}).read_text("p", format_param_text(ParamSpec(), value), "p") == {"p": value}
 
 
 @pytest.mark.parametrize(

@@ -122,7 +122,7 @@ def test_prefixes_and_values_reach_nested_files(tmp_path: Path) -> None:
 @given(st.recursive(st.none() | st.booleans() | st.integers(-9, 9) | st.text("a' \"\\}-é\n"), st.lists, max_leaves=4))
 def test_included_value_renders_as_a_parameter_does(tmp_path: Path, value: Json) -> None:
     task = {"env": {"A": "{{ params.x | tojson }}", "B": "{{ {'k': params.x } | tojson }}"}, "shell": "ls"}
-    module = {"params": {"x": {"default": 0}}, "tasks": {"t": task}}
+    module = {"params": {"x": {"type": "any", "default": 0}}, "tasks": {"t": task}}
     main = {"workflow": "w", "include": [{"file": "a.yaml", "params": {"x": value}}]}
     included = load(tmp_path, {"main.yaml": json.dumps(main), "a.yaml": json.dumps(module)})
     plain = WorkflowDefinition.parse({"workflow": "w", **module})

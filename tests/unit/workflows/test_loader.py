@@ -12,9 +12,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflows import loader as loader_module
-from warrener.workflows.loader import _LOADER, MAX_NODES, load_workflow, parse_plain_scalar, parse_yaml
+from warrener.workflows import yaml_reader
+from warrener.workflows.loader import load_workflow
 from warrener.workflows.planning.plan import RunAttributes
+from warrener.workflows.workflow_values import read_declarations, read_layers
+from warrener.workflows.yaml_reader import (
+    _LOADER,
+    MAX_NODES,
+    build_locator,
+    parse_plain_scalar,
+    parse_spelled,
+    parse_yaml,
+)
 
 GOOD = """\
 workflow: hello
@@ -62,8 +71,8 @@ def test_file_is_loaded_and_named_in_errors(tmp_path):
 def test_unreadable_file_is_reported(tmp_path):
     with pytest.raises(InvalidWorkflowError, match=r"none\.yaml: cannot be read: No such file"):
         load_workflow(tmp_path / "none.yaml")
-    (tmp_path / "bytes.yaml").write_bytes(b"workflow: \xff")
-    with pytest.raises(InvalidWorkflowError, match="not valid UTF-8"):
+    (tmp_path / "bytes.yaml").write_bytes(b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x81")
+    with pytest.raises(InvalidWorkflowError, match="it is binary"):
         load_workflow(tmp_path / "bytes.yaml")
 
 
@@ -127,15 +136,18 @@ tasks:
         ("[" * 100_000, "f.yaml:1: nested more than 64 levels deep"),
         ("a: [echo, {{ params.y }}]", 'f.yaml:1: put the template in quotes: "{{ params.y }}"'),
         ('a:\n  {{ params.y | default("b") }}', "f.yaml:2: put the template in quotes: '{{ params.y | default"),
-        ("params: {v: 1.10}", "f.yaml:1: 1.10 would become 1.1; put it in quotes if it is text, or write 1.1"),
-        ("params:\n  v: {default: 1e3}", "f.yaml:2: 1e3 would become 1000.0; put it in quotes"),
+        (
+            "params: {v: 1.10}",
+            "f.yaml:1: params.v: 1.10 would become 1.1; put it in quotes if it is text, or write 1.1",
+        ),
+        ("params:\n  v: {default: 1E3}", "f.yaml:2: params.v.default: 1E3 would become 1000.0; put it in quotes"),
         ("a: 1\nb: \x01", "f.yaml:2: the character U+0001 is not allowed in YAML; remove it"),
         ("a: \ud800", "f.yaml:1: the character U+D800 is not allowed in YAML; remove it"),
     ],
 )
 @pytest.mark.parametrize("loader", [yaml.SafeLoader, _LOADER])
 def test_invalid_or_unsupported_yaml_is_reported_with_line_number(text, description, loader, monkeypatch):
-    monkeypatch.setattr(loader_module, "_LOADER", loader)
+    monkeypatch.setattr(yaml_reader, "_LOADER", loader)
     found = problems(text)
     assert len(found) == 1
     assert description in found[0]
@@ -172,7 +184,7 @@ def test_billion_laughs_attack_is_rejected_quickly():
 @pytest.mark.parametrize(
     ("token", "value"),
     [
-        ("on", "on"), ("yes", "yes"), ("true", True), ("True", "True"), ("", None), ("~", None), ("null", None),
+        ("on", "on"), ("yes", "yes"), ("true", True), ("True", True), ("", None), ("~", None), ("null", None),
         ("12", 12), ("-1", -1), ("010", "010"), ("00", "00"), ("0", 0),
         ("0x1f", "0x1f"), ("1:30", "1:30"), ("1_000", "1_000"), ("1.5", 1.5),
         (".5", 0.5), ("1.", 1.0), ("1e3", 1000.0), ("1.2.3", "1.2.3"), (".inf", ".inf"), (".", "."), ("e5", "e5"),
@@ -184,8 +196,7 @@ def test_plain_scalars_are_typed_as_in_json(token, value):
     assert type(parse_plain_scalar(token)) is type(value)
 
 
-# Use only the Basic Multilingual Plane, because libyaml cannot read JSON's escaped surrogate pairs.
-TEXT = st.text(st.characters(max_codepoint=0xFFFF, exclude_categories=["Cs"]), max_size=8)
+TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**60), 2**60) | TEXT,
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(TEXT, inner, max_size=4),
@@ -194,8 +205,25 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_json_is_parsed_as_yaml(value):
-    assert parse_yaml(json.dumps(value), "x")[0] == value
+def test_json_is_parsed_as_json(value):
+    assert parse_yaml(json.dumps(value), "x.json")[0] == value
+    assert parse_yaml(json.dumps({"a": value}, indent="\t"), "stdin")[0] == {"a": value}
+
+
+@pytest.mark.parametrize(("text", "expected"), [
+    ('{"a": 1,\n}', "w.json:2: invalid JSON"), ('{"a": 1, "a": 2}', "duplicate key 'a'"),
+    ("[" * 70 + "]" * 70, "nested more than 64"), ("[" * 100_000, "nested more than 64"),
+    ('{"workflow": "w", "description": "\\ud83c\\udf89",\n"tasks": {"a": {"shel": "x"}}}', "w.json:2: tasks.a"),
+])  # fmt: skip
+def test_mistake_in_json_is_named(text, expected):
+    with pytest.raises(InvalidWorkflowError, match=expected):
+        load_workflow(text, "w.json")
+
+
+def read_values(text):
+    value, lines = parse_spelled(text, "f")
+    locate = build_locator("f", lines)
+    return read_layers(read_declarations(value, locate, set()), None, locate, set())
 
 
 @given(st.text(max_size=60) | st.text(alphabet="ab:-[]{}&*!|>'\"#%@`?,\n \t<", max_size=40) | JSON.map(yaml.safe_dump))
@@ -209,7 +237,8 @@ def test_arbitrary_text_raises_only_validation_error(text):
 )
 def test_every_command_keeps_numbers_as_written(job):
     text = f"{{tasks: {{a: {job}}}}}"
-    assert parse_yaml(text % "1.10", "f")[0] == parse_yaml(text % "'1.10'", "f")[0]
+    assert read_values(text % "1.10") == read_values(text % "'1.10'")
+    assert read_values(text % "True") == read_values(text % "'True'")
 
 
 @pytest.mark.parametrize(
@@ -225,6 +254,6 @@ def test_every_command_keeps_numbers_as_written(job):
 )
 def test_label_is_not_silently_read_as_another_number(testbed):
     with pytest.raises(InvalidWorkflowError, match=r"1\.10 would become 1\.1; put it in quotes"):
-        parse_yaml(testbed % "1.10", "f")
+        read_values(testbed % "1.10")
     for unambiguous in ("'1.10'", "1.2", "10", "1.0", "1e-3"):
-        parse_yaml(testbed % unambiguous, "f")
+        read_values(testbed % unambiguous)

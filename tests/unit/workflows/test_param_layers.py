@@ -124,7 +124,7 @@ def test_invalid_nested_value_is_named(tmp_path: Path, layer: dict[str, Json], e
     ("files", "expected"),
     [
         ({"site": "\ntrim: {quality: 99}"}, "site.yaml:2: trim.quality: must be at most 40"),
-        ({"site": "masked: no"}, "site.yaml:1: no is ambiguous; write false, or put it in quotes"),
+        ({"site": "masked: no"}, "site.yaml:1: masked: no is ambiguous; write false, or put it in quotes"),
         ({"site": "[]"}, "site.yaml: expected a mapping"),
         ({"flow": "workflow: w\nconfig: none.yaml"}, "flow.yaml:2: config: there is no file"),
         ({"flow": FILES["flow.yaml"].replace("ref: {release", "trim: {release")}, "values.prod.trim.release: there is"),

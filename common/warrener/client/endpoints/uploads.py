@@ -119,6 +119,7 @@ class UploadApi(ClientApiBase):
             on_progress: Receives messages for the user, if source files are uploaded.
         """
         from warrener.client.overrides import add_overrides
+        from warrener.workflows.spec.value_types import add_value_types
 
         workflow = await self._connection.run_blocking(partial(add_overrides, workflow, self._connection.configuration))
         self._connection.expect_workflow()
@@ -150,6 +151,7 @@ class UploadApi(ClientApiBase):
             upload.check_files(is_local=self._connection.is_embedded)
         if upload is not None and not dry_run:
             await self.upload(upload, project=project, on_progress=on_progress if upload.paths else None)
+        definition = add_value_types(definition, workflow.value_types)
         return {**definition, "configuration_files": [*configuration]} if configuration else definition
 
     def _add_project_environment(self, workflow: LoadedWorkflow, target: str | None) -> LoadedWorkflow:

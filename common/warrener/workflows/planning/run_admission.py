@@ -9,7 +9,7 @@ This module also implements admission control, which rejects new runs that excee
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from random import Random
@@ -24,6 +24,7 @@ from warrener.core.users import OWNER_SEPARATOR, Role
 from warrener.core.validation_messages import format_name
 from warrener.db.rows.runs import RunRow, WorkflowDefinitionRow
 from warrener.messages.submissions import RunSubmission
+from warrener.workflows.param_values import ValueReader
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.planning.plan import RunAttributes, RunPlan
 from warrener.workflows.spec.notify import get_notify_spec
@@ -80,6 +81,17 @@ class SubmissionPlanner:
         return build_run_row(
             owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key, shard=shard
         )
+
+    def read_params(self, params: Mapping[str, Json], new_names: Collection[str] | None = None) -> dict[str, Json]:
+        """Return the parameters of a submission with their types, or raise `InvalidWorkflowError`.
+
+        `new_names` has those that have not been accepted before, unless those are all. The arguments of a Python
+        workflow keep their types, as in any call.
+        """
+        new = {name: value for name, value in params.items() if new_names is None or name in new_names}
+        if not new or any(task.policy.is_workflow_function for task in self._definition.task_templates):
+            return {**params}
+        return {**params, **ValueReader(self._definition.params).read_json(new)}
 
     def plan(self, run: RunRow, params: Mapping[str, Json]) -> RunPlan:
         """Plan a run. Raise `InvalidWorkflowError` if it is invalid."""

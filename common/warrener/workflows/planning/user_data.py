@@ -58,7 +58,18 @@ _CHECKED_FIELDS: Final = {
 """The fields in which a word may be taken for a path, a URL or an option."""
 _DATA_FIELDS: Final = {
     TaskKind.JOB: frozenset(
-        {"env", "params", "config", "wildcards", "resources", "timeout", "produced", "temporary", "optional"}
+        {
+            "env",
+            "params",
+            "config",
+            "value_types",
+            "wildcards",
+            "resources",
+            "timeout",
+            "produced",
+            "temporary",
+            "optional",
+        }
     ),
     TaskKind.STAGE: frozenset({"variants"}),
     TaskKind.WAIT: frozenset({"question"}),

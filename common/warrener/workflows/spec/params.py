@@ -20,13 +20,16 @@ import posixpath
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from datetime import date
+from datetime import date, datetime, time
+from decimal import Decimal
 from functools import lru_cache
 from itertools import islice
 from typing import Annotated, Final, Literal
 from urllib.parse import urlsplit
+from uuid import UUID
 
 from pydantic import Field, PlainValidator
+from pydantic.json_schema import SkipJsonSchema
 from pydantic_core import SchemaError, SchemaValidator, ValidationError
 
 from warrener.core.errors import InvalidWorkflowError
@@ -129,7 +132,9 @@ _FIELD_NAME_RULE = NameSyntaxRule(
 OTHER_FIELDS: Final = "*"
 """The entry of `fields` that declares all keys that have no entry of their own."""
 PARAMS_PATH: JsonPath = ("params",)
-ParamType = Literal["string", "integer", "number", "boolean", "list", "object", "date", "file", "url", "secret"]
+ParamType = Literal["string", "integer", "number", "boolean", "list", "object", "date", "file", "url", "secret", "any"]
+NON_FINITE_NUMBERS: Final = frozenset({"+Infinity", "-Infinity", "+NaN"})
+"""The texts that stand for the numbers which JSON lacks. Python, R and C parse them."""
 _PYTHON_TYPES: dict[ParamType, tuple[type, ...]] = {
     "boolean": (bool,),
     "string": (str,),
@@ -145,10 +150,10 @@ _PYTHON_TYPES: dict[ParamType, tuple[type, ...]] = {
 STRING_PARAM_TYPES: frozenset[ParamType | None] = frozenset({"string", "date", "file", "url", "secret"})
 """The parameter types whose values are strings."""
 _NUMERIC_PARAM_TYPES = ("integer", "number")
-_TYPE_DESCRIPTIONS = {
+TYPE_DESCRIPTIONS = {
     "boolean": "true or false", "string": "text", "integer": "a whole number", "number": "a number",
     "list": "a list", "object": "a mapping", "file": "the path of a file", "url": "a URL",
-    "date": "a date such as 2026-03-31", "secret": "a secret, as secret://NAME",
+    "date": "a date such as 2026-03-31", "secret": "a secret, as secret://NAME", "any": "of any type",
 }  # fmt: skip
 _MAX_LISTED_CHOICES = 10
 _MAX_PATH_LENGTH = 4096
@@ -187,6 +192,18 @@ class ParamSpec(SpecModel):
     """A regular expression that the whole value must match, such as `[a-z]+`."""
     fields: dict[str, ParamSpec] | None = None
     """The keys of a mapping, each declared like a parameter. Other keys are errors, unless `"*"` declares them."""
+    items: ParamSpec | None = None
+    """The declaration of each item of a list, such as `{type: string}`."""
+    is_inferred: SkipJsonSchema[bool] = False
+    """Whether `type` is only that of a plain default."""
+    shape: SkipJsonSchema[ParamSpec | None] = None
+    """What a Python annotation says about the inside of the value. It supplies no defaults, as the class has them."""
+    options: SkipJsonSchema[tuple[ParamSpec, ...] | None] = None
+    """In a `shape`, the members of a union."""
+    positions: SkipJsonSchema[tuple[ParamSpec, ...] | None] = None
+    """In a `shape`, the items of a tuple."""
+    text_form: SkipJsonSchema[Literal["datetime", "time", "uuid", "decimal"] | None] = None
+    """In a `shape`, the class that must be able to parse a text."""
 
 
 ParamDeclarations = dict[str, ParamSpec | str | float | bool | list[Json] | None]
@@ -217,6 +234,7 @@ def _iter_patterns(declarations: Mapping[str, Json]) -> Iterator[str]:
             yield spec["pattern"]
         if isinstance(spec.get("fields"), dict):
             yield from _iter_patterns(spec["fields"])
+        yield from _iter_patterns({"items": spec.get("items")})
 
 
 def parse_workflow_params(definition: Mapping[str, Json], problems: list[ValidationProblem]) -> dict[str, ParamSpec]:
@@ -253,14 +271,15 @@ def find_param(specs: Mapping[str, ParamSpec], name: str) -> ParamSpec | None:
     fields = specs
     found = None
     for key in name.split("."):
-        found = _get_field(fields, key)
+        found = get_field(fields, key)
         if found is None:
             return None
-        fields = found.fields or {}
+        fields = (found.shape or found).fields or {}
     return found
 
 
-def _get_field(fields: Mapping[str, ParamSpec], key: str) -> ParamSpec | None:
+def get_field(fields: Mapping[str, ParamSpec], key: str) -> ParamSpec | None:
+    """Return the declaration of one key of a mapping, if it has one."""
     return fields.get(key) or fields.get(OTHER_FIELDS)
 
 
@@ -288,7 +307,7 @@ def fill_defaults(specs: Mapping[str, ParamSpec], given: Mapping[str, Json]) -> 
     values: dict[str, Json] = {}
     names = dict.fromkeys([*(name for name in specs if name != OTHER_FIELDS), *given])
     for name in names:
-        spec = _get_field(specs, name)
+        spec = get_field(specs, name)
         if spec is None:
             values[name] = given[name]
         elif name in given:
@@ -299,6 +318,8 @@ def fill_defaults(specs: Mapping[str, ParamSpec], given: Mapping[str, Json]) -> 
 
 
 def _complete(spec: ParamSpec, value: Json) -> Json:
+    if spec.items is not None and isinstance(value, list):
+        return [_complete(spec.items, item) for item in value]
     if spec.fields is None or not isinstance(value, dict):
         return drop_markers(value)
     return fill_defaults(spec.fields, {key: item for key, item in value.items() if key != REPLACE_KEY})
@@ -356,13 +377,19 @@ def find_missing_params(
     specs: Mapping[str, ParamSpec], values: Mapping[str, Json], path: JsonPath = PARAMS_PATH, label: str = "parameter"
 ) -> Iterator[ValidationProblem]:
     """Yield a problem for each required value that the result of `fill_defaults` lacks."""
-    for name in specs:
-        if name not in values and name != OTHER_FIELDS:
+    for name, declared in specs.items():
+        if name not in values and name != OTHER_FIELDS and declared.required:
             yield ValidationProblem((*path, name), f"this {label} is required, and none was given")
     for name, value in values.items():
-        spec = _get_field(specs, name)
-        if spec is not None and spec.fields and isinstance(value, dict):
-            yield from find_missing_params(spec.fields, value, (*path, name), label)
+        spec = get_field(specs, name)
+        yield from () if spec is None else _find_missing_keys(spec.shape or spec, value, (*path, name), label)
+
+
+def _find_missing_keys(spec: ParamSpec, value: Json, path: JsonPath, label: str) -> Iterator[ValidationProblem]:
+    if spec.fields and isinstance(value, dict):
+        yield from find_missing_params(spec.fields, value, path, label)
+    for n, item in enumerate(value) if spec.items and spec.items.fields and isinstance(value, list) else ():
+        yield from _find_missing_keys(spec.items or spec, item, (*path, n), label)
 
 
 def _convert_files(
@@ -371,7 +398,7 @@ def _convert_files(
     """Apply `convert` to each value of the type `file`, and return the entries of `values` that this changes."""
     changed: dict[str, Json] = {}
     for name, value in values.items():
-        spec = _get_field(specs, name) or ParamSpec()
+        spec = get_field(specs, name) or ParamSpec()
         if spec.type == "file" and isinstance(value, str):
             changed[name] = convert(value, (*path, name))
         elif spec.fields and isinstance(value, dict):
@@ -399,7 +426,8 @@ def get_project_paths(
 def _parse_param(spec: Json, path: JsonPath, problems: list[ValidationProblem]) -> ParamSpec:
     """Parse one parameter. A mapping is a full declaration. Any other value is the default, and implies the type."""
     if not isinstance(spec, dict):
-        return ParamSpec(type=infer_type(spec), default=spec)
+        kind = "number" if isinstance(spec, str) and spec in NON_FINITE_NUMBERS else infer_type(spec)
+        return ParamSpec(type=kind, default=spec, is_inferred=True)
     param = _parse_declaration(spec, path, problems)
     if param is None:
         return ParamSpec()
@@ -427,7 +455,30 @@ def _parse_declaration(spec: Mapping[str, Json], path: JsonPath, problems: list[
         return None
     if isinstance(spec.get("fields"), dict):
         spec = {**spec, "fields": _parse_fields(spec["fields"], (*path, "fields"), problems)}
-    return validate_model(ParamSpec, spec, path, problems)
+    if isinstance(spec.get("items"), dict):
+        spec = {**spec, "items": _parse_items(spec["items"], (*path, "items"), problems)}
+    param = validate_model(ParamSpec, spec, path, problems)
+    derived = () if param is None else filter(None, (param.shape, *(param.options or ()), *(param.positions or ())))
+    parts = (part for one in derived for part in _iter_declarations(one))
+    if any((part.pattern, part.min, part.max) != (None, None, None) for part in parts):  # Nothing has checked these.
+        problems.append(ValidationProblem(path, "shape, options and positions are set by Warrener; omit them"))
+        return None
+    return param
+
+
+def _parse_items(raw: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> ParamSpec:
+    items = _parse_param(raw, path, problems)
+    if any(part.type in ("file", "secret") for part in _iter_declarations(items)):
+        problems.append(ValidationProblem(path, "a list cannot have the types file and secret; use string"))
+    return items.model_copy(update={"required": raw.get("required", True)})
+
+
+def _iter_declarations(spec: ParamSpec) -> Iterator[ParamSpec]:
+    """Yield a declaration, and all that are nested in it."""
+    yield spec
+    inner = (spec.items, spec.shape, *(spec.fields or {}).values(), *(spec.options or ()), *(spec.positions or ()))
+    for part in filter(None, inner):
+        yield from _iter_declarations(part)
 
 
 def _parse_fields(raw: Mapping[str, Json], path: JsonPath, problems: list[ValidationProblem]) -> dict[str, ParamSpec]:
@@ -443,6 +494,8 @@ def _parse_fields(raw: Mapping[str, Json], path: JsonPath, problems: list[Valida
 def _infer_type_from_rules(param: ParamSpec) -> ParamType | None:
     if param.fields is not None:
         return "object"
+    if param.items is not None:
+        return "list"
     if param.pattern is not None:
         return "string"
     return None if param.min is param.max is None else "number"
@@ -460,6 +513,9 @@ def _find_contradictions(param: ParamSpec, path: JsonPath) -> list[ValidationPro
     if param.fields is not None and param.type != "object":
         message = f"fields is for mappings, and this parameter is {_describe_type(param)}"
         found.append(ValidationProblem((*path, "fields"), message))
+    if param.items is not None and param.type != "list":
+        message = f"items is for lists, and this parameter is {_describe_type(param)}"
+        found.append(ValidationProblem((*path, "items"), message))
     if not found and param.min is not None and param.max is not None and param.min > param.max:
         found.append(
             ValidationProblem(path, f"min ({param.min}) is larger than max ({param.max}), so no value is valid")
@@ -477,7 +533,7 @@ def _find_contradictions(param: ParamSpec, path: JsonPath) -> list[ValidationPro
 
 
 def _describe_type(param: ParamSpec) -> str:
-    return _TYPE_DESCRIPTIONS[param.type] if param.type else "of any type"
+    return TYPE_DESCRIPTIONS[param.type] if param.type else "of any type"
 
 
 def infer_type(value: Json) -> ParamType | None:
@@ -514,10 +570,10 @@ def _validate_fields(
     specs: Mapping[str, ParamSpec], values: Mapping[str, Json], path: JsonPath, label: str
 ) -> list[ValidationProblem]:
     message = "the workflow has no such parameter" if label == "parameter" else f"there is no such {label}"
-    unknown = [name for name in values if _get_field(specs, name) is None]
+    unknown = [name for name in values if get_field(specs, name) is None]
     problems = [ValidationProblem((*path, name), message, name, specs) for name in unknown[:MAX_PROBLEMS]]
     for name, value in values.items():
-        spec = _get_field(specs, name)
+        spec = get_field(specs, name)
         if spec is not None:
             problems += validate_param_value(spec, value, (*path, name))
     return problems
@@ -527,24 +583,51 @@ def validate_param_value(spec: ParamSpec, value: Json, path: JsonPath) -> list[V
     """Return the problems of a value. None is valid unless the parameter is required, and a mapping may lack keys."""
     if value is None and not spec.required:
         return []
-    if spec.type is not None and not _has_type(value, _PYTHON_TYPES[spec.type]):
+    if spec.type == "number" and isinstance(value, str) and value in NON_FINITE_NUMBERS:
+        message = _find_violation(spec, float(value))
+    elif spec.text_form == "decimal" and _has_type(value, (int, float)):
+        message = None
+    elif spec.type in _PYTHON_TYPES and not _has_type(value, _PYTHON_TYPES[spec.type]):
         got = "" if spec.type == "secret" else f", got {describe_value(value)}"
-        return [ValidationProblem(path, f"expected {_TYPE_DESCRIPTIONS[spec.type]}{got}")]
-    if message := _find_violation(spec, value):
+        message = f"expected {TYPE_DESCRIPTIONS[spec.type]}{got}"
+    else:
+        message = _find_violation(spec, value)
+    if message:
         return [ValidationProblem(path, message)]
     problems = [] if spec.choices is None else _validate_choice(spec.choices, drop_markers(value), path)
-    if spec.fields is not None and isinstance(value, dict):
-        problems += _validate_fields(spec.fields, drop_markers(value), path, "key")
-    return problems
+    return problems or [*islice(_validate_inside(spec, value, path), MAX_PROBLEMS)]
+
+
+def _validate_inside(spec: ParamSpec, value: Json, path: JsonPath) -> Iterator[ValidationProblem]:
+    if spec.shape is not None:
+        yield from validate_param_value(spec.shape, value, path)
+    elif spec.options:
+        if all(validate_param_value(option, value, path) for option in spec.options):
+            expected = " or ".join(dict.fromkeys(map(_describe_type, spec.options)))
+            yield ValidationProblem(path, f"expected {expected} of the annotated form, got {describe_value(value)}")
+    elif spec.fields is not None and isinstance(value, dict):
+        yield from _validate_fields(spec.fields, drop_markers(value), path, "key")
+    elif isinstance(value, (list, tuple)):
+        if spec.positions is not None and len(value) != len(spec.positions):
+            yield ValidationProblem(path, f"expected {len(spec.positions)} items, got {len(value)}")
+        for n, item in enumerate(value if spec.items or spec.positions else ()):
+            yield from validate_param_value(get_item_spec(spec, n) or ParamSpec(), item, (*path, n))
+
+
+def get_item_spec(spec: ParamSpec, position: int) -> ParamSpec | None:
+    """Return the declaration of one item of a list, if it has one."""
+    return spec.positions[position] if spec.positions and position < len(spec.positions) else spec.items
 
 
 def _find_violation(spec: ParamSpec, value: Json) -> str | None:
     """Return the message for the first constraint that a correctly typed value violates, or None."""
     if spec.type in _VALUE_VALIDATORS and (message := _VALUE_VALIDATORS[spec.type](value)):
         return message
-    if spec.min is not None and value < spec.min:
+    if spec.text_form is not None and (message := _validate_text_form(spec.text_form, value)):
+        return message
+    if spec.min is not None and not value >= spec.min:
         return f"must be at least {spec.min}, not {format_name(value)}"
-    if spec.max is not None and value > spec.max:
+    if spec.max is not None and not value <= spec.max:
         return f"must be at most {spec.max}, not {format_name(value)}"
     return None if spec.pattern is None else _validate_pattern_match(spec.pattern, value)
 
@@ -579,7 +662,23 @@ def _validate_date_value(value: str) -> str | None:
         # `fromisoformat` also accepts other forms, such as 20260331.
         if date.fromisoformat(value).isoformat() == value:
             return None
-    return f"expected {_TYPE_DESCRIPTIONS['date']}, got {describe_value(value)}"
+    return f"expected {TYPE_DESCRIPTIONS['date']}, got {describe_value(value)}"
+
+
+_TEXT_FORMS: dict[str, tuple[Callable[[str], object], str]] = {
+    "datetime": (datetime.fromisoformat, "a date and time such as 2026-03-31T09:30"),
+    "time": (time.fromisoformat, "a time such as 09:30"),
+    "uuid": (UUID, "a UUID"),
+    "decimal": (Decimal, "a number such as 12.50"),
+}
+
+
+def _validate_text_form(form: str, value: Json) -> str | None:
+    parse, description = _TEXT_FORMS[form]
+    with suppress(ValueError, ArithmeticError):
+        parse(str(value))
+        return None
+    return f"expected {description}, got {describe_value(value)}"
 
 
 def _validate_file_value(value: str) -> str | None:

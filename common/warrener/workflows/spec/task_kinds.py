@@ -62,6 +62,7 @@ from warrener.scheduling.retries import PositiveDuration
 from warrener.targets.base import DEFAULT_AFTER_TIMEOUT_S, JobResources
 from warrener.workflows.spec.base import SpecModel, allow_templates, is_unrendered
 from warrener.workflows.spec.software import SoftwareSpec
+from warrener.workflows.spec.value_types import ValueType
 from warrener.workflows.templates import TEMPLATE_OPEN
 
 
@@ -246,6 +247,7 @@ LITERAL_FIELDS = {
         "file_groups",
         LAUNCH_FIELD,
         "rule",
+        "value_types",
         "upstream_outputs",
         "companion_outputs",
         "index_hint",
@@ -267,7 +269,7 @@ LITERAL_FIELDS = {
 
 MAX_FILES_BYTES = 256 * 1024
 """The maximum total size of a job's `files`. Larger data must be staged."""
-_MAX_GLOB_PATTERNS = 20
+_MAX_GLOB_PATTERNS = 200
 """The maximum number of a job's inputs, or outputs, with a `*`. The worker matches each against a whole directory."""
 _MAX_PATH_DEPTH = 100
 _MAX_DECLARED_FILES = 10_000
@@ -539,7 +541,10 @@ class WorkflowDirectorySpec(TaskKindSpec):
     awaited_files: SkipJsonSchema[tuple[str, ...]] = ()
     """The paths and patterns for which the workflow's sensors wait. They may change during a run."""
     workflow_outputs: SkipJsonSchema[tuple[str, ...]] = ()
-    """The fixed paths that other tasks create. A literal in a script does not make a source of them."""
+    """The fixed paths that other tasks create. A literal in a script does not make a source of them.
+
+    A pattern stands for many such paths. A job fails if a literal names a file that only a pattern matches.
+    """
 
 
 def _validate_published_path(value: str, info: ValidationInfo) -> str:
@@ -787,6 +792,8 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """The paths of `snakemake.log` for `script`. They are kept even if the job fails, and need not exist."""
     config: _ScriptConfig = False
     """The value of `snakemake.config`. Unless it is given, a `script` that mentions it gets the workflow's `params`."""
+    value_types: SkipJsonSchema[tuple[ValueType, ...]] = ()
+    """The places in `params` and `config` that have numbers as keys, or dates."""
     rule: SkipJsonSchema[str] = ""
     wildcards: SkipJsonSchema[dict[str, Json]] = Field(default={})
     file_groups: SkipJsonSchema[dict[str, list[tuple[str, int | None]]]] = Field(default={})

@@ -57,6 +57,7 @@ _WORKFLOW_FIELDS: FieldTree = {
     "directory": _EXEMPT,
     "selection": _EXEMPT,
     "config": _EXEMPT,
+    "value_types": _EXEMPT,
     "publish": _RENDERED,
     "awaits": _AWAITS_FIELDS,
     "defaults": _mark_rendered("limits", "resources", "target_options", "timeout", *SOFTWARE_FIELDS),

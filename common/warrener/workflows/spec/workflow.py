@@ -72,6 +72,7 @@ from warrener.workflows.spec.task_parser import (
     parse_defaults,
 )
 from warrener.workflows.spec.triggers import DatasetTriggerSpec
+from warrener.workflows.spec.value_types import ValueType, add_value_types, list_script_types
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateError
@@ -80,7 +81,14 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 _MAX_CREATED_PATHS = 250
-"""Each job has the list in its spec, so a longer one would make the plan of a very large workflow quadratic."""
+"""The length above which `_list_created_paths` uses patterns. Each job has the list, so it must stay short."""
+_GENERALIZATIONS = (
+    (r"[0-9]+", "*"),  # out/chunk-*.csv
+    (r"(^|/)(\.?)[^/.][^/]*?(\.[^/.]+)?$", r"\1\2*\3"),  # out/*.csv
+    (r"(^|/)(\.?)[^/]+(?=/)", r"\1\2*"),  # */counts.csv
+    (r"(^|/)(\.?)[^/]+", r"\1\2*"),  # */*
+)
+"""Ever coarser ways to turn a path into a pattern that matches it. A `*` does not match a leading dot."""
 MAX_WORKFLOW_BYTES = 64 * 1024 * 1024
 """The maximum size of a definition in UTF-8, whether it is YAML or JSON."""
 MAX_TASKS = 100_000
@@ -242,6 +250,8 @@ class WorkflowFieldsSpec(SpecModel):
     """The digests of the embedded lists of packages, by their paths. The client sets this field."""
     configuration_files: SkipJsonSchema[tuple[ConfigurationSource, ...]] = Field(default=(), max_length=10_000)
     """The files from which the run's values have come. The client sets this field."""
+    value_types: SkipJsonSchema[tuple[ValueType, ...]] = ()
+    """The places among the parameters that have numbers as keys, or dates. The client sets this field."""
     selection: SkipJsonSchema[FileSelection | None] = None
     """Set by the client if it has reduced the workflow to the files that a user has asked for."""
     overrides: SkipJsonSchema[dict[Annotated[str, Field(max_length=200)], JobOverrideSpec]] = Field(
@@ -343,6 +353,8 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     raw_tasks = {name: apply_overrides(overrides, name, task) for name, task in header.tasks.items()}
     parser = TaskParser(defaults, raw_tasks, problems, frozenset(header.finally_tasks), header.max_parallel is not None)
     tasks = tuple(map(parser.parse, header.tasks))
+    for job in {id(task.spec): task.spec for task in tasks if header.value_types and "script" in task.spec}.values():
+        job.update(add_value_types(job, list_script_types(job, header.value_types)))
     tasks += _build_publish_task(header, tasks, problems)
     tasks = assign_sites(tasks, header.site, problems)
     tasks = _apply_workflow_settings(header, tasks, problems)
@@ -417,12 +429,23 @@ def _attach_code(job: TaskSpec, code: UploadSpec | None) -> None:
 
 
 def _list_created_paths(tasks: Iterable[TaskSpec]) -> list[str]:
-    """Return the outputs that have no template or wildcard, except those that their jobs update."""
+    """Return the outputs that have no template or wildcard, except those that their jobs update.
+
+    If there are many, the largest groups of similar ones become patterns. See `JobSpec.workflow_outputs`.
+    """
     jobs = (task.spec for task in tasks if task.kind is TaskKind.JOB)
-    outputs = {text for job in jobs for text in job.get("outputs", ()) if text not in job.get("inputs", ())}
+    outputs = (text for job in jobs for text in {*job.get("outputs", ())}.difference(job.get("inputs", ())))
     paths = {normalize_path(to_wildcards(text)) for text in outputs}
-    fixed = (path for path in paths if "*" not in path and path.strip("./"))
-    return sorted(fixed, key=lambda path: (path.count("/"), path))[:_MAX_CREATED_PATHS]
+    entries = {path for path in paths if "*" not in path and path.strip("./")}
+    for expression, replacement in _GENERALIZATIONS:
+        groups = dict[str, set[str]]()
+        for entry in entries if len(entries) > _MAX_CREATED_PATHS else ():
+            groups.setdefault(re.sub(expression, replacement, entry), set()).add(entry)
+        for pattern, members in sorted(groups.items(), key=lambda group: (-len(group[1]), group[0])):
+            if len(entries) > _MAX_CREATED_PATHS and len(members) > 1:
+                entries -= members
+                entries.add(pattern)
+    return sorted(entries, key=lambda path: (path.count("/"), path))
 
 
 def _apply_directory(header: WorkflowFieldsSpec, tasks: tuple[TaskSpec, ...]) -> tuple[TaskSpec, ...]:

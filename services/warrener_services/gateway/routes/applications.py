@@ -30,7 +30,7 @@ from warrener.db.rows.runs import RunRow
 from warrener.db.rows.schedules import ScheduleRow, build_schedule_name
 from warrener.files.manifest import LAUNCH_FILES_DIR
 from warrener.messages.base import KeyText, RunIdText
-from warrener.workflows.loader import format_param_text
+from warrener.workflows.param_values import format_param_text
 from warrener.workflows.spec.application import APPLICATION_FIELD, ApplicationSpec, LaunchSpec, is_free_text
 from warrener.workflows.spec.params import ParamSpec, parse_workflow_params
 from warrener.workflows.spec.task_kinds import LAUNCH_FIELD

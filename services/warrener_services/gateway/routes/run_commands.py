@@ -22,7 +22,9 @@ from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
 from warrener.db.base import Transaction
 from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import TaskRow
 from warrener.workflows.param_layers import merge_params
+from warrener.workflows.param_values import ValueReader
 from warrener.workflows.planning.unresolved_spec import get_approval_fields, list_switch_cases
 from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener_services.gateway.changed_inputs import describe_changed_inputs
@@ -88,8 +90,9 @@ async def change(run: RunIdParam, request: ChangeRunRequest, gateway: GatewayDep
         await check_cluster_account(gateway, found.owner)
         text = await gateway.read(lambda tx: tx.runs.require_definition(found.digest))
         params = merge_params(json.loads(found.params), request.params)
-        await enforce_policies(gateway, await validate_like_run(gateway, found, json.loads(text), params))
-        detail["params"] = request.params
+        changed = await validate_like_run(gateway, found, json.loads(text), params)
+        await enforce_policies(gateway, changed)
+        detail["params"] = {name: json.loads(changed.rows[0].params)[name] for name in request.params}
     return await submit_run_command(gateway, found.id, "change", request, detail)
 
 
@@ -170,7 +173,7 @@ def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalReq
         if request.answer:
             raise ConflictError(f"answer: {request.task} only needs approval and has no input fields")
         return None
-    return resolve_params(parse_params(get_approval_fields(row), []), request.answer, ("answer",), "field")
+    return _read_answer(row, request.answer, "answer")
 
 
 def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest) -> Json:
@@ -189,7 +192,12 @@ def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest
         raise InvalidWorkflowError(
             [f"output: {request.task} has input fields; pass a mapping of field names to values"]
         )
-    return resolve_params(parse_params(get_approval_fields(row), []), request.output or {}, ("output",), "field")
+    return _read_answer(row, request.output or {}, "output")
+
+
+def _read_answer(row: TaskRow, answer: dict[str, Json], name: str) -> dict[str, Json]:
+    fields = parse_params(get_approval_fields(row), [])
+    return resolve_params(fields, ValueReader(fields, (name,)).read_json(answer), (name,), "field")
 
 
 def _check_output_size(output: Json, name: str) -> None:

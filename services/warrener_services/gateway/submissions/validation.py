@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import pickle
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import islice
@@ -94,9 +94,12 @@ SerializedError = tuple[type[InvalidWorkflowError | MalformedRequestError], Sequ
 
 
 def parse_submission(
-    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy, *, caller: ApiCaller
-) -> ValidatedSubmission:
+    body: bytes, now: datetime, shards: int, project: str, files: TargetsAndSchedulingPolicy, *, caller: ApiCaller,
+    new_params: Collection[str] | None = None,
+) -> ValidatedSubmission:  # fmt: skip
     """Parse and validate a submission. `project` is the default project for its runs.
+
+    `new_params` names the parameters that have not been accepted before, unless those are all.
 
     Raises:
         MalformedRequestError: If the body does not match the API schema.
@@ -119,6 +122,7 @@ def parse_submission(
         request = RunSubmission.model_construct(**vars(run_request) | {"key": run_request.key or new_token(_rng)})
         prefix = "" if submission.runs is None else f"runs[{n}]: "
         try:
+            request = request.model_copy(update={"params": planner.read_params(request.params, new_params)})
             row = planner.create_run(
                 owner, request, now=now, shards=shards, rng=_rng, project=run_request.project or project
             )
@@ -127,7 +131,7 @@ def parse_submission(
             row.env_id = submission.env_id
             rows.append(row)
             annotations += build_annotations(row.id, run_request.tags, run_request.note)
-            plan = planner.plan(row, run_request.params)
+            plan = planner.plan(row, request.params)
             if len(violations) <= MAX_PROBLEMS:
                 violations += [
                     prefix + violation

@@ -166,11 +166,22 @@ def _provide_modules(snakemake: Snakemake) -> None:
         sys.modules[module.__name__] = module
 
 
+def _parse_tagged(found: dict[str, Any]) -> Any:
+    """Return the value of a JSON object, which may stand for a date, or for a mapping whose keys are not text."""
+    if "\0" not in found:
+        return found
+    if found["\0"] == "dict":
+        return dict(found["value"])
+    import datetime as dt
+
+    return (dt.date if found["\0"] == "date" else dt.datetime).fromisoformat(found["value"])
+
+
 def run_script(namespace: dict[str, Any]) -> None:
     """Run the job's script in the namespace of the main module, as `python3 SCRIPT` would."""
     own_dir = os.path.dirname(os.path.abspath(__file__))
     with open(os.path.join(own_dir, "values.json"), encoding="utf-8") as values_file:
-        values = json.load(values_file)
+        values = json.load(values_file, object_hook=_parse_tagged)
     is_first_process = namespace["__name__"] == "__main__"
     if is_first_process:
         os.environ[_DIRECTORY_VARIABLE] = os.getcwd()

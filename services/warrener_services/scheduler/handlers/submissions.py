@@ -152,6 +152,7 @@ def _accept_run(
     if problems:
         return SubmissionResult(key=request.key, problems=list(problems))
     try:
+        request = request.model_copy(update={"params": planner.read_params(request.params)})
         run = planner.create_run(
             message.owner, request, now=tick.now, shards=config.shards, rng=config.rng, project=project
         )

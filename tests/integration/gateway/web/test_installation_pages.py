@@ -25,7 +25,7 @@ from tests.support.waiting import wait_until
 from tests.support.web_ui import UiServer
 from warrener.api.admin import GossipMemberView, ScalingGroupView
 from warrener.api.links import build_task_path
-from warrener.workflows.loader import parse_yaml
+from warrener.workflows.yaml_reader import parse_yaml
 from warrener_services.gateway.web.pages import overview as overview_page
 from warrener_services.gateway.web.pages import queues as queue_pages
 from warrener_services.gateway.web.pages import workers as worker_pages

@@ -12,9 +12,9 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from warrener.core.errors import InvalidWorkflowError
-from warrener.workflows.loader import parse_yaml
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.json_schema import build_json_schema
+from warrener.workflows.yaml_reader import parse_yaml
 
 ROOT = Path(__file__).parents[4]
 SCHEMA = build_json_schema()
