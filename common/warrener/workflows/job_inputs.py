@@ -43,6 +43,7 @@ from warrener.files.manifest import (
     PathPatterns,
     compute_fast_digest,
     is_inner_path,
+    is_selected,
     iter_parents,
     iter_stems,
     matches_glob,
@@ -346,7 +347,8 @@ class InputResolver:
         self._produced_names = {*spec.produced}
         self._written = PathPatterns((*spec.outputs, *spec.files))
         self._upstream_outputs = PathPatterns(spec.upstream_outputs)
-        self._workflow_outputs = PathPatterns(spec.workflow_outputs)
+        self._workflow_outputs = PathPatterns(path for path in spec.workflow_outputs if "*" not in path)
+        self._possible_outputs = [pattern for pattern in spec.workflow_outputs if "*" in pattern]
         self._directory: Path | None = None
         self._directory_error = ""
         try:
@@ -607,10 +609,18 @@ class InputResolver:
             return []
         if upstream := self._select_upstream(name):
             return self._add(entry for entry in upstream if entry[:2] == (name, "file"))
-        is_output = word.use == "literal" and name.removeprefix(f"{self._spec.directory}/") in self._workflow_outputs
+        relative = name.removeprefix(f"{self._spec.directory}/")
+        is_output = word.use == "literal" and relative in self._workflow_outputs
         is_uploaded = name in self._uploaded.entries and self._uploaded.entries[name].kind == "file"
         if is_output or not (is_uploaded or "file" in self._probe("type", name)):
             return []
+        for pattern in self._possible_outputs if word.use == "literal" else ():
+            if is_selected(relative, pattern):
+                raise TaskFailedError(
+                    FailureCause.REJECTED,
+                    f"a script names {name}, which may be a source or an old output: the workflow has more outputs "
+                    f"like {pattern} than the limit for telling them apart. Add it to inputs, or move it away",
+                )
         return self._add_named_source(name, word)
 
     def _add_redirected(self, word: CommandWord) -> None:

@@ -137,3 +137,34 @@ def test_file_that_appears_changes_the_answer_to_a_probe(project: Path) -> None:
     (project / "new.json").touch()
     changed = [kind for (kind, name), old in probes.items() if create_reader().probe(kind, name, project) != old]
     assert changed == ["script"]
+
+
+def list_workflow_outputs(project: Path, outputs: list[str]) -> list[str]:
+    (project / SCRIPT).touch()
+    tasks = {"a": {"shell": f"python {SCRIPT}"}, "b": {"shell": "true", "outputs": outputs}}
+    first = WorkflowDefinition.parse(set_directory({"workflow": "w", "tasks": tasks}, project)).task_templates[0]
+    return first.spec["workflow_outputs"]
+
+
+@pytest.mark.parametrize(
+    ("form", "pattern"),
+    [
+        ("a/b{n}.csv", "a/b*.csv"),
+        ("a/.{word}.csv", "a/.*.csv"),
+        ("{word}/b.csv", "*/b.csv"),
+        ("{word}/b.{word}", "*/*"),
+    ],
+)
+def test_many_similar_outputs_become_a_pattern_and_others_stay_exact(project: Path, form: str, pattern: str) -> None:
+    outputs = [form.format(n=n, word="".join(chr(97 + int(digit)) for digit in str(n))) for n in range(300)]
+    assert list_workflow_outputs(project, [*outputs, "x/y/z.json"]) == [pattern, "x/y/z.json"]
+
+
+def test_file_that_may_be_one_of_many_outputs_must_be_declared(project: Path) -> None:
+    outputs = list_workflow_outputs(project, [f"part{n}.json" for n in range(300)])
+    (project / "part99.json").touch()
+    assert list_files(resolve(project, "open('settings.json')", workflow_outputs=outputs)) == ["settings.json"]
+    with pytest.raises(TaskFailedError, match=r"names part99.json, which may be a source or an old output"):
+        resolve(project, "open('part99.json')", workflow_outputs=outputs)
+    declared = resolve(project, "open('part99.json')", workflow_outputs=outputs, inputs=["part99.json"])
+    assert list_files(declared) == ["part99.json"]
