@@ -9,8 +9,8 @@ import posixpath
 import re
 import stat
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import cached_property
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cached_property, lru_cache
 from itertools import groupby, starmap
 from pathlib import PurePosixPath
 from typing import Literal, NamedTuple
@@ -420,8 +420,13 @@ def matches_glob(pattern: str, name: str) -> bool:
     """Return whether a name matches one path component. As in a shell, `*` does not match a leading dot."""
     if "*" not in pattern:
         return pattern == name
+    return _compile_glob(pattern)(name) is not None
+
+
+@lru_cache(maxsize=4_096)
+def _compile_glob(pattern: str) -> Callable[[str], object]:
     only_star = pattern.replace("[", "[[]").replace("?", "[?]")
-    return name.startswith(".") <= pattern.startswith(".") and fnmatch.fnmatchcase(name, only_star)
+    return re.compile(("" if pattern.startswith(".") else r"(?!\.)") + fnmatch.translate(only_star)).match
 
 
 def is_selected(path: str, pattern: str) -> bool:

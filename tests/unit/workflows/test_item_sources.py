@@ -115,8 +115,8 @@ async def test_new_worker_for_each_page_lists_every_lasting_file_once(worker: Wo
 
 async def test_second_worker_keeps_its_own_snapshot(worker: Worker, matching: Mock) -> None:
     worker.create_files()
-    deaths = iter([item_sources._snapshots.clear])
-    assert await worker.read_all(lambda: next(deaths, lambda: None)()) == NAMES
+    pages = count()
+    assert await worker.read_all(lambda: next(pages) or item_sources._snapshots.clear()) == NAMES
     assert matching.call_count == 60
 
 

@@ -42,8 +42,8 @@ from warrener.workflows.planning.map_items import (
     MapItem,
     check_item_count,
     get_item_fields,
+    iter_custom_keys,
     iter_items,
-    list_custom_keys,
     list_links,
     parse_alternatives,
     resolve_values,
@@ -51,7 +51,6 @@ from warrener.workflows.planning.map_items import (
 from warrener.workflows.planning.tables import ItemTable, format_values, iter_lines, join_tables, read_item_table
 from warrener.workflows.spec.control_flow import RESERVED_NAMES
 from warrener.workflows.spec.globs import bind_wildcards, list_wildcards, to_star_pattern
-from warrener.workflows.tables.layout import fold_name
 from warrener.workflows.templates.compiler import compile_expression, evaluate_condition
 from warrener.workflows.templates.filters import (
     TemplateError,
@@ -763,8 +762,11 @@ class _ItemBuilder:
     def _name_items(self, items: list[MapItem]) -> Steps[list[MapItem]]:
         """Name items by the values in their outputs, or else by the first columns that tell them apart."""
         if "key" in self._fields and not self._is_partial:
-            keys = list_custom_keys(self._fields["key"], items, self._context)
-            return [item._replace(key=key) for item, key in zip(items, keys, strict=True)]
+            keyed = []
+            for item, key in zip(items, iter_custom_keys(self._fields["key"], items, self._context), strict=True):
+                keyed.append(item._replace(key=key))
+                yield
+            return keyed
         columns = [name for name, value in items[0].variables.items() if isinstance(value, str)]
         choices = [self._keys, columns[:1], columns[:2], columns[:3]]
         for paths in (self._outputs, *([ItemPath(f"{{{{ {name} }}}}", {}) for name in names] for names in choices)):
@@ -799,7 +801,7 @@ def _list_attributes(variable: str, value: Json) -> set[str]:
 
 def _find_aliases(names: Iterable[str], variables: Collection[str]) -> dict[str, str]:
     """Return the variable for each name that differs from exactly one only in case."""
-    similar = {name: [other for other in variables if fold_name(other) == fold_name(name)] for name in names}
+    similar = {name: [other for other in variables if other.casefold() == name.casefold()] for name in names}
     return {name: others[0] for name, others in sorted(similar.items()) if len(others) == 1}
 
 

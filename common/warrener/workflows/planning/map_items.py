@@ -33,8 +33,6 @@ from warrener.workflows.templates.filters import (
     to_text,
 )
 
-MAX_KEYED_ITEMS = 20_000
-"""The maximum number of items in a map with a custom `key`. All keys are compared before the first item starts."""
 CHUNK_MAX_ITEMS = 1_000
 CHUNK_MAX_CHARS = 1_000_000
 """The maximum number of items and of characters in one chunk. A chunk with a single item may be longer."""
@@ -220,6 +218,9 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
             f"{size:,} combinations exceed max_items ({max_items:,}); raise max_items if this is intended"
         )
     excluded = fields.get("exclude", ())
+    batch = fields.get("batch") or 1
+    if not excluded:
+        check_item_count(fields, math.ceil((size + len(fields.get("include", ()))) / batch))
     longest = sum(max((len(dump_json(entry)) for entry in axis), default=0) for axis in values.values())
     budget.consume(size * longest)
     included: list[Json] = []
@@ -230,6 +231,10 @@ def _expand_matrix(fields: Mapping[str, Any], context: Mapping[str, Json], budge
             included.append(item)
         if len(included) > MAX_MAP_ITEMS:
             raise TemplateError(f"a matrix can have at most {MAX_MAP_ITEMS:,} combinations that are not excluded")
+        if len(included) > max_items * batch:
+            raise TemplateError(
+                f"the combinations exceed max_items ({max_items:,}); raise max_items if this is intended"
+            )
     return [*included, *fields.get("include", ())]
 
 
@@ -245,7 +250,7 @@ def iter_items(fields: Mapping[str, Json], values: Sequence[Json], context: Mapp
     """
     if "key" in fields:
         unnamed = [MapItem("", bind_item(fields, value)) for value in values]
-        keys: Iterable[Json] = list_custom_keys(fields["key"], unnamed, context)
+        keys: Iterable[Json] = iter_custom_keys(fields["key"], unnamed, context)
     else:
         natural = [*itertools.takewhile(bool, (_get_natural_key(fields, value) for value in values))]
         keys = natural if len({*natural}) == len(values) else map(str, range(len(values)))
@@ -260,11 +265,8 @@ def _get_natural_key(fields: Mapping[str, Json], item: Json) -> str | None:
     return key if _NATURAL_KEY_PATTERN.fullmatch(key) else None
 
 
-def list_custom_keys(expression: str, items: Sequence[MapItem], context: Mapping[str, Json]) -> list[str]:
-    """Evaluate a `key` expression for each item. Raise `TemplateError` unless all keys are valid and distinct."""
-    if len(items) > MAX_KEYED_ITEMS:
-        message = f"{len(items):,} items are too many for a custom key; remove key to identify items by their index"
-        raise TemplateError(message)
+def iter_custom_keys(expression: str, items: Sequence[MapItem], context: Mapping[str, Json]) -> Iterator[str]:
+    """Evaluate a `key` expression for each item. Raise `TemplateError` at the first invalid or repeated key."""
     first: dict[str, int] = {}
     for n, item in enumerate(items):
         budget = TemplateOutputBudget()
@@ -277,7 +279,7 @@ def list_custom_keys(expression: str, items: Sequence[MapItem], context: Mapping
         if (other := first.setdefault(key, n)) != n:
             both = f"{items[other].origin or other} and {item.origin or n}"
             raise TemplateError(f"items {both} have the same key, {describe_value(key)}")
-    return [*first]
+        yield key
 
 
 def chunk_items(items: Sequence[MapItem]) -> Iterator[ItemChunk]:

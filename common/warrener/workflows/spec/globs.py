@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache
 from operator import itemgetter
 
 from warrener.core.json_utils import Json
@@ -20,6 +21,7 @@ from warrener.workflows.templates.filters import TemplateError
 _WILDCARD_PATTERN = re.compile(r"(\*|\{[A-Za-z_][A-Za-z0-9_]{0,63}\})")
 _TEMPLATE_PATTERN = re.compile(r"(\{\{(?:(?!\}\}|\{\{).)*\}\})", re.DOTALL)
 MAX_GLOB_LENGTH = 4_096
+_PIECES_OF_ONE_WILDCARD = 3
 
 
 def is_glob(text: str) -> bool:
@@ -109,21 +111,39 @@ def match_glob(glob: str, paths: Iterable[str], max_items: int | None = None) ->
 
 def bind_wildcards(pattern: str, wildcards: Sequence[str], path: str) -> dict[str, str] | None:
     """Return the value of each variable if a path matches a pattern. `wildcards` names each `*` in that."""
-    remaining = iter(wildcards)
-    values = dict[str, str]()
-    if pattern.count("/") != path.count("/") or pattern.count("*") != len(wildcards):
+    components = _split_pattern(pattern, tuple(wildcards))
+    names = path.split("/")
+    if len(components) != len(names):
         return None
-    for component, name in zip(pattern.split("/"), path.split("/"), strict=True):
-        first, *texts = component.split("*")
-        if not _match_name([first, *(piece for text in texts for piece in (next(remaining), text))], name, values):
+    values: dict[str, str] = {}
+    for pieces, name in zip(components, names, strict=True):
+        if not (name == pieces[0] if len(pieces) == 1 else _match_name(pieces, name, values)):
             return None
     return {wildcard[1:-1]: values[wildcard] for wildcard in wildcards if wildcard != "*"}
 
 
+@lru_cache(maxsize=64)
+def _split_pattern(pattern: str, wildcards: tuple[str, ...]) -> list[list[str]]:
+    """Return the alternating texts and wildcards of each component, or nothing if `wildcards` does not fit."""
+    if pattern.count("*") != len(wildcards):
+        return []
+    remaining = iter(wildcards)
+    components = (component.split("*") for component in pattern.split("/"))
+    return [[first, *(piece for text in texts for piece in (next(remaining), text))] for first, *texts in components]
+
+
 def _match_name(pieces: Sequence[str], name: str, values: dict[str, str]) -> bool:
     """Match one name against alternating texts and wildcards, and add the text of each variable to `values`."""
+    if len(pieces) == _PIECES_OF_ONE_WILDCARD and pieces[1] not in values:  # This common case needs no search.
+        first, wildcard, last = pieces
+        text = name[len(first) : max(0, len(name) - len(last))]
+        if first + text + last != name or (not first and name[:1] == "."):
+            return False
+        if wildcard != "*":
+            values[wildcard] = text
+        return wildcard == "*" or bool(text)
     texts = [pieces[0]]
-    wildcards = list[str]()
+    wildcards: list[str] = []
     for wildcard, text in zip(pieces[1::2], pieces[2::2], strict=True):
         if wildcard in values:  # A directory further up has already bound this variable.
             texts[-1] += values[wildcard] + text

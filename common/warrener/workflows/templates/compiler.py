@@ -113,7 +113,7 @@ def _format_syntax_error(jinja_message: str) -> str:
     return "invalid expression"
 
 
-MAX_TEMPLATE_LENGTH = 16 * 1024
+MAX_TEMPLATE_LENGTH = 64 * 1024
 """The maximum number of characters in a string that contains a template."""
 MAX_EXPRESSION_DEPTH = 40
 """The maximum nesting depth of an expression."""
