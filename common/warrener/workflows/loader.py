@@ -40,7 +40,6 @@ from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.software_files import SoftwareFileInliner
 from warrener.workflows.sources import find_source_paths
 from warrener.workflows.spec.base import validate_model
-from warrener.workflows.spec.directory import MAX_SOURCE_PATHS
 from warrener.workflows.spec.job_files import list_paths
 from warrener.workflows.spec.params import parse_params
 from warrener.workflows.spec.value_types import ValueType
@@ -358,7 +357,7 @@ def set_directory(definition: Mapping[str, Json], directory: Path) -> dict[str, 
     directory = (directory / written).resolve()
     inode = {"directory_inode": directory.stat().st_ino} if directory.is_dir() else {}
     # With an upload, a file of the same name may come from there instead.
-    sources = [] if definition.get("code") else find_source_paths(definition, directory)[:MAX_SOURCE_PATHS]
+    sources = [] if definition.get("code") else find_source_paths(definition, directory)
     definition = omit_unused_config(definition, directory)
     return {**definition, "directory": str(directory), **inode, **({"source_paths": sources} if sources else {})}
 

@@ -92,3 +92,10 @@ def test_custom_keys_have_no_limit_of_their_own(project: Path) -> None:
     (project / "rows.csv").write_text("name\n" + "".join(f"s{n}\n" for n in range(20_001)))
     definition = load_workflow(save(project, for_each={"table": "rows.csv", "key": "name"}))
     assert KnownRun(definition, {}).items[1][-1].key == "s20000"
+
+
+def test_no_source_path_is_forgotten(project: Path) -> None:
+    names = [f"{n}.txt" for n in range(1_001)]
+    for name in names:
+        (project / name).touch()
+    assert load_workflow(save(project, inputs=names)).definition["source_paths"] == sorted(names)

@@ -22,7 +22,6 @@ from warrener.workflows.spec.job_files import list_paths
 
 WORKFLOW_DIRECTORY_FIELDS: Final = ("directory", "directory_inode", "source_paths")
 """The top-level fields that describe the workflow's directory."""
-MAX_SOURCE_PATHS: Final = 1_000
 _TEMPLATE_PATTERN = re.compile(r"\{\{(?:(?!\}\}|\{\{).)*\}\}", re.DOTALL)
 
 

@@ -43,7 +43,7 @@ from warrener.workflows.spec.confinement import find_host_requirement
 from warrener.workflows.spec.control_flow import Dependency
 from warrener.workflows.spec.data_fields import AwaitsField, parse_awaits
 from warrener.workflows.spec.declared_paths import list_declared_paths
-from warrener.workflows.spec.directory import MAX_SOURCE_PATHS, DirectoryPath, iter_mentioned_paths, to_wildcards
+from warrener.workflows.spec.directory import DirectoryPath, iter_mentioned_paths, to_wildcards
 from warrener.workflows.spec.environment_tasks import add_environment_tasks
 from warrener.workflows.spec.notify import NotifySpec
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, JobOverrideSpec, apply_overrides
@@ -244,7 +244,7 @@ class WorkflowFieldsSpec(SpecModel):
     """The directory that relative inputs and `file:` URLs refer to. The default is that of the workflow's file."""
     directory_inode: SkipJsonSchema[int | None] = Field(default=None, ge=0, strict=True)
     """Lets workers verify that they see the same directory as the client. The client sets this field."""
-    source_paths: SkipJsonSchema[tuple[str, ...]] = Field(default=(), max_length=MAX_SOURCE_PATHS)
+    source_paths: SkipJsonSchema[tuple[str, ...]] = ()
     """The paths in the directory that the jobs are known to read. The client sets this field."""
     embedded_files: SkipJsonSchema[dict[str, str]] = Field(default={}, max_length=10_000)
     """The digests of the embedded lists of packages, by their paths. The client sets this field."""
