@@ -13,6 +13,7 @@ GENERATORS = {
     "asyncapi": "the AMQP contract, from the message types and the topology",
     "cli": "the reference of the commands, from their help texts",
     "everyday_chart": "the chart of the everyday commands, from benchmarks/results",
+    "limits": "the page of size limits, from their constants",
     "man_page": "the manual page, from the help texts of the CLI",
     "metrics": "the Prometheus metrics and alert rules, from their definitions",
     "performance": "the comparisons with other systems, from benchmarks/results",
