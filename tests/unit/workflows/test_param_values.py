@@ -172,6 +172,12 @@ def test_default_with_two_readings_is_refused_with_its_line(tmp_path: Path, text
         Ways(tmp_path, f"params: {{x: {text}}}")
 
 
+@pytest.mark.parametrize("rules", ["{min: 1, pattern: a}", "{pattern: '('}", "{type: list, pattern: a}"])
+def test_value_is_not_checked_against_an_invalid_declaration(rules: str) -> None:
+    with pytest.raises(InvalidWorkflowError, match=r"params\.x\.(min|pattern)"):
+        load_workflow(f"workflow: w\nconfig: {{x: a}}\nparams: {{x: {rules}}}\ntasks: {{t: {{shell: ls}}}}")
+
+
 def test_request_cannot_give_text_as_a_number_that_has_lost_its_spelling(tmp_path: Path) -> None:
     ways = Ways(tmp_path, "config: {x: '1.9'}")
     assert [ways.give(text, "request") for text in ("1.10", "2")] == [{'"refused"'}, {'"2"'}]

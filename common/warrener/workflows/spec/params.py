@@ -434,7 +434,7 @@ def _parse_param(spec: Json, path: JsonPath, problems: list[ValidationProblem]) 
     param = param.model_copy(update={"type": param.type or _infer_type_from_rules(param)})
     if contradictions := _find_contradictions(param, path):
         problems.extend(contradictions)
-        return param
+        return ParamSpec()
     for n, choice in enumerate(param.choices or ()):
         problems.extend(validate_param_value(param.model_copy(update={"choices": None}), choice, (*path, "choices", n)))
     if "default" in spec:
