@@ -97,17 +97,11 @@ def _check_old_files(makers: dict[str, Maker | None], spec: JobSpec, job: Maker)
             message = f"its outputs include {name}, which {maker.task.partition('/')[2]} has written"
             raise TaskFailedError(FailureCause.REJECTED, f"{message}; {SHARING_ADVICE}")
     if spec.old_outputs_rule is None and (earlier := [name for name, maker in makers.items() if maker != job]):
-        place = "the command's options" if spec.gets_upstream else "the task or to `defaults`"
         raise TaskFailedError(
             FailureCause.REJECTED,
-            f"add {_format_rule(spec, 'replace')} (to start afresh) or {_format_rule(spec, 'keep')} (to continue) to "
-            f"{place}, because the command would find its old output {format_names(earlier)}",
+            "add `old_outputs: replace` (to start afresh) or `old_outputs: keep` (to continue) to the task or to "
+            f"`defaults`, because the command would find its old output {format_names(earlier)}",
         )
-
-
-def _format_rule(spec: JobSpec, rule: str) -> str:
-    """Return the text that sets `old_outputs`, in the language of the job's workflow."""
-    return f'`old_outputs="{rule}"`' if spec.gets_upstream else f"`old_outputs: {rule}`"
 
 
 def _check_written_meanwhile(directory: Path, names: Iterable[str], job: Maker) -> None:
@@ -141,7 +135,7 @@ def check_stale_inputs(
     raise TaskFailedError(
         FailureCause.REJECTED,
         f"{problem}; move that away, write the input with the variables of its task instead of a pattern or a "
-        f"directory, or add {_format_rule(spec, 'keep')} to use it",
+        "directory, or add `old_outputs: keep` to use it",
     )
 
 
@@ -167,7 +161,7 @@ def check_named_inputs(directory: Path, spec: JobSpec, inputs: Iterable[Entry]) 
         raise TaskFailedError(
             FailureCause.REJECTED,
             f"its input {format_names(old)} is an output of an earlier run, which no task of this run has written; "
-            f"remove it from the job, or add {_format_rule(spec, 'keep')} to use it",
+            "remove it from the job, or add `old_outputs: keep` to use it",
         )
 
 
