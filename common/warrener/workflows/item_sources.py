@@ -95,7 +95,7 @@ class _Snapshot(NamedTuple):
         return ListingPage(items=self.entries[start:], next=None)
 
 
-_snapshots = TTLCache[tuple[str | None, str, str | None], _Snapshot](
+_snapshots: TTLCache[tuple[str | None, str, str | None], _Snapshot] = TTLCache(
     4 * MAX_LISTING_BYTES, ttl=3_600, getsizeof=attrgetter("memory_bytes")
 )
 """The listings in progress, by project, source and version. Losing one only costs the time to take it again."""
@@ -121,7 +121,9 @@ async def read_page(
             return await (retry_while_unavailable(request, report_wait) if report_wait else request())
         report = report_wait or (lambda _: None)
         remote = await list_remote_glob_items(source, site, report, wait_for_host=bool(report_wait), max_items=limit)
-        return remote or await run_in_thread(list_glob_items, source, upstream, access, upload, limit)
+        if remote is not None:
+            return remote
+        return await run_in_thread(list_glob_items, source, upstream, access, upload, limit)
 
     async def take_snapshot() -> _Snapshot:
         upstream = await files.load(layers)
