@@ -24,12 +24,14 @@ from warrener.workflows.tables.workbooks import is_workbook, parse_worksheets
 
 MAX_ROWS_ABOVE_HEADER: Final = 1_000
 """How many rows are searched for the header. Comments do not count."""
+MAX_COMMENT_LINES: Final = 100_000
 SEPARATORS: Final = "\t;,"
 """In the order of preference: a comma is the most likely to be a part of a cell."""
 _DATA_SECTIONS: Final = ("[data]", "[bclconvert_data]")
 _HASH_HEADERS: Final = ("#chrom", "#sampleid", "#sample id", "#otu id", "#otuid")
 """The first columns of VCF and of QIIME's tables."""
 _SEPARATOR_LINE_PATTERN: Final = re.compile(r'"?sep=([^\w\r\n"])"?[\t;,]*+[\r\n]', re.IGNORECASE)
+_COMMENT_PATTERN: Final = re.compile(r'[\r\n](?:[^\S\r\n]|[\ufeff"])*+#')
 _NUMBER_PATTERN: Final = re.compile(r"[-+]?(?:\d++[.,]?+\d*+|\.\d++)(?:[eE][-+]?\d++)?")
 
 
@@ -105,6 +107,8 @@ def _choose_worksheet(name: str, text: str, needed: set[str], *, takes_first: bo
 
 
 def _choose_separator(name: str, text: str, needed: set[str]) -> Layout | None:
+    if any(islice(_COMMENT_PATTERN.finditer(text), MAX_COMMENT_LINES, None)):
+        raise TableError(f"{name}: more than {MAX_COMMENT_LINES:,} lines start with #; remove them")
     if declared := _SEPARATOR_LINE_PATTERN.match(text):
         return _find_header(partial(_iter_after_declaration, text, declared[1]), declared[1], needed)
     default = "," if name.lower().endswith(".csv") else "\t"
@@ -139,7 +143,8 @@ def _rank(layout: Layout) -> tuple[float, ...]:
     lengths = [len(record.cells) for record in layout.below if not record.has_hash] or [width]
     fitting = sum(1 < length <= width + (layout.separator == "\t") for length in lengths)
     has_columns = layout.header.count_filled() > 1 and not layout.header.problem
-    return layout.score, has_columns, fitting / len(lengths), lengths.count(width) / len(lengths), width > 1
+    full = lengths.count(width)
+    return layout.score, fitting / len(lengths), has_columns, full / len(lengths), -layout.header.line, width > 1
 
 
 def _score(record: Record, needed: set[str]) -> int:
@@ -165,9 +170,10 @@ def _find_header(read: Callable[[], Iterator[Record]], separator: str, needed: s
 
 
 def _has_sections(head: Sequence[Record], needed: set[str]) -> bool:
-    above = [record for record in takewhile(lambda record: not is_section(record), head) if not record.has_hash]
-    has_data = any(is_section(record) and record.cells[0].lower().endswith("data]") for record in head)
-    return (has_data or not above) and not any(_score(record, needed) for record in above)
+    above = [*takewhile(lambda record: not is_section(record), head)]
+    if any(is_section(record) and record.cells[0].lower().endswith("data]") for record in head):
+        return not any(_score(record, needed) for record in above if not record.has_hash)
+    return all(record.has_hash and not _score(record, needed) for record in above)
 
 
 def _find_data_section(read: Callable[[], Iterator[Record]], separator: str, needed: set[str]) -> Layout | None:
@@ -200,7 +206,9 @@ def _find_needed_columns(head: Sequence[Record], needed: set[str]) -> int | None
         is_apart = width > widest_in_block and score == len(needed) and not any(map(is_number, record.cells))
         if score > 1 or (score and (width > widest or is_apart)):
             is_title = record.count_filled() == 1 and any(other.count_filled() > 1 for other in head[n + 1 : n + 2])
-            ranks[n] = (score, not record.has_hash, not is_title)
+            first = record.cells[0]
+            may_be_comment = record.has_hash and (" " in first or fold_name(first) in needed)
+            ranks[n] = (score, not may_be_comment, not is_title)
         if not record.has_hash:
             widest = max(widest, width)
             widest_in_block = max(widest_in_block, width)
@@ -217,7 +225,9 @@ def _skip_comments_and_titles(head: Sequence[Record]) -> tuple[int, bool]:
         if record.cells[0].casefold() in _HASH_HEADERS and len(record.cells) > 1:
             return n, True
     full = [
-        n for n, record in enumerate(head[:first]) if record.count_filled() > 1 and len(record.cells) == len(row.cells)
+        n
+        for n, record in enumerate(head[:first])
+        if len(record.cells) == len(row.cells) and record.count_filled() >= min(2, len(row.cells))
     ]
     if full:
         is_data = all if head[full[0]].cells[0].startswith("# ") else any
@@ -225,9 +235,10 @@ def _skip_comments_and_titles(head: Sequence[Record]) -> tuple[int, bool]:
     for n, record in enumerate(head[first:], first):
         if record.count_filled() > 1 and not record.has_hash:
             is_named = not any(map(is_number, record.cells))
-            return (n, True) if is_named and any(map(_is_title, head[first:n])) else (first, True)
+            return (n, True) if is_named and any(_is_title(one, record) for one in head[first:n]) else (first, True)
     return first, True
 
 
-def _is_title(record: Record) -> bool:
-    return len(record.cells) > 1 or " " in record.cells[0]
+def _is_title(record: Record, header: Record) -> bool:
+    """Return whether a record with one filled cell is a title. In two columns, a word may be the name of one."""
+    return " " in record.cells[0] or (len(record.cells) > 1 and len(header.cells) > 2)  # noqa: PLR2004

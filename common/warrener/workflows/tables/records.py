@@ -53,6 +53,7 @@ def iter_records(text: str, separator: str) -> Iterator[Record]:
     space = r"[^\S\t\r\n]*+" if separator == "\t" else r"[^\S\r\n]*+"
     escaped = re.escape(separator)
     cell_pattern = re.compile(rf'(?:{space}"((?:[^"]++|"")*+)"{space}|([^{escaped}\r\n]*+))({escaped}|\r\n?|\n|\Z)')
+    blank_pattern = re.compile(rf"(?:(?:[^\S\r\n]|{escaped})*+[\r\n])*+")
     position = doubtful_until = 0
     number = 1
     while position < len(text) and (line := _LINE_PATTERN.match(text, position)):
@@ -69,10 +70,17 @@ def iter_records(text: str, separator: str) -> Iterator[Record]:
                 doubtful_until = max(doubtful_until, end)
             else:
                 record = record._replace(cells=cells)
-                number += len(re.findall(r"\r\n?|\n", text[position:end]))
+                number += _count_line_ends(text[position:end])
                 position = end
         if any(map(str.strip, record.cells)):
             yield record
+        elif blank := blank_pattern.match(text, position):  # Excel sometimes saves a million empty rows.
+            number += _count_line_ends(blank[0])
+            position = blank.end()
+
+
+def _count_line_ends(text: str) -> int:
+    return text.count("\n") + text.count("\r") - text.count("\r\n")
 
 
 def _split_quoted(

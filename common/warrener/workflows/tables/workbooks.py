@@ -152,7 +152,7 @@ def _format_cell(cell: Any) -> str:
 
 
 def _format_number(value: float, number_format: str) -> str:
-    if isinstance(value, float) and not (value.is_integer() and abs(value) < 2**53):
+    if not isinstance(value, int) and not (value.is_integer() and abs(value) < 2**53):
         return f"{value:.15g}"  # Excel has 15 digits, and so shows 0.1 + 0.2 as 0.3.
     return str(int(value)).zfill(len(number_format) if re.fullmatch("0+", number_format) else 0)
 

@@ -19,7 +19,7 @@ from warrener.core.text import decode_text
 from warrener.fs.threads import run_in_thread
 from warrener.messages.run_files import MAX_PREVIEW_BYTES
 from warrener.sdk.encoding import PREVIEW, VALUE, get_tag, to_plain, to_readable
-from warrener.workflows.tables.layout import MAX_ROWS_ABOVE_HEADER, SEPARATORS
+from warrener.workflows.tables.layout import MAX_COMMENT_LINES, MAX_ROWS_ABOVE_HEADER, SEPARATORS
 from warrener.workflows.tables.reader import parse_table
 from warrener.workflows.tables.records import TableError
 from warrener.workflows.tables.workbooks import convert_workbook, is_workbook, parse_worksheets
@@ -144,7 +144,10 @@ def _preview_data(path: str, head: bytes, *, is_partial: bool) -> Preview:
     if is_markdown:
         return Preview(path=path, text=text, document_type="markdown", is_partial=is_partial)
     text = (is_partial and text[: max(text.rfind("\n"), text.rfind("\r"), 0)]) or text
-    table = _preview_table(name, text, is_partial=is_partial) if name.endswith(_TABLE_SUFFIXES) else None
+    table = None
+    if name.endswith(_TABLE_SUFFIXES):
+        cut = next(islice(re.finditer(r"\r\n?|\n", text), MAX_COMMENT_LINES - 1, None), None)
+        table = _preview_table(name, text[: cut.end()] if cut else text, is_partial=is_partial or bool(cut))
     return table or _preview_text(text, is_partial=is_partial)
 
 

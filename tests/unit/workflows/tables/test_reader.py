@@ -49,7 +49,7 @@ def test_sheet_gives_the_rows_of_a_clean_one(text: str, skipped: str) -> None:
     assert read(text) == (CLEAN, skipped)
 
 
-@pytest.mark.parametrize("above", ["# note\n", "Liver study\n", "Title,\n", "sep=,\n", "[Header]\nv,2\n[Data]\n"])
+@pytest.mark.parametrize("above", ["# note\n", "Liver study\n", "Liver study,\n", "sep=,\n", "[Header]\nv,2\n[Data]\n"])
 def test_header_is_found_without_needed_columns(above: str) -> None:
     assert read(f"{above}sample,group\nA,x\nB,y\n", needed=())[0] == CLEAN
 
@@ -66,6 +66,11 @@ def test_header_is_found_without_needed_columns(above: str) -> None:
      [{"sample": "A", "group": '"5'}, {"sample": "B", "group": '6 "in"'}]),
     ("s.csv", "Sample,sample\nA,B\n", [{"Sample": "A", "sample": "B"}]),
     ("s.tsv", "#SampleID\tsite\nA\tgut\n", [{"#SampleID": "A", "site": "gut"}]),
+    ("s.tsv", "#SampleID\nA\n", [{"#SampleID": "A"}]),
+    ("s.tsv", "\tmean\ng\thigh\n", [{"row_name": "g", "mean": "high"}]),
+    ("s.csv", "#id,group\nA,group\n", [{"#id": "A", "group": "group"}]),
+    ("s.tsv", 'x y,a\n1,"q;"\n', [{"x y": "1", "a": "q;"}]),
+    ("s.csv", "#id,group\n[x],\nA,y\n", [{"#id": "[x]", "group": ""}, {"#id": "A", "group": "y"}]),
     ("s.csv", "id,type\nA,sample\nB,blank\n", [{"id": "A", "type": "sample"}, {"id": "B", "type": "blank"}]),
 ])  # fmt: skip
 def test_cells_are_in_their_columns(name: str, text: str, rows: list[dict[str, str]]) -> None:
@@ -91,6 +96,16 @@ def test_cells_are_in_their_columns(name: str, text: str, rows: list[dict[str, s
 def test_error_names_the_line_and_the_cause(text: str, message: str) -> None:
     with pytest.raises(TableError, match=message):
         read(text)
+
+
+def test_empty_rows_count_as_lines() -> None:
+    table = parse_table("s.csv", "a,b\r\n,\r\n\r\n , \r\n,1\r\n")
+    assert [*table.iter_rows()] == [(5, ["", "1"])]
+
+
+def test_comments_are_bounded() -> None:
+    with pytest.raises(TableError, match="more than 100,000 lines start with #"):
+        read("sample" + "\n#" * 100_001)
 
 
 def test_workbook_with_another_ending_is_recognized() -> None:
