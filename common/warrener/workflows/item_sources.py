@@ -53,8 +53,6 @@ from warrener.workflows.planning.map_items import (
     list_links,
 )
 from warrener.workflows.spec.globs import match_glob, to_star_pattern
-from warrener.workflows.tables.reader import decode_table
-from warrener.workflows.tables.records import TableError
 from warrener.workflows.templates.compiler import compile_expression
 from warrener.workflows.templates.filters import TemplateError
 
@@ -221,6 +219,9 @@ def _check_size(name: str, size_bytes: int) -> None:
 
 
 def _decode(name: str, data: bytes) -> str:
+    from warrener.workflows.tables.reader import decode_table
+    from warrener.workflows.tables.records import TableError
+
     try:
         return decode_table(name, data)
     except TableError as error:

@@ -12,9 +12,6 @@ from pydantic_core import from_json
 
 from warrener.core.json_utils import Json
 from warrener.core.validation_messages import format_name
-from warrener.workflows.tables.reader import ROW_NAME_COLUMN, parse_table
-from warrener.workflows.tables.records import TableError
-from warrener.workflows.tables.workbooks import is_workbook
 from warrener.workflows.templates.filters import TemplateError
 
 
@@ -49,6 +46,9 @@ def read_item_table(name: str, text: str, needed: Collection[str], on_note: Call
     Raises:
         TemplateError: If the header is missing, invalid or ambiguous.
     """
+    from warrener.workflows.tables.reader import ROW_NAME_COLUMN, parse_table
+    from warrener.workflows.tables.records import TableError
+
     try:
         table = parse_table(name, text, needed)
     except TableError as error:
@@ -108,6 +108,8 @@ def format_values(values: Iterable[tuple[str, Json]]) -> str:
 
 def iter_lines(name: str, text: str, *, is_json: bool) -> Iterator[Json]:
     """Yield the lines of a file that are not blank. Raise `TemplateError` if one is not the expected JSON."""
+    from warrener.workflows.tables.workbooks import is_workbook
+
     if is_workbook(name):
         raise TemplateError(f"{name} is a workbook, and has no lines; write for_each: {{table: {name}}}")
     for number, line in enumerate(re.split(r"\r\n?|\n", text), 1):
