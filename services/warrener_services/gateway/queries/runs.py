@@ -439,7 +439,7 @@ def build_task_view(row: TaskRow, items: MapItemsView | None = None, usage: Atte
         is_dynamic=row.policy.is_dynamic,
         is_counted=TaskFlag.UNCOUNTED not in row.flags,
         cache_hit=TaskFlag.CACHE_HIT in row.flags,
-        has_note=TaskFlag.HAS_NOTE in row.flags,
+        has_note=TaskFlag.HAS_NOTE in row.flags and bool(row.message),
         items=items,
         progress=_get_visible_progress(usage, has_ended=row.state not in IN_FLIGHT_STATES),
     )

@@ -18,7 +18,7 @@ from warrener.core.errors import InvalidWorkflowError, TaskFailedError
 from warrener.core.ids import TaskRef
 from warrener.core.run_states import RunState
 from warrener.core.task_kinds import TaskKind
-from warrener.core.task_states import TaskState
+from warrener.core.task_states import TaskFlag, TaskState
 from warrener.db.changes import ChangeSet, RunCommandChanges
 from warrener.db.rows.run_commands import CommandAction, NewRunCommand
 from warrener.fs.site_layout import SiteLayout
@@ -328,3 +328,11 @@ def test_worker_cannot_report_unlimited_tiny_pages(reading: MapReaderRun, monkey
         grant = reading.harness.grant(reading.stager, reading.harness.last_dispatch("each[]"))
         reading.harness.deliver(reading.stager.report(grant, output={"items": [[0, "a"]], "next": {}}))
     assert reading.states["each[]"] is TaskState.FAILED
+
+
+def test_map_keeps_a_note_of_the_skipped_lines(reading: MapReaderRun) -> None:
+    reading.begin("# from the core facility\nsample\nA\n", {"table": "names"})
+    reading.read_all_pages()
+    reading.finish_and_assert_succeeded("each[A]")
+    task = reading.harness.get_task(reading.run, 1)
+    assert (task.message, TaskFlag.HAS_NOTE in task.flags) == ("names: skipped line 1", True)
