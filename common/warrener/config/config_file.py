@@ -300,7 +300,10 @@ def _parse_file(file: Path) -> tuple[list[ConfiguredValue], list[str]]:
         raise InvalidSettingsError(f"cannot read {file}: {error.strerror}") from error
     except ValueError as error:
         line = re.search(r"at line (\d+)", str(error))
-        raise InvalidSettingsError(f"{file}{f':{line[1]}' if line else ''}: this is not valid TOML: {error}") from None
+        location = f"{file}:{line[1]}" if line else str(file)
+        has_no_break_space = line and "\xa0" in text.split("\n")[int(line[1]) - 1]
+        hint = "; the line has a no-break space, so type its spaces again" if has_no_break_space else ""
+        raise InvalidSettingsError(f"{location}: this is not valid TOML: {error}{hint}") from None
     lines = dict(reversed(list(_locate_keys(text))))
 
     def get_line(*path: str) -> int:

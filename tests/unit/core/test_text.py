@@ -11,6 +11,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from warrener.config.config_file import load_configuration
+from warrener.core.errors import InvalidSettingsError
 from warrener.core.text import decode_text
 from warrener.fs.confined_reader import ConfinedFileReader
 from warrener.fs.safe_io import read_text_limited
@@ -47,3 +48,9 @@ def test_readers_of_files_agree(tmp_path: Path, encoding: str) -> None:
     file.write_bytes('# 5 µg\r\nproject = "liver"\r\n'.encode(encoding))
     assert read_text_limited(file) == ConfinedFileReader(tmp_path).read(file.name) == '# 5 µg\nproject = "liver"\n'
     assert load_configuration(tmp_path).get("project") == "liver"
+
+
+def test_no_break_space_in_settings_is_named(tmp_path: Path) -> None:
+    (tmp_path / "warrener.toml").write_bytes('project =\xa0"liver"\n'.encode())
+    with pytest.raises(InvalidSettingsError, match=r"toml:1: .* has a no-break space"):
+        load_configuration(tmp_path)
