@@ -285,7 +285,10 @@ async def test_page_says_that_a_successful_run_has_no_results(gateway: Gateway) 
         ),
         (
             "name,file,folder,note\na,a.txt,x,x",
-            "sheet.csv:1: the column sample is missing; the first line must name the columns",
+            (
+                "sheet.csv:1: the column sample is missing; the header has name, file, folder, note; "
+                "if that line is a title, start it with #"
+            ),
         ),
         (
             "sample,file,folder,note\na,a.txt,x,x\na,a.txt,x,x",
