@@ -138,7 +138,7 @@ class SiteLayout:
             *(self.stores_dir, self.code_dir, self.environments_dir, self.env_links_dir, self.input_cache_dir),
             *(self.attempts_dir, self.work_dir, self.failed_dir, self.logs_dir, self.journals_dir),
             *(self.digests_dir, self.sources_dir, self.owners_dir, self.failover_dir, self.remote_dir),
-            *(self.root / name for name in ("pilots", "batches", "spool", "packages")),
+            *(self.root / name for name in ("pilots", "batches", "spool", "packages", "own-files")),
         ]
 
     def get_spool_dir(self, worker: WorkerName) -> Path:

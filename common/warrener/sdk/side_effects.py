@@ -43,6 +43,7 @@ from warrener.sdk.journal import (
     iter_tree,
     read_lines,
 )
+from warrener.sdk.packaged_files import PackagedFiles
 
 # The uses of a path that only this module tells apart. The journal has the first two as `REPLACED`.
 _DELETED = "deleted"
@@ -74,6 +75,7 @@ class _Watcher:
     """
 
     events = _CHANGE_EVENTS
+    _refuse: Callable[[str], NoReturn]
 
     def __init__(self, request: dict[str, Any], locate_caller: Callable[[], str]) -> None:
         self._request = request
@@ -87,6 +89,7 @@ class _Watcher:
         self._is_importing = True
         self._written: set[str] = set()
         """The paths that this process has written."""
+        self.packaged = PackagedFiles(request, self._refuse)
         self._listen()
 
     def _listen(self) -> None:
@@ -102,7 +105,14 @@ class _Watcher:
             for name, use in _list_uses(event, args):
                 self._pass_on(name, use)
 
+    def check_packaged_files(self, *, has_run: bool) -> None:
+        """Compare the package's data files that the code may read unseen, before or after it runs."""
+        with self._unwatched():
+            (self.packaged.settle if has_run else self.packaged.start)()
+
     def _pass_on(self, name: str, use: str) -> None:
+        if use not in (NAMED, RETURNED, _LISTED, _TESTED):
+            self.packaged.note_use(name, use, lambda: self._is_importing or _is_in_import())
         if use == SPAWNED:
             self._handle("", use)
         elif not self._is_ignored(os.path.abspath(name), use):
