@@ -18,7 +18,7 @@ _CODE_SUFFIXES = (".py", ".pyc", ".r")
 _URL_USER_PATTERN = re.compile(rb"(?i)\b((?:https?|ftps?)://)[^/\s]*@")
 _URL_PASSWORD_PATTERN = re.compile(rb"(://[^/\s:@]*):[^/\s]*@")
 _SECRET_SETTING_PATTERN = re.compile(
-    rb"(?im)^([ \t]*(?:\[[^\n]*\])?)[ \t]*"
+    rb"(?im)^([ \t]*+(?:\[[^\n]*\])?)[ \t]*+"
     rb"(?:extraheader|helper|[\w-]*(?:pass|password|token|secret))[ \t]*=(?:.*\\\r?\n)*.*"
 )
 

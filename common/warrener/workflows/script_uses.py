@@ -29,7 +29,7 @@ from warrener.fs.safe_io import open_regular_file
 _MODULE_FILE_PATTERN = re.compile(r"(\w+)(?:\.py|(?:\.[\w-]+)?\.so)")
 _INSTALLATION_MARKERS = frozenset({"pyvenv.cfg", "conda-meta"})
 _SKIPPED_NAMES = frozenset({"__pycache__", "node_modules", "site-packages"})
-_R_STRING = r""""(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'"""
+_R_STRING = r""""(?:[^"\\]|\\.)*(?:"|\\?\Z)|'(?:[^'\\]|\\.)*(?:'|\\?\Z)"""
 _R_TOKEN_PATTERN = re.compile(rf"#[^\n]*|file\.path\((?:\s*(?:{_R_STRING})\s*,?)+\)|{_R_STRING}", re.DOTALL)
 _R_WRITER_PATTERN = re.compile(r"\b(?:f?write[\w.]*|save\w*|ggsave|pdf|png|svg|jpeg|sink)\((?:[^()]|\([^()]*\))*$")
 _R_CONTEXT_CHARS = 300

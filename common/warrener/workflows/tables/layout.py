@@ -31,7 +31,7 @@ _DATA_SECTIONS: Final = ("[data]", "[bclconvert_data]")
 _HASH_HEADERS: Final = ("#chrom", "#sampleid", "#sample id", "#otu id", "#otuid")
 """The first columns of VCF and of QIIME's tables."""
 _SEPARATOR_LINE_PATTERN: Final = re.compile(r'"?sep=([^\w\r\n"])"?[\t;,]*+[\r\n]', re.IGNORECASE)
-_COMMENT_PATTERN: Final = re.compile(r'[\r\n](?:[^\S\r\n]|[\ufeff"])*+#')
+_COMMENT_PATTERN: Final = re.compile(r'[\r\n][ \t\xa0\ufeff"]*+#')
 _NUMBER_PATTERN: Final = re.compile(r"[-+]?(?:\d++[.,]?+\d*+|\.\d++)(?:[eE][-+]?\d++)?")
 
 
