@@ -33,6 +33,7 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView, is_selected, is_user_table
 from warrener.files.transfers.base import ObjectStoreTransfer
 from warrener.fs.project_roots import current_project
+from warrener.files.workspace import format_names
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread
@@ -249,6 +250,7 @@ def _check_table_inputs(
     names = {
         name: origin for item in reversed(items) for path in paths for name, origin in iter_input_paths(item, path)
     }
+    missing = dict[str, str]()
     for name, origin in reversed(names.items()):
         for pattern, writer in fields.get("unordered_outputs", {}).items():
             if pattern.strip("*/") and is_selected(name, pattern) and not upstream.select(name):
@@ -264,13 +266,16 @@ def _check_table_inputs(
         ):
             continue
         if base is None or not access.resolve(base / name).exists():
-            if is_user_table(origin):
-                message = f"{origin}: the file {name} was not uploaded; start another run, and upload it too"
-                raise TaskFailedError(FailureCause.ERROR, message)
+            missing[name] = origin
+    if missing:
+        name, origin = next(iter(missing.items()))
+        others = f"; also missing: {format_names([*missing][1:])}" if len(missing) > 1 else ""
+        if is_user_table(origin):
+            message = f"the file {name} was not uploaded; start another run, and upload it too"
+        else:
             hint = suggest_path(base, name) if base else "; upload it too, with --dir" * bool(upload)
-            raise TaskFailedError(
-                FailureCause.ERROR, f"{origin}: {name} does not exist, and no upstream task has written it{hint}"
-            )
+            message = f"{name} does not exist, and no upstream task has written it{hint}"
+        raise TaskFailedError(FailureCause.ERROR, f"{origin}: {message}{others}")
 
 
 def list_glob_items(

@@ -70,6 +70,7 @@ def matching(monkeypatch: pytest.MonkeyPatch) -> Mock:
 
 async def test_each_local_file_is_matched_once(worker: Worker, matching: Mock) -> None:
     worker.create_files()
+    item_sources._snapshots.clear()
     pages = count()
     assert await worker.read_all(pages.__next__) == NAMES
     assert (next(pages), matching.call_count, len(item_sources._snapshots)) == (6, 30, 0)
