@@ -623,7 +623,7 @@ def _announce_emptied_tables() -> None:
 
         def executescript(self: Any, sql: str, /) -> Any:
             if script.search(sql):
-                announce(self if isinstance(self, sqlite3.Connection) else self.connection)
+                announce(getattr(self, "connection", self))
             return super().executescript(sql)  # type: ignore[misc]
 
     class ConnectionAnnouncer(Announcer):

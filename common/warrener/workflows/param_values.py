@@ -58,6 +58,7 @@ _UNDERSCORE_PATTERN = re.compile(r"(?<=[0-9])_(?=[0-9])")
 _VERSION_PATTERN = re.compile(r"[0-9]+\.[0-9]+0")
 _LABEL_PATTERN = re.compile(r"[0-9]+E[0-9]+|[0-9]{2,}e[0-9]+")
 _SHORT_MANTISSA_PATTERN = re.compile(r"[0-9]{1,3}e[0-9]+")
+_TENTHS = frozenset(f"0.{digit}" for digit in range(10))
 _BOOLEAN_WORDS = {"yes": "true", "on": "true", "no": "false", "off": "false"}
 """The words that are text in YAML 1.2, with their values in YAML 1.1."""
 _PLACEHOLDERS = frozenset({"none", "null", "na", "auto", "default", "all", "off"})
@@ -80,7 +81,7 @@ class ListFacts(NamedTuple):
     """What the items of a list say about each other.
 
     Attributes:
-        has_text: Whether one is certainly text, so that `NO` beside it is a country.
+        has_text: Whether a word such as `NO` stands beside a certain text, and so is a country.
         highest_tenth: The largest one such as `0.9`, after which `0.10` may be a version.
     """
 
@@ -91,10 +92,12 @@ class ListFacts(NamedTuple):
 def describe_list(items: Sequence[Json]) -> ListFacts:
     """Return what the items of a list say about each other."""
     texts = [item for item in items if isinstance(item, str)]
+    has_words = not _BOOLEAN_WORDS.keys().isdisjoint(map(str.lower, texts))
     plain = (text for text in texts if text.lower() not in _BOOLEAN_WORDS)
-    has_text = any(not isinstance(text, Spelled) or _get_kind(_parse_spelling(text)) == "string" for text in plain)
-    tenths = (float(text) for text in texts if re.fullmatch(r"0\.[0-9]", text))
-    return ListFacts(has_text, max(tenths, default=0.0))
+    has_text = has_words and any(
+        not isinstance(text, Spelled) or _get_kind(_parse_spelling(text)) == "string" for text in plain
+    )
+    return ListFacts(has_text, max(map(float, _TENTHS.intersection(texts)), default=0.0))
 
 
 def find_label(text: Spelled, siblings: ListFacts | None, *, is_config: bool = False) -> str | None:
@@ -373,7 +376,7 @@ def _get_expected_kind(spec: ParamSpec, old: Json) -> ParamType | None:
         return None if spec.choices else _get_kind(old)
     if spec.type in STRING_PARAM_TYPES:
         return "string"
-    return {"integer": "number", "any": None}.get(spec.type, spec.type)  # type: ignore[return-value]
+    return {"integer": "number", "any": None}.get(spec.type, spec.type)
 
 
 def _get_sample(items: Collection[Json]) -> Json:

@@ -117,7 +117,7 @@ class _FileReader:
         match path:
             case ("tasks", _, "argv" | "args" | "env", _) | ("tasks", _, "before" | "after", "argv", _):
                 return str(text)
-        if siblings is not None and (message := find_label(text, siblings)):
+        if siblings is not None and isinstance(value, float) and (message := find_label(text, siblings)):
             raise InvalidWorkflowError([f"{self._locate(path)}: {message}"])
         return value
 

@@ -17,7 +17,7 @@ _FORBIDDEN_CHAR_PATTERN = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\uf
 
 def get_mark_line(mark: Any) -> int:
     """Return the 1-based line number of a position (a mark) that the YAML parser reported."""
-    return int(mark.line) + 1 if mark else 1
+    return 1 if mark is None else int(mark.line) + 1
 
 
 def explain_unquoted_template(text: str, line: int) -> str | None:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import islice
 from typing import Any
 
 import yaml
@@ -178,6 +179,11 @@ class _JsonLines(Mapping[JsonPath, int]):
 def _parse_events(text: str, name: str) -> tuple[Json, dict[JsonPath, int]]:
     builder = _YamlTreeBuilder()
     try:
+        if len(text) > 2 * MAX_NODES:  # Counting the values takes a third of the time of building them.
+            events = yaml.parse(text, _LOADER)
+            values = (event for event in events if isinstance(event, yaml.NodeEvent))
+            if excess := next(islice(values, MAX_NODES, None), None):
+                raise _UnsupportedYamlError(excess, f"the file has more than {MAX_NODES} values")  # noqa: TRY301
         for event in yaml.parse(text, _LOADER):
             builder.handle_event(event)
     except _UnsupportedYamlError as unsupported:
@@ -185,8 +191,8 @@ def _parse_events(text: str, name: str) -> tuple[Json, dict[JsonPath, int]]:
         raise InvalidWorkflowError([f"{name}:{unsupported.line}: {message}"]) from unsupported
     except yaml.MarkedYAMLError as error:
         line = get_mark_line(error.problem_mark)
-        message = explain_colon_in_value(text, error) or explain_unquoted_template(text, line)
-        raise InvalidWorkflowError([f"{name}:{line}: {message or format_yaml_error(error)}"]) from error
+        advice = explain_colon_in_value(text, error) or explain_unquoted_template(text, line)
+        raise InvalidWorkflowError([f"{name}:{line}: {advice or format_yaml_error(error)}"]) from error
     except (yaml.YAMLError, ValueError) as error:
         line, message = find_control_character(text)
         raise InvalidWorkflowError([f"{name}:{line}: {message}"]) from error
@@ -205,6 +211,7 @@ class _OpenYamlContainer:
 
     value: dict[str, Json] | list[Json]
     path: JsonPath
+    line: int
     anchor: str | None
     first_node: int
     first_character: int
@@ -249,19 +256,20 @@ class _YamlTreeBuilder:
     def _handle_scalar(self, event: yaml.ScalarEvent) -> None:
         self._count_nodes(event, 1)
         self._characters += len(event.value)
-        if self._expects_key():
-            self._handle_key(event, self._stack[-1])
-            return
-        self._record_path(event)
         value = _parse_scalar(event)
         if event.anchor:
-            self._anchors[event.anchor] = (value, 1, len(event.value))
-        self._store_value(event, value)
+            self._anchors[event.anchor] = (value, 1, len(value))
+        container = self._stack[-1] if self._stack else None
+        if container is not None and isinstance(container.value, list):
+            if get_mark_line(event.start_mark) != container.line:  # Otherwise a locator finds the line of the list.
+                self._record_path(event)
+            container.value.append(value)
+        elif container is not None and container.key is None:
+            self._handle_key(event, value, container)
+        else:
+            self._store_value(event, value)
 
-    def _handle_key(self, event: yaml.ScalarEvent, container: _OpenYamlContainer) -> None:
-        key = _parse_scalar(event)
-        if event.anchor:
-            self._anchors[event.anchor] = (key, 1, len(key))
+    def _handle_key(self, event: yaml.ScalarEvent, key: str, container: _OpenYamlContainer) -> None:
         if key in container.value:
             first = self.lines[(*container.path, key)]
             raise _UnsupportedYamlError(event, f"duplicate key '{key[:60]}' (first on line {first}); remove one")
@@ -279,7 +287,9 @@ class _YamlTreeBuilder:
         self._count_nodes(event, 1)
         path = self._record_path(event)
         value: dict[str, Json] | list[Json] = {} if isinstance(event, yaml.MappingStartEvent) else []
-        self._stack.append(_OpenYamlContainer(value, path, event.anchor, self._nodes, self._characters))
+        self._stack.append(
+            _OpenYamlContainer(value, path, self.lines[path], event.anchor, self._nodes, self._characters)
+        )
 
     def _handle_end(self, event: yaml.Event) -> None:
         container = self._stack.pop()
