@@ -20,7 +20,7 @@ class StubHost:
         return ""
 
     def get_caller(self) -> Caller:
-        return Caller(Baseline("", is_complete=False), lambda _: None, None)
+        return Caller(Baseline("", is_complete=False), lambda _: None, None, "00" * 32)
 
     def choose_signature(self, own: str, digest: str) -> str:
         return own

@@ -71,3 +71,15 @@ class DirectoryAccessView(ResponseModel):
 def format_content_range(start: int | None, size_bytes: int) -> str:
     """Return the `Content-Range` header for sending the rest of a content, or with None, for asking where that is."""
     return f"bytes */{size_bytes}" if start in (None, size_bytes) else f"bytes {start}-{size_bytes - 1}/{size_bytes}"
+
+
+class StateKeyRequest(RequestModel):
+    """The key with which a program has encrypted its state."""
+
+    key: DigestText = Field(description="32 bytes in hexadecimal.", repr=False)
+
+
+class SealedKeyView(ResponseModel):
+    """A key that only the schedulers can read."""
+
+    sealed: str = Field(description="The value for the `state_key` of a definition.")

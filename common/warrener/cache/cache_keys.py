@@ -19,7 +19,7 @@ from warrener.core.package_changes import PACKAGES_PART
 from warrener.core.task_kinds import TaskKind
 from warrener.core.validation_messages import describe_value
 from warrener.db.rows.runs import RunRow
-from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT
+from warrener.sdk.encoding import CODE_ARGUMENT, VALUE, VARIABLES_ARGUMENT, drop_encryption
 from warrener.workflows.planning.job_templates import INPUT_SIZE_KEY, describe_commands
 from warrener.workflows.planning.unresolved_spec import TaskResults, build_context, resolve_spec_once
 from warrener.workflows.spec.task_kinds import DIRECTORY_FIELDS, is_project_environment
@@ -34,6 +34,8 @@ _IGNORED_FIELDS = frozenset(
         "notice",
         "index_hint",
         "old_outputs",
+        "state_key",
+        "caller_env",
         "target_options",
         "timeout",
         "checkpoint",
@@ -74,6 +76,8 @@ _PART_BY_FIELD = {
 _FILE_PREFIX = "file:"
 _PACKAGES_PREFIX = _FILE_PREFIX + PACKAGES_PART
 _UPSTREAM_PREFIX = "needs:"
+_CODE_PREFIX = "code:"
+"""These parts only break the part `code` down into files and definitions, and do not count themselves."""
 _MAX_KEY_LENGTH = 2_000
 _MAX_NAMED_CHANGES = 3
 _dump_sorted = json.JSONEncoder(sort_keys=True).encode
@@ -204,7 +208,23 @@ def compute_work_key(
     # The users of an application must not get each other's results, or learn what others have computed.
     scope = "owner" if run.is_application and cache["scope"] == "project" else cache["scope"]
     digest = _compute_digest([run.project, scope, scopes[scope], parts, no_inputs])
+    if isinstance(details := _get_code_argument(body).get("parts"), dict):
+        parts |= {_CODE_PREFIX + name: str(value) for name, value in details.items()}
     return WorkKey(digest, task_id, parts, needs_input_digests(unresolved_spec, body), has_inputs)
+
+
+def _get_code_argument(body: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return the argument of a rendered spec that `warrener.sdk.fingerprints` describes, or nothing."""
+    found: Json = body.get("kwargs" if "kwargs" in body else "args")
+    for name in (CODE_ARGUMENT, VALUE):
+        found = found.get(name) if isinstance(found, dict) else None
+    return found if isinstance(found, dict) else {}
+
+
+def match_fingerprint_form(body: Mapping[str, Json], earlier: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return a rendered spec with the fingerprint that version 0.3 would give it, if an `earlier` one has such."""
+    fingerprint = _get_code_argument(body).get("earlier")
+    return {**body, "fingerprint": fingerprint} if fingerprint and not _get_code_argument(earlier) else body
 
 
 def may_have_trace(unresolved_spec: Mapping[str, Any]) -> bool:
@@ -258,8 +278,7 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
     parts: dict[str, Json] = {}
     field = "kwargs" if "kwargs" in body else "args"  # A call to a worker has the latter.
     if "function" in body and isinstance(body.get(field), dict):
-        arguments = {**body[field]}
-        arguments.pop(STATE_ARGUMENT, None)
+        arguments = drop_encryption(body[field])
         parts["values of its variables"] = arguments.pop(VARIABLES_ARGUMENT, None)
         body = {**body, field: arguments}
         if not arguments:  # A rendered spec has no such field if there are not even hidden arguments.
@@ -325,6 +344,9 @@ def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> 
         (name for name in before.keys() | after.keys() if before.get(name) != after.get(name)),
         key=lambda name: (not name.startswith(_FILE_PREFIX), name),
     )
+    details = _select_code_changes(changed, before, after)
+    changed = [name for name in changed if not name.startswith(_CODE_PREFIX)]
+    changed = [one for name in changed for one in (details if name == "code" and details else [name])]
     software = (f"{_FILE_PREFIX}the program ", _PACKAGES_PREFIX)
     if "command" in changed:  # That explains why it names other programs.
         common = before.keys() & after.keys()
@@ -338,7 +360,21 @@ def describe_key_change(before: Mapping[str, str], after: Mapping[str, str]) -> 
     return ", ".join(named) + (f", and {more:,} more" if more else "")
 
 
+def _select_code_changes(changed: Sequence[str], before: Mapping[str, str], after: Mapping[str, str]) -> list[str]:
+    """Return the definitions that have been edited, and the other edited files, or else the files that differ."""
+    names = [name for name in changed if name.startswith(_CODE_PREFIX)]
+    edited = [name for name in names if name in before and name in after]
+    files_of_definitions = {name.rpartition(":")[0] for name in edited}
+    has_details = all(any(name.startswith(_CODE_PREFIX) for name in parts) for parts in (before, after))
+    definitions = [name for name in edited if name.count(":") > 1]
+    files = [name for name in edited if name.count(":") == 1 and name not in files_of_definitions]
+    return [*definitions, *files] or [name for name in names if name.count(":") == 1 and has_details]
+
+
 def _describe_part(name: str, before: Mapping[str, str], after: Mapping[str, str]) -> str:
+    if name.startswith(_CODE_PREFIX):
+        file, _, definition = name.removeprefix(_CODE_PREFIX).partition(":")
+        return f"{definition} in {file} changed" if definition else f"{file} changed"
     if name.startswith(_PACKAGES_PREFIX):
         return name.removeprefix(_PACKAGES_PREFIX) or "its environment changed"
     if name.startswith(_FILE_PREFIX):

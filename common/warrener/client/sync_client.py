@@ -282,6 +282,7 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     # Uploads
     prepare = blocking(_CombinedClientApi.prepare)
     upload_workflow = blocking(_CombinedClientApi.upload_workflow)
+    seal_state_key = blocking(_CombinedClientApi.seal_state_key)
     upload = blocking(_CombinedClientApi.upload)
     find_missing_uploads = blocking(_CombinedClientApi.find_missing_uploads)
     get_upload = blocking(_CombinedClientApi.get_upload)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import redirect_stdout, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -55,6 +55,8 @@ class LoadedWorkflow:
     """The files from which its values have come; see `warrener.workflows.configuration_files`."""
     value_types: frozenset[ValueType] = frozenset()
     """The notes about `params`, which become part of the definition."""
+    state_key: str = field(default="", repr=False)
+    """The key of the state that its package has, if it has any."""
 
 
 def load_workflow_file(
@@ -209,8 +211,9 @@ def load_python_workflow(
     if problems := [*check(definition), *missing]:
         raise InvalidWorkflowError(format_problems(problems, builder.locate))
     return LoadedWorkflow(
-        definition, built.package, directory, built.params, workflow, built.work, builder.directory, built.local_tasks
-    )
+        definition, built.package, directory, built.params, workflow, built.work, builder.directory, built.local_tasks,
+        state_key=caller.key if caller else "",
+    )  # fmt: skip
 
 
 def has_driver(definition: Mapping[str, Json]) -> bool:

@@ -24,9 +24,13 @@ from warrener.packaging.python_definitions import DefinitionBuilder
 from warrener.packaging.user_code import convert_user_error, get_code, locate_caller
 from warrener.sdk.call_values import CallValues, Source
 from warrener.sdk.caller_state import Caller, record_baseline
+from warrener.sdk.code_graph import CodeGraph
 from warrener.sdk.driver import Call, Driver
+from warrener.sdk.fingerprints import Fingerprints
 from warrener.sdk.futures import ACTIVE_RUNNER
 from warrener.sdk.job import CATALOG_FILE
+from warrener.sdk.packaged_files import GRAPH_FILE
+from warrener.sdk.state_encryption import create_key
 
 MAX_CALLS = 20_000
 _MAX_REQUEST_BYTES = 800 * 1024
@@ -54,10 +58,12 @@ class _SimulatedRun(Driver):
         catalog = json.loads(workflow.package.modules[CATALOG_FILE])
         super().__init__(self, CallValues(self, f"{scratch}/new", f"{scratch}/fetched", ""), "", catalog["software"])
         self._fingerprints = catalog["fingerprints"]
+        graph = CodeGraph(json.loads(workflow.package.modules[GRAPH_FILE]))
+        self.fingerprints = Fingerprints(graph, str(workflow.directory))
         self._server = server
         self._file = get_code(workflow.function.function).co_filename
         baseline = record_baseline(workflow.function.__module__)
-        self._caller = Caller(baseline, self._values.store, None)
+        self._caller = Caller(baseline, self._values.store, None, create_key())
         self.calls: list[DryRunCall] = []
         self._names = list[str]()
         self._unknown = set[str]()

@@ -76,6 +76,7 @@ class CallEncoder:
 
     Args:
         initializer: See `Executor`, which also describes `initargs`.
+        key: Encrypts the program's state.
         imports_dir: A private directory for the values of the program's imports.
         own_variables: The environment variables that the executor's options set.
         is_own_server: Whether only the user can read what the server stores.
@@ -86,6 +87,7 @@ class CallEncoder:
         initializer: Callable[..., object] | None,
         initargs: Sequence[Any],
         *,
+        key: str,
         imports_dir: str,
         own_variables: Collection[str],
         is_own_server: bool,
@@ -100,9 +102,9 @@ class CallEncoder:
         baseline.add(ModuleType("__main__"))
         for module in list_related_modules(sys.modules["__main__"]):
             baseline.add(module)
-        self._caller = Caller(baseline, self._store_bytes, ImportValues(imports_dir))
+        self._caller = Caller(baseline, self._store_bytes, ImportValues(imports_dir), key)
         self._constants = ConstantStore()
-        self._constants.files[COMMAND_LINE_FILE] = self._caller.pickle(sys.argv, "the command line")
+        self._constants.files[COMMAND_LINE_FILE] = self._caller.encrypt(sys.argv, "the command line")
         self._lock = threading.RLock()
         self._store = ConstantStore()
         """The values of the call that is being encoded."""
@@ -148,7 +150,7 @@ class CallEncoder:
         call = ExecutorCall(function, self._initializer, self._script)
         classes = list_notebook_classes(partial(pickling.dump, reduce=_reduce_code))
         name = f"the function {getattr(function, '__name__', type(function).__name__)}"
-        nodes[FUNCTION_ARGUMENT] = self._store_bytes(self._caller.pickle((call, classes), name))
+        nodes[FUNCTION_ARGUMENT] = self._caller.store_function((call, classes), name)
         return nodes | self._caller.capture(
             function,
             own_variables=self._own_variables,

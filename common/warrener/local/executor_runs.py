@@ -32,6 +32,7 @@ from tempfile import mkdtemp
 from typing import Any, Literal, TypeVar
 
 from warrener.api.tasks import TaskView
+from warrener.client.caller_key import get_caller_key
 from warrener.client.sync_client import Client
 from warrener.core import system
 from warrener.core.errors import FailureCause, InvalidWorkflowError, TaskFailedError, UnavailableError, WarrenerError
@@ -159,9 +160,11 @@ class ExecutorRun:
                 prefix="warrener-imports-"
             )  # A `TemporaryDirectory` may be removed at exit too early.
             stack.callback(shutil.rmtree, imports_dir, ignore_errors=True)
+            key = get_caller_key(directory)
             self._encoder = CallEncoder(
                 initializer,
                 initargs,
+                key=key,
                 imports_dir=imports_dir,
                 own_variables=[*(options.get("env") or ()), *(options.get("secrets") or ())],
                 is_own_server=is_own_server,
@@ -169,7 +172,7 @@ class ExecutorRun:
             self._start_run = partial(
                 DrivenRun,
                 connection,
-                set_directory(header, directory),
+                set_directory({**header, "state_key": self._client.seal_state_key(key)}, directory),
                 driver=_DRIVER_TASK,
                 lease_s=LEASE_S,
                 warn=log.warning,

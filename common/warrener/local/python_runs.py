@@ -15,6 +15,7 @@ from tempfile import TemporaryDirectory
 from types import FrameType
 from typing import Any
 
+from warrener.client.caller_key import get_caller_key
 from warrener.client.workflow_files import load_python_workflow
 from warrener.core.errors import ChoiceRequiredError, InvalidWorkflowError, TaskFailedError
 from warrener.local.embedded import is_target_remote
@@ -90,7 +91,7 @@ def _run_on_server(
         is_remote = is_target_remote(directory, options.get("profile"), options.get("target"), options.get("on"))
         with ExitStack() as stack:
             imports_dir = Path(stack.enter_context(TemporaryDirectory(prefix="warrener-imports-")))
-            caller = CallerOptions(Path.cwd(), imports_dir)
+            caller = CallerOptions(get_caller_key(Path.cwd()), Path.cwd(), imports_dir)
             loaded = load_python_workflow(workflow, read_params=lambda _: params, is_remote=is_remote, caller=caller)
             finished = stack.enter_context(run_to_end(loaded, on_progress=show, link_stream=sys.stderr, **options))
             # The link stops working with an embedded server. Outside a terminal, it came with this command already.

@@ -83,6 +83,10 @@ class ClaimTokenKey:
         """Return the key with which some jobs sign their pickles. See `warrener.sdk.pickling`. A restore keeps it."""
         return hmac.digest(self._secret, f"pickle\0{project}\0{owner}\0{pool}".encode(), "sha256").hex()[:32]
 
+    def state_key(self, project: str) -> str:
+        """Return the key with which a project's workflow functions encrypt their state. A restore keeps it."""
+        return hmac.digest(self._secret, f"state\0{project}".encode(), "sha256").hex()
+
     def secrets_key(self, pool: str = "") -> str:
         """Return a pool's key for secrets, or else the schedulers' private one. A restore keeps them."""
         return hmac.digest(self._secret, f"secrets\0{pool}".encode(), "sha256").hex()

@@ -27,6 +27,7 @@ MAX_TURN_BYTES = 700 * 1024
 SHARED_FIELDS = (
     "workflow",
     "code",
+    "state_key",
     "directory",
     "directory_inode",
     "max_parallel",

@@ -102,7 +102,7 @@ class RunState(NamedTuple):
 
 
 def capture_run_state(
-    workflow: WorkflowFunction[..., Any], constants: ConstantStore, imports_dir: Path | None
+    workflow: WorkflowFunction[..., Any], constants: ConstantStore, imports_dir: Path | None, key: str
 ) -> RunState:
     """Capture the state of this process, and add its values and the command line to `constants`.
 
@@ -110,6 +110,7 @@ def capture_run_state(
         workflow: The workflow to run.
         constants: The values of its code package.
         imports_dir: A private directory that exists until the run has started, for the values of this import.
+        key: Encrypts the values.
 
     Raises:
         SerializationError: If a variable has changed since the import, but cannot be sent.
@@ -121,11 +122,11 @@ def capture_run_state(
         return build_reference(digest, "bytes")
 
     baseline = workflow.baseline or Baseline(str(Path.cwd()), is_complete=False)
-    caller = Caller(baseline, store, ImportValues(str(imports_dir)) if imports_dir else None)
+    caller = Caller(baseline, store, ImportValues(str(imports_dir)) if imports_dir else None, key)
     hidden = caller.capture(workflow.function)
     state = hidden.setdefault(STATE_ARGUMENT, {})
     state["seeds"] = draw_seeds()
-    constants.files[COMMAND_LINE_FILE] = caller.pickle(sys.argv, "the command line")
+    constants.files[COMMAND_LINE_FILE] = caller.encrypt(sys.argv, "the command line")
     names = (code.__name__ if isinstance(code, ModuleType) else getattr(code, "__module__", "") for code in caller.code)
     modules = {*names, *(name.partition(":")[0] for name in state.get("values", ()))}
     arguments = {name: {TAG: "result", VALUE: value} for name, value in hidden.items()}
@@ -150,10 +151,12 @@ class CallerOptions(NamedTuple):
     """How a workflow gets the state of the program that has it. See `warrener.sdk.caller_state`.
 
     Attributes:
+        key: Encrypts the state.
         directory: The directory in which its run works, instead of the project's root.
         imports_dir: A private directory that exists until the run has started, for the values of the program's imports.
     """
 
+    key: str
     directory: Path | None = None
     imports_dir: Path | None = None
 
@@ -262,9 +265,15 @@ class DefinitionBuilder:
         state = RunState({}, frozenset(), None)
         if caller is not None:
             with self._locate_errors():
-                state = capture_run_state(self._workflow, constants, caller.imports_dir)
+                state = capture_run_state(self._workflow, constants, caller.imports_dir, caller.key)
         directory = caller.directory if caller and caller.directory else self.directory
-        package = FunctionPackage(self._workflow, entry=self.file, directory=directory, imports=state.modules)
+        package = FunctionPackage(
+            self._workflow,
+            entry=self.file,
+            directory=directory,
+            imports=state.modules,
+            key=caller.key if caller else "",
+        )
         software = self._read_software_files(package)
         self._check_task_options(package, software)
         with self._locate_errors():

@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar
 
 from warrener.sdk.encoding import (
-    STATE_ARGUMENT,
     TAG,
     VALUE,
     SerializationError,
+    drop_encryption,
     drop_hidden_arguments,
     get_digest,
     get_tag,
@@ -35,6 +35,7 @@ from warrener.sdk.futures import Future
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, UNLIMITED, Decoder, Encoder, Placeholder
 from warrener.sdk.storage import ConstantStore, ValueStore, build_reference
 from warrener.sdk.task_fields import escape, iter_leaves
+from warrener.sdk.variables import is_code
 
 T = TypeVar("T")
 Source = tuple[int, str]
@@ -167,7 +168,7 @@ class CallValues:
     def encode_arguments(
         self, arguments: Mapping[str, Any], on_future: Callable[[Future[Any]], object], *, is_stored: bool
     ) -> dict[str, Any]:
-        """Return the `nodes` of some arguments, their `paths` and their stored `values`, and report their futures.
+        """Return the `nodes` of some arguments, their `paths`, stored `values` and `code`, and report their futures.
 
         Unless `is_stored`, the result only serves to identify the call.
 
@@ -175,6 +176,12 @@ class CallValues:
             SerializationError: If an argument cannot be passed on.
         """
         paths = list[str]()
+        code = dict[int, Any]()
+
+        def note_code(item: Any) -> Any:
+            for one in (type(item), item) if is_code(item) else (type(item),):
+                code[id(one)] = one
+            return NotImplemented
 
         def get_placeholder(item: Any) -> Placeholder | None:
             if not isinstance(item, Future):
@@ -194,6 +201,7 @@ class CallValues:
             capture_path=capture_path,
             for_definition=True,
             pickle_key=self.pickle_key,
+            reduce=note_code,
         )
         nodes = {}
         for name, value in arguments.items():
@@ -201,7 +209,7 @@ class CallValues:
                 value, INLINE_ITEM_BYTES, name=f"the argument {name}" if name else "the result"
             )
         self._store.written = []
-        return {"nodes": nodes, "paths": paths, "values": values}
+        return {"nodes": nodes, "paths": paths, "values": values, "code": [*code.values(), *encoder.named_classes]}
 
     def store(self, data: bytes) -> dict[str, Any]:
         """Store some bytes for `add_hidden_arguments`, and return the reference to them."""
@@ -214,7 +222,7 @@ class CallValues:
 
     def identify(self, arguments: Mapping[str, Any]) -> Any:
         """Return what must be equal in the encoded arguments of two calls that do the same work."""
-        nodes = {name: node for name, node in arguments["nodes"].items() if name != STATE_ARGUMENT}
+        nodes = drop_encryption(arguments["nodes"])
         return _replace_tags(nodes, lambda node: node["signature"] if node[TAG] == "future" else None)
 
     def has_pickles(self, arguments: Mapping[str, Any]) -> bool:

@@ -15,11 +15,13 @@ A call has two hidden arguments. `VARIABLES_ARGUMENT` has the digests, which are
 `STATE_ARGUMENT` has the rest:
 
     values      for each changed variable, its pickle and whether it was changed in place
-    process     the pickle of the command line, the environment variables, the directory and `sys.path`, where changed
+    process     the pickle of the command line, the environment variables, the directory and `sys.path`, where changed,
+                and of the context of `decimal`
+    logging     see `warrener.sdk.task_logging`
     seeds       see `warrener.sdk.random_streams`
     imports     the directory of the `ImportValues`, unless the job is to keep its own
 
-No pickle has the value of an environment variable, which may be a secret, but only a reference to it.
+Any of this may hold a password, so every pickle is encrypted; see `warrener.sdk.state_encryption`.
 """
 
 from __future__ import annotations
@@ -32,12 +34,13 @@ from contextlib import suppress
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from warrener.sdk import members, variables
+from warrener.sdk import members, task_logging, variables
 from warrener.sdk.code_references import NOTEBOOK, is_user_module
 from warrener.sdk.conversion import get_module_name
-from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
+from warrener.sdk.encoding import PLAIN_DIGEST, STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
 from warrener.sdk.pickling import load_with_references
 from warrener.sdk.random_streams import apply_seeds, read_seeds
+from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.variables import MISSING, Digest, ReadFinder, Variable
 
 IMPORTS_DIR = "imports"
@@ -45,6 +48,7 @@ IMPORTS_DIR = "imports"
 _INDEX_FILE = "index"
 _USED_SUFFIX = ".used"
 _COMMAND_LINE_NAMES = frozenset({"argv", "parse_args", "parse_known_args"})
+_DECIMAL_SETTINGS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp")
 _RANDOM_NAMES = frozenset({"random", "torch"})
 
 
@@ -82,7 +86,7 @@ class Baseline:
 
     def __init__(self, directory: str, *, is_complete: bool) -> None:
         self.directory = directory
-        self._is_complete = is_complete
+        self.is_complete = is_complete
         self._modules = {NOTEBOOK}
         self._known: dict[str, _Known] = {}
         self._code: dict[int, Variable] = {}
@@ -211,7 +215,7 @@ class Baseline:
         elif variable.is_setting and (before is None or before.value is None) and not callable(value):
             is_imported = True  # The library has opened a connection, as it will in the job.
         elif before is None:
-            is_imported = not variable.is_setting and not self._is_complete and module != NOTEBOOK
+            is_imported = not variable.is_setting and not self.is_complete and module != NOTEBOOK
         else:
             is_imported = is_same_object and bool(parts or not before.digest.text)
         if is_certain and not is_imported:
@@ -251,14 +255,13 @@ class ImportValues:
         self.substituted: list[str] = []
         self.inputs: Any = index.get("inputs")
 
-    def keep(self, reads: Iterable[Read], secrets: Mapping[str, str], directory: str) -> None:
+    def keep(self, reads: Iterable[Read], key: str, directory: str) -> None:
         """Add the unchanged ones of some variables. `directory` is that of the workflow."""
         new = [read for read in reads if not read.is_changed and self.digests.get(read.name) != read.digest]
         for read in new:
             self.digests[read.name] = read.digest
             if not os.path.exists(os.path.join(self.directory, read.digest)):
-                with suppress(SerializationError):  # It has a secret, so a job keeps its own value.
-                    self._write(read.digest, variables.dump(read.value, secrets, directory=directory))
+                self._write(read.digest, encrypt(key, variables.dump(read.value, directory=directory)))
         if new:
             index = {"origin": _describe_origin(), "inputs": self.inputs, "digests": self.digests}
             index["constants"] = self.constants
@@ -324,10 +327,10 @@ class Caller:
         baseline: The variables as the imports have left them.
         store: Stores a pickle, and returns the reference to it.
         imports: Where the values of the imports are kept, if anywhere.
-        secrets: The names of the environment variables that are known to have secrets.
+        key: Encrypts everything that is stored.
 
     Attributes:
-        secrets: The texts that no pickle may contain, each with the name of its environment variable.
+        directory: The current directory of the imports.
         code: The functions, classes and modules to which the stored pickles refer.
     """
 
@@ -336,31 +339,33 @@ class Caller:
         baseline: Baseline,
         store: Callable[[bytes], Any],
         imports: ImportValues | None,
-        secrets: Iterable[str] = (),
+        key: str,
     ) -> None:
         self._baseline = baseline
         self._store = store
         self._imports = imports
         self._environment = dict(os.environ)
         self._argv = [*sys.argv]
-        self._directory = os.getcwd()
+        self.directory = os.getcwd()
         self._search_path = {*sys.path}
         self._modules = {*sys.modules}
-        self.secrets = variables.list_secrets(self._environment)
-        self.secrets |= {os.environ[name]: name for name in secrets if os.environ.get(name)}
+        self._key = key
+        # A program that starts a run cannot tell which of these its imports have set.
+        self._decimal = _read_decimal_context() if baseline.is_complete else None
+        self._loggers = task_logging.describe_loggers() if baseline.is_complete else {}
         self._references: dict[str, Any] = {}
         self._imported_seeds = self._initial_seeds = read_seeds()
         self.code: list[Any] = []
         if imports is not None:
             constants = [read for read in baseline.read_constants() if not read.is_changed]
             imports.constants = [read.name for read in constants]
-            imports.keep(constants, self.secrets, baseline.directory)
+            imports.keep(constants, self._key, baseline.directory)
 
     def keep_imports(self, function: Any) -> None:
         """Keep the values of the imports that a function can read, before it changes them."""
         if self._imports is not None:
             reads = self._baseline.list_reads(function, self._baseline.create_finder())
-            self._imports.keep(reads, self.secrets, self._baseline.directory)
+            self._imports.keep(reads, self._key, self._baseline.directory)
 
     def start_function(self) -> None:
         """Note the state of the random generators. From here on, a change to it is a part of a call's key."""
@@ -371,9 +376,15 @@ class Caller:
         now = dict(os.environ)
         return {name: now.get(name) for name, _ in sorted(now.items() ^ self._environment.items())}
 
+    def encrypt_environment(self, values: Mapping[str, str]) -> str:
+        """Return the `caller_env` of a command."""
+        import base64
+
+        return base64.b64encode(encrypt(self._key, json.dumps(values).encode())).decode()
+
     def get_changed_directory(self) -> str:
         """Return the current directory relative to that of the imports, or nothing if it is the same."""
-        return "" if os.getcwd() == self._directory else os.path.relpath(os.getcwd(), self._directory)
+        return "" if os.getcwd() == self.directory else os.path.relpath(os.getcwd(), self.directory)
 
     def capture(
         self, function: Any, *,
@@ -398,7 +409,7 @@ class Caller:
         values = {read.name: [self._refer(read), read.is_same_object] for read in reads if read.is_changed}
         state: dict[str, Any] = {"values": values}
         if self._imports is not None and (len(values) < len(reads) or self._imports.constants):
-            self._imports.keep(reads, self.secrets, self._baseline.directory)
+            self._imports.keep(reads, self._key, self._baseline.directory)
             state["imports"] = "" if has_own_environment else self._imports.directory
         changed = self.get_changed_environment()
         process = _drop_empty({
@@ -407,7 +418,10 @@ class Caller:
             "directory": self.get_changed_directory(),
             "search_path": [path for path in sys.path if path not in self._search_path and _is_users_path(path)],
             "modules": self._list_new_modules() if "__subclasses__" in finder.names else None,
+            "decimal": self._get_changed_decimal_context(),
         })  # fmt: skip
+        if loggers := task_logging.describe_changes(self._loggers):
+            state["logging"] = self._refer(Read("logging", loggers, self._hash(loggers), True, False))
         if process:
             digests["process"] = self._hash(process)
             state["process"] = self._refer(Read("the environment", process, digests["process"], True, False))
@@ -420,17 +434,32 @@ class Caller:
             digests["seeds"] = self._hash(own_seeds)
         return _drop_empty({VARIABLES_ARGUMENT: digests, STATE_ARGUMENT: _drop_empty(state)})
 
+    def _get_changed_decimal_context(self) -> dict[str, Any] | None:
+        context = _read_decimal_context()
+        default = context and _describe_decimal_context(sys.modules["decimal"].DefaultContext)
+        return None if context == (self._decimal or default) else context
+
     def _list_new_modules(self) -> list[str]:
         return [name for name in [*sys.modules] if name not in self._modules and is_user_module(sys.modules[name])]
 
-    def pickle(self, value: Any, name: str) -> bytes:
-        """Return the pickle of a value, for `load_with_references`. Its functions have no variables in it.
+    def encrypt(self, value: Any, name: str) -> bytes:
+        """Return the stored form of a value, for `load_with_references`. Its functions have no variables in it.
 
         Raises:
             SerializationError: If it cannot be pickled. The message calls it `name`.
         """
+        return encrypt(self._key, self._pickle(value, name))
+
+    def store_function(self, value: Any, name: str) -> Any:
+        """Store the value of `FUNCTION_ARGUMENT`, and return the reference to it. This raises errors like `encrypt`."""
+        import hashlib
+
+        data = self._pickle(value, name)
+        return {**self._store(encrypt(self._key, data)), PLAIN_DIGEST: hashlib.sha256(data).hexdigest()}
+
+    def _pickle(self, value: Any, name: str) -> bytes:
         try:
-            return variables.dump(value, self.secrets, on_code=self.code.append)
+            return variables.dump(value, on_code=self.code.append)
         except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
             raise _build_unsendable_error(name, str(error)) from None
 
@@ -445,7 +474,7 @@ class Caller:
 
     def _refer(self, read: Read) -> Any:
         if read.digest not in self._references:
-            self._references[read.digest] = self._store(self.pickle(read.value, read.name))
+            self._references[read.digest] = self._store(self.encrypt(read.value, read.name))
         return self._references[read.digest]
 
     def _hash(self, value: Any) -> str:
@@ -508,6 +537,13 @@ def apply_changes(state: Mapping[str, Any], *, is_private: bool) -> None:
         with suppress(LookupError):  # The job has no such class or dictionary yet, and so has got it as a whole.
             variables.assign(name, values[name], in_place=state["values"][name][1])
     apply_seeds(state.get("seeds", {}))
+    if "logging" in state:
+        task_logging.apply_changes(_load("logging", state["logging"]))
+    if "decimal" in process:
+        import decimal
+
+        traps = [getattr(decimal, name) for name in process["decimal"]["traps"]]
+        decimal.setcontext(decimal.Context(**{**process["decimal"], "traps": traps}))
     sys.argv[:] = process.get("argv", sys.argv)
     for name, value in process.get("environment", {}).items():
         if value is None:
@@ -536,6 +572,16 @@ def format_own_variables(names: str) -> str:
         f"it has used its own value of {names}, which differs from its caller's, because it has imported the module on "
         "another host or with another environment; to share a value, pass it as an argument"
     )
+
+
+def _read_decimal_context() -> dict[str, Any] | None:
+    decimal = sys.modules.get("decimal")
+    return decimal and _describe_decimal_context(decimal.getcontext())  # type: ignore[return-value]
+
+
+def _describe_decimal_context(context: Any) -> dict[str, Any]:
+    traps = sorted(signal.__name__ for signal, is_set in context.traps.items() if is_set)
+    return {**{name: getattr(context, name) for name in _DECIMAL_SETTINGS}, "traps": traps}
 
 
 def _load(name: str, data: bytes) -> Any:

@@ -45,11 +45,22 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 
 from warrener.sdk.call_values import CallValues, OutputIndex, Source, ValueHost, to_relative
 from warrener.sdk.caller_state import Caller, format_variables
-from warrener.sdk.encoding import STATE_ARGUMENT, VARIABLES_ARGUMENT, SerializationError
+from warrener.sdk.encoding import (
+    CHANGED_ARGUMENTS,
+    CODE_ARGUMENT,
+    STATE_ARGUMENT,
+    VALUE,
+    VARIABLES_ARGUMENT,
+    SerializationError,
+    get_tag,
+)
 from warrener.sdk.exceptions import add_note, build_exception, is_group
 from warrener.sdk.file_access import is_declared
+from warrener.sdk.fingerprints import Fingerprints
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
+from warrener.sdk.outdated_originals import OutdatedOriginals, is_referenced
 from warrener.sdk.random_streams import is_generator
+from warrener.sdk.state_encryption import hash_variable
 from warrener.sdk.task_fields import (
     FieldBuilder,
     apply_defaults,
@@ -199,6 +210,8 @@ class Call:
         sources: Those whose files it gets.
         outputs: The paths of its declared outputs, in their shape.
         conflict: Why they cannot be used any more.
+        originals: The arguments of a task that its caller may still use.
+        changes: What the task has changed in its copies of them.
     """
 
     def __init__(self, request: Request, name: str, number: int, owner: _Coroutine) -> None:
@@ -213,6 +226,9 @@ class Call:
         self.location = ""
         self.fields: dict[str, Any] = {}
         self.arguments: dict[str, Any] = {}
+        self.roots: frozenset[int] | None = None
+        self.originals: dict[str, Any] = {}
+        self.changes: Sequence[Sequence[Any]] = ()
         self.needs = list[Call]()
         self.sources = list[Call]()
         self.after = list[Call]()
@@ -353,9 +369,16 @@ class Driver:
         self._state: Future[Any] | None = None
         self._generators: dict[int, object] = {}
         self._map_states: dict[tuple[str, bool], tuple[dict[str, Any], dict[str, Any]]] = {}
+        self._task_roots: frozenset[int] | None = None
+        self.fingerprints: Fingerprints | None = None
+        """The host sets this, unless the package comes from version 0.3."""
         self._worker_states: dict[str, dict[str, str]] = {}
         self._cleanups: list[tuple[BaseException, str]] = []
         self._first_teardown = ""
+        self._originals = OutdatedOriginals(
+            lambda message: host.abort(f"{host.locate_caller() or self._main.location}: {message}")
+        )
+        self._recent_tasks = deque[Call](maxlen=2)
         values.provide_path = self._provide_path
 
     # ── The host's side ─────────────────────────────────────────────────────────────────────────────────────
@@ -665,6 +688,10 @@ class Driver:
                 me.follows_new_work |= call.follows_new_work
                 me.effects = _add_effects(me.effects, call)
                 pending += call.coroutine.awaited_files if call.coroutine else filter(_has_ended, call.needs)
+        for call in (call for call in seen if call.changes):
+            self._originals.add(call.name, call.originals, call.changes)
+            call.originals = {}
+        self._originals.watch()
         me.awaited_files += (call for call in seen if call.source)
         for call in (call for call in calls[-1:] if call.fields.keys() != {"wait"}):  # The graph omits the clock.
             me.last = call.coroutine.last if call.coroutine else me.last if call.n is None else call
@@ -842,14 +869,17 @@ class Driver:
             raise TypeError("needs= takes futures, as in needs=setup.submit(); a plain call has ended when it returns")
         values = given = request.kwargs
         if call.kind == "shell":
-            self._add_changed_environment(options)
+            self._add_changed_environment(call, options)
         if call.kind == "task":
             given, values = _bind(request.subject.function, request.args, request.kwargs)
             self._check_generators(given)
+            self._keep_originals(call, given, is_private=bool(options.get("private_arguments")))
+        self._originals.check(given, f"passes the unchanged original to {call.name}")
         futures = list[Future[Any]]()
         call.arguments = self._values.encode_arguments(given, futures.append, is_stored=call.kind == "task")
         if call.kind == "task":
             self._add_caller_state(call, options)
+            self._add_fingerprint(call, options, [future.call for future in futures])
         replace_futures(options, futures.append)
         call.after = [need.call for need in needs]
         call.needs = [*dict.fromkeys([*(future.call for future in futures), *call.after])]
@@ -875,12 +905,25 @@ class Driver:
         self._signature_counts[digest] += 1
         call.signature = self._host.choose_signature(f"{digest}-{self._signature_counts[digest]}", alone)
 
+    def _keep_originals(self, call: Call, arguments: Mapping[str, Any], *, is_private: bool) -> None:
+        """Remember a task's arguments until it has ended, unless nothing else refers to them soon after the call."""
+        for earlier in (earlier for earlier in self._recent_tasks if not earlier.changes):
+            kept = earlier.originals
+            earlier.originals = {name: kept[name] for name in [name for name in kept if is_referenced(kept, name)]}
+        call.originals = {} if is_private else {**arguments}
+        self._recent_tasks.append(call)
+
     def _add_caller_state(self, call: Call, options: Mapping[str, Any]) -> None:
         """Give a task its function and its caller's state. The items of a map are made together, and share both."""
         key = (call.group, self._values.has_pickles(call.arguments))
         if not call.group or key not in self._map_states:
             task = call.request.subject
+            pickled = self._host.get_caller().code
+            start = len(pickled)
             fields, hidden = self._host.locate_function(task)
+            self._task_roots = (
+                self.fingerprints.find_task(task.function, pickled[start:]) if self.fingerprints else None
+            )
             own = {name: options.get(name) for name in ("env", "secrets")}
             hidden |= self._host.get_caller().capture(
                 task.function,
@@ -894,6 +937,21 @@ class Driver:
         if worker := options.get("worker"):
             self._check_worker_state(worker, hidden.get(VARIABLES_ARGUMENT, {}))
 
+    def _add_fingerprint(self, call: Call, options: Mapping[str, Any], producers: Sequence[Call]) -> None:
+        """Give a task the fingerprint of what it can reach. `producers` are the calls of the futures that it gets."""
+        if (fingerprints := self.fingerprints) is None or self._task_roots is None or "fingerprint" not in call.fields:
+            return
+        roots = self._task_roots | fingerprints.find(call.arguments["code"])
+        roots = roots.union(*map(fingerprints.list_values, {one.roots for one in producers if one.kind != "shell"}))
+        if options.get("worker"):  # The other calls of its process may have left any value there.
+            roots |= fingerprints.list_values()
+        call.roots = fingerprints.add_variables(roots, call.arguments["nodes"].get(VARIABLES_ARGUMENT, {}))
+        digest, argument = fingerprints.compute(call.roots, is_cached=bool(options.get("cache")))
+        self._values.add_hidden_arguments(
+            call.arguments, {CODE_ARGUMENT: {**argument, "earlier": call.fields["fingerprint"]}}
+        )
+        call.fields = {**call.fields, "fingerprint": digest}
+
     def _check_worker_state(self, worker: str, digests: Mapping[str, str]) -> None:
         """Raise `RuntimeError` if a call needs another state than the earlier calls of its worker, which share it."""
         needed = {name: digest for name, digest in digests.items() if ":" in name}
@@ -906,7 +964,7 @@ class Driver:
             )
         taken.update(needed)
 
-    def _add_changed_environment(self, options: dict[str, Any]) -> None:
+    def _add_changed_environment(self, call: Call, options: dict[str, Any]) -> None:
         """Give a command the environment variables that the function has set, or raise `RuntimeError`."""
         caller = self._host.get_caller()
         if caller.get_changed_directory():
@@ -916,14 +974,21 @@ class Driver:
             )
         own = {*(options.get("env") or ()), *(options.get("secrets") or ())}
         changed = {name: value for name, value in caller.get_changed_environment().items() if name not in own}
-        for name, value in changed.items():
-            if value is None or any(secret in value for secret in caller.secrets):
-                raise RuntimeError(
-                    f"the workflow has removed the environment variable {name}, or has copied another one into it, "
-                    "which a command cannot be given; do that in the command"
-                )
+        if removed := [name for name, value in changed.items() if value is None]:
+            raise RuntimeError(
+                f"the workflow has removed the environment variable {removed[0]}, which a command cannot be given; "
+                "do that in the command"
+            )
+        # The worker must see the paths, because they are inputs or decide which programs the command finds.
+        hidden = {name: value for name, value in changed.items() if value and not self._names_files(name, value)}
+        if hidden:
+            call.fields = {"caller_env": caller.encrypt_environment(hidden)}
+        digests = {name: hash_variable(value, caller.directory) for name, value in hidden.items()}
         if changed:
-            options["env"] = {**changed, **(options.get("env") or {})}
+            options["env"] = {**changed, **digests, **(options.get("env") or {})}
+
+    def _names_files(self, variable: str, value: str) -> bool:
+        return variable.endswith("PATH") or os.path.lexists(value) or bool(self._outputs.find([value], []))
 
     def _check_generators(self, arguments: Mapping[str, Any]) -> None:
         for name in (name for name, value in arguments.items() if is_generator(value)):
@@ -989,7 +1054,7 @@ class Driver:
         if call.kind == "task" and request.options.get("worker"):
             call.fields = _build_worker_fields(builder, call)
         elif call.kind == "shell":
-            call.fields = {**builder.build_job_fields(self._software), "shell": builder.build_script(request.subject)}
+            call.fields |= {**builder.build_job_fields(self._software), "shell": builder.build_script(request.subject)}
         else:  # A function is cached only on request.
             fields = builder.build_job_fields(self._software)
             fields = drop_empty({"description": describe(request.subject), "cache": False, **fields})
@@ -1021,6 +1086,12 @@ class Driver:
 
     def _finish(self, call: Call, end: Mapping[str, Any], error: BaseException | None = None) -> None:
         call.end = {**end, "order": self._position}
+        output: Any = end.get("output")
+        if call.kind == "task" and get_tag(output) == "result" and CHANGED_ARGUMENTS in output:
+            call.end = {**call.end, "output": output[VALUE]}
+            call.changes = output[CHANGED_ARGUMENTS]
+        else:
+            call.originals = {}
         call.error = error
         call.arguments = {}
         self._held -= not call.is_started
@@ -1070,6 +1141,7 @@ class Driver:
             function = partial(workflow.function, *args, **kwargs)
             result = self._run_async(me, function) if workflow.is_async else function()
             result = replace_futures(result, lambda future: future.result())
+            self._originals.check(result, "returns the unchanged original")
         finally:
             for call in [call for call in me.outstanding if call.is_hidden]:
                 self.cancel(call)

@@ -49,6 +49,7 @@ from warrener.sdk.encoding import (
     SerializationError,
 )
 from warrener.sdk.file_access import FileWatcher
+from warrener.sdk.fingerprints import Fingerprints
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
 from warrener.sdk.job import (
     CATALOG_FILE,
@@ -58,6 +59,7 @@ from warrener.sdk.job import (
     get_python_tag,
 )
 from warrener.sdk.omitted_calls import CallLog
+from warrener.sdk.packaged_files import load_graph
 from warrener.sdk.random_streams import seed_workflow
 from warrener.sdk.side_effects import FunctionEffects
 
@@ -94,6 +96,8 @@ class DriverProcess:
             self, request["values"], os.path.join(request["support"], VALUES_DIR), request["pickle_key"]
         )
         self._driver = Driver(self, self._values, request["run"], self._catalog["software"])
+        if (graph := load_graph(request["code"])) is not None:
+            self._driver.fingerprints = Fingerprints(graph, None if request["is_private"] else request["directory"])
         self._watcher: FileWatcher | None = None
         self._effects: FunctionEffects | None = None
         self._imports: ImportValues | None = None
@@ -109,6 +113,8 @@ class DriverProcess:
             raise
         PROCESS_RUNNER.append(self._driver)
         end, error = self._driver.run(workflow, args, kwargs)
+        if error is None and self._effects is not None:
+            self._effects.check_packaged_files(has_run=True)
         if error is None and self._imports is not None:
             self._imports.delete_unused()
         if error is not None:
@@ -127,10 +133,11 @@ class DriverProcess:
         self._baseline = Baseline(os.getcwd(), is_complete=True)
         self._effects = FunctionEffects(request, self.locate_caller, self.abort)
         self._effects.is_replaying = self._driver.is_replaying
+        self._effects.check_packaged_files(has_run=False)
         self._call_log = CallLog(request, self._effects.find_undone_file) if request["journal"] else None
         workflow = self._import_workflow()
         seed_workflow(request["chain"], is_imported=True)
-        self._caller = Caller(self._baseline, self._values.store, self._imports, request["secrets"])
+        self._caller = Caller(self._baseline, self._values.store, self._imports, self._get_key())
         apply_changes(self._call.decode_hidden_argument(STATE_ARGUMENT), is_private=request["is_private"])
         self._refer_to_given_values()
         self._caller.keep_imports(workflow.function)
@@ -142,6 +149,11 @@ class DriverProcess:
         if not request["is_strict"]:
             self._watcher.watch_existence_tests(request["code"])
         return workflow, args, kwargs
+
+    def _get_key(self) -> str:
+        if not self._request["state_keys"]:
+            raise SerializationError("the scheduler has sent no key for the function's state; upgrade it too")
+        return str(self._request["state_keys"][0])
 
     def _refer_to_given_values(self) -> None:
         """Let calls get the variables that the run's caller has changed from the pickles that it has stored."""
@@ -199,7 +211,8 @@ class DriverProcess:
         if not imports.digests:
             return False
         earlier_inputs, observations = imports.inputs
-        return self._driver.is_replaying or (earlier_inputs == inputs and self._effects.are_unchanged(observations))
+        is_same = earlier_inputs in (inputs, inputs.partition(" ")[0])  # Version 0.3 has recorded only the first part.
+        return self._driver.is_replaying or (is_same and self._effects.are_unchanged(observations))
 
     def _adopt(self, digests: dict[str, str], source: ImportValues | None) -> dict[str, bool]:
         """Take the values of another import. Return the result of `take_import_values`."""
@@ -215,7 +228,8 @@ class DriverProcess:
         # Where the project has been uploaded, the name of the code's directory covers its files.
         upload = self._request["code"] if self._request["is_private"] else ""
         inputs = [self._catalog.get("top_level"), upload, environment, sys.argv[1:]]
-        return hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).hexdigest()
+        digest = hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).hexdigest()
+        return f"{digest} {self._catalog.get('imports', '')}"
 
     def _locate_error(self, error: BaseException) -> str:
         location = ""
@@ -291,9 +305,9 @@ class DriverProcess:
             found = None if plain.__module__ == "__main__" else find_object(name, may_import=False)
         if found is task.function or getattr(find_decorated(found), "function", None) is task.function:
             return {"function": name, "fingerprint": fingerprints.get(name) or fingerprints[""]}, {}
-        data = self._caller.pickle((task.function, self._call.notebook_classes), f"the task {task.__name__}")
+        stored = self._caller.store_function((task.function, self._call.notebook_classes), f"the task {task.__name__}")
         fields = {"function": f"{PICKLED_MODULE}:{get_python_tag()}", "fingerprint": fingerprints[""]}
-        return fields, {FUNCTION_ARGUMENT: self._values.store(data)}
+        return fields, {FUNCTION_ARGUMENT: stored}
 
     def _list_missed(self) -> list[str]:
         """Return what the function has looked for in a directory that is not the project's, and no task writes."""

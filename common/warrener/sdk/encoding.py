@@ -36,7 +36,13 @@ FUNCTION_ARGUMENT = "__function__"
 VARIABLES_ARGUMENT = "__variables__"
 STATE_ARGUMENT = "__state__"
 """See `warrener.sdk.caller_state`."""
-HIDDEN_ARGUMENTS = (FUNCTION_ARGUMENT, VARIABLES_ARGUMENT, STATE_ARGUMENT)
+PLAIN_DIGEST = "plain"
+"""The entry of a reference to an encrypted function that has the digest of its pickle."""
+CHANGED_ARGUMENTS = "changed"
+"""The entry of a task's result with the tag `result` that lists what the task has changed in its arguments."""
+CODE_ARGUMENT = "__code__"
+"""See `warrener.sdk.fingerprints`."""
+HIDDEN_ARGUMENTS = (FUNCTION_ARGUMENT, CODE_ARGUMENT, VARIABLES_ARGUMENT, STATE_ARGUMENT)
 DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
 PREVIEWED_TAGS = frozenset({"stored", "pickle", "npy", "pandas", "polars", "pyarrow"})
 FAILURE_DIR = "failure"
@@ -94,6 +100,20 @@ def drop_hidden_arguments(kwargs: Any) -> Any:
     if not isinstance(kwargs, dict):
         return kwargs
     return {name: node for name, node in kwargs.items() if name not in HIDDEN_ARGUMENTS}
+
+
+def drop_encryption(kwargs: dict[str, Any]) -> dict[str, Any]:
+    """Return what identifies the work in some encoded arguments: not the state, nor how a function was encrypted."""
+
+    def restore(node: Any) -> Any:
+        if get_tag(node) == "result":
+            return {**node, VALUE: restore(node[VALUE])}
+        if get_tag(node) == "stored" and PLAIN_DIGEST in node:
+            return {**{key: item for key, item in node.items() if key != PLAIN_DIGEST}, VALUE: node[PLAIN_DIGEST]}
+        return node
+
+    kept = {name: node for name, node in kwargs.items() if name not in (STATE_ARGUMENT, CODE_ARGUMENT)}
+    return {**kept, FUNCTION_ARGUMENT: restore(kept[FUNCTION_ARGUMENT])} if FUNCTION_ARGUMENT in kept else kept
 
 
 def has_pickle(node: Any) -> bool:

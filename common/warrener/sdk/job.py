@@ -17,6 +17,7 @@ variable is limited to 128 KiB:
     outputs     the declared outputs
     task        the run and the name of the task
     pickle_key  see `warrener.sdk.pickling`
+    state_keys  see `warrener.sdk.state_encryption`; the first is that of the project
     secrets     the names of the variables that have secrets
     run, chain  the run, and the first run of its chain
     journal     the directory of the chain's journal, if this host has it; see `warrener.sdk.journal`
@@ -44,6 +45,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import (
+    CHANGED_ARGUMENTS,
     FAILURE_DIR,
     FUNCTION_ARGUMENT,
     STATE_ARGUMENT,
@@ -59,6 +61,7 @@ from warrener.sdk.file_access import FileWatcher, is_declared, list_file_version
 from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.side_effects import JobEffects, is_user_code
+from warrener.sdk.state_encryption import add_keys, decrypt
 from warrener.sdk.storage import ValueStore, list_tree
 
 if TYPE_CHECKING:
@@ -98,6 +101,7 @@ _CLOCK_SLACK_S = 0.05
 _MAX_MESSAGE_LENGTH = 4_000
 _MAX_NAMED_FILES = 3
 _VARARGS_FLAG = 0x04
+_IMMUTABLE_TYPES = (str, bytes, int, float, bool, type(None))
 _SDK_DIR = os.path.dirname(os.path.abspath(__file__))
 
 
@@ -181,6 +185,7 @@ class FunctionCall:
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request = request
+        add_keys(request.get("state_keys", ()))
         self._code = request["code"]
         self._arguments = os.path.join(request["support"], VALUES_DIR)
         self._store = ValueStore(request["values"], [self._arguments, os.path.join(self._code, VALUES_DIR)])
@@ -201,6 +206,7 @@ class FunctionCall:
         self._inputs: list[str] = []
         self._hidden: dict[str, dict[str, Any]] = {}
         self._argument_paths: list[str] = []
+        self._list_changed_arguments: Callable[[], list[Any]] = list
         self.notebook_classes: dict[str, Any] = {}
 
     def prepare(self, on_import: Callable[[Any], None] | None = None) -> FileWatcher:
@@ -243,11 +249,22 @@ class FunctionCall:
         kwargs = {
             name: self._decode_argument(plain, name, node) for name, node in nodes.items() if not _is_left_out(node)
         }
+        self._watch_arguments(plain, kwargs)
         self._argument_paths = watcher.watch_call(kwargs)
         if code is not None and "logging" in code.co_names:
             importlib.import_module("logging")
         configure_logging()
         return bind_positional(getattr(function, "function", function), code, kwargs), kwargs
+
+    def _watch_arguments(self, function: Any, arguments: dict[str, Any]) -> None:
+        """Prepare `_list_changed_arguments`, if a workflow function has made the call."""
+        mutable = {name: value for name, value in arguments.items() if type(value) not in _IMMUTABLE_TYPES}
+        if mutable and self._request["is_dynamic"]:
+            from warrener.sdk.changed_arguments import ArgumentWatcher
+
+            nodes = self._request["kwargs"]
+            watcher = ArgumentWatcher(mutable, lambda name: self._decode_argument(function, name, nodes[name]))
+            self._list_changed_arguments = watcher.list_changes
 
     def _take_caller_state(self) -> list[str]:
         """Give this process the state of its caller. Return the variables for which it keeps another value."""
@@ -272,18 +289,26 @@ class FunctionCall:
         self.take_constants_from(self.find_callers_imports())
         self._effects = JobEffects(request, self.locate_caller, _refuse)
         self._effects.guard_imports()
+        self._effects.check_packaged_files(has_run=False)
         function = self.load_function()
         own_variables = self._take_caller_state()
         args, kwargs = self.load_arguments(function, watcher)
         separate_streams(request["task"].partition("/")[2], self._list_variables(function))
         self._effects.start_call([os.path.join(self._directory, name) for name in self._inputs], self._argument_paths)
-        result = function(*args, **kwargs)
-        del args, kwargs
-        if hasattr(type(result), "__await__"):
-            import asyncio
+        try:
+            result = function(*args, **kwargs)
+            del args, kwargs
+            if hasattr(type(result), "__await__"):
+                import asyncio
 
-            result = asyncio.run(_await(result))
-        files = watcher.finish()
+                result = asyncio.run(_await(result))
+        finally:
+            files = watcher.finish()
+            self._effects.check_packaged_files(has_run=True)
+        if uncovered := self._effects.packaged.list_uncovered(self._inputs):
+            files["read"] = [*files.get("read", ()), *uncovered]
+        changes = self._list_changed_arguments()
+        self._list_changed_arguments = list  # This frees the arguments.
         limit = INLINE_ITEM_BYTES if request["is_item"] else INLINE_BYTES
         try:
             encoder = Encoder(self._store, capture_path=self._capture_path, pickle_key=request["pickle_key"])
@@ -298,7 +323,7 @@ class FunctionCall:
             from warrener.sdk.previews import add_previews
 
             add_previews(node, result, limit // 4)
-        return {"result": node, "files": {**files, "own_variables": own_variables}}
+        return {"result": add_changes(node, changes), "files": {**files, "own_variables": own_variables}}
 
     def _list_variables(self, function: Any) -> list[object]:
         """Return the global variables of the user's modules, and those that a pickled function has brought along."""
@@ -435,7 +460,7 @@ class FunctionCall:
             function, classes = load_with_references(data)
         else:
             with open(os.path.join(self._code, PICKLED_MODULE, name), "rb") as file:
-                function, classes = importlib.import_module("pickle").load(file)
+                function, classes = importlib.import_module("pickle").loads(decrypt(file.read()))
         self.notebook_classes = classes
         vars(sys.modules["__main__"]).update(classes)  # Values refer to the classes of a notebook by these names.
         return function
@@ -506,6 +531,11 @@ def decode_argument(function: Any, name: str, node: Any, decoder: Decoder) -> An
     return decoder.decode_definition(node)
 
 
+def add_changes(result: Any, changes: list[Any]) -> Any:
+    """Return an encoded result with what its task has changed in its arguments, so that a cached one has that too."""
+    return {TAG: "result", VALUE: result, CHANGED_ARGUMENTS: changes} if changes else result
+
+
 def _is_left_out(node: Any) -> bool:
     """Return whether an argument is a parameter without a value, whose default the function computes."""
     return get_tag(node) == "data" and node.get("is_computed", False) and node[VALUE] is None
@@ -573,18 +603,11 @@ def is_internal(filename: str) -> bool:
 
 
 def configure_logging() -> None:
-    """Send log records from the level INFO upwards to stderr, unless the user's code has configured logging.
+    """Apply `show_own_records` if the user's code has imported `logging`."""
+    if "logging" in sys.modules:
+        from warrener.sdk.task_logging import show_own_records
 
-    The handler steps aside if the function configures logging later. Nothing is done if no module has imported
-    `logging`, which would add several milliseconds to every job.
-    """
-    logging: Any = sys.modules.get("logging")
-    if logging is None or logging.root.handlers:
-        return
-    logging.lastResort = logging.StreamHandler()
-    logging.lastResort.setFormatter(logging.Formatter("%(levelname)s %(name)s: %(message)s"))
-    if logging.root.level == logging.WARNING:
-        logging.root.setLevel(logging.INFO)
+        show_own_records()
 
 
 def _describe_error(error: BaseException) -> str:

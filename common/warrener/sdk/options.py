@@ -81,6 +81,8 @@ class TaskOptions(TypedDict, total=False):
     """With `worker`, whether the function runs in a subprocess, which can be stopped. Only for `@task`."""
     once: bool | None
     """With `worker`, whether each attempt of a `Client.call` is confirmed first, so that it cannot start twice."""
+    private_arguments: bool | None
+    """Whether the task's changes to its arguments are not meant for its caller, who may go on using the originals."""
     name: str | None
     """The name of the task in a run. The default is the name of the function, or of the command's program."""
     needs: object
@@ -152,7 +154,7 @@ WORKER_OPTIONS = ("worker", "isolate", "once")
 """The options that apply only to the functions of a long-running worker."""
 COMMON_OPTIONS = (
     "name", "needs", "retries", "on_lost", "timeout", "priority", "task_class", "deadline", "limits", "max_parallel",
-    "awaits", "produces",
+    "awaits", "produces", "private_arguments",
 )  # fmt: skip
 """Those that also apply to jobs. The rest apply only to jobs, also `cache`: a worker may have older code."""
 

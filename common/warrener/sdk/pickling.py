@@ -18,10 +18,11 @@ from typing import Any
 
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
+from warrener.sdk.state_encryption import decrypt
 
 ALLOW_VARIABLE = "WARRENER_ALLOW_PICKLE"
 DIRECTORY_REFERENCE = "."
-"""Stands for the workflow's directory where other references name an environment variable."""
+"""Stands for the workflow's directory in a pickle."""
 _MAC_BYTES = 32
 
 
@@ -153,26 +154,20 @@ def load(signed: bytes, key: str, *, is_trusted: bool) -> Any:
 
 
 def load_with_references(data: bytes, directory: str = "") -> Any:
-    """Return the value of a pickle from `warrener.sdk.variables.dump`, which is a part of the workflow's code.
+    """Return the value of a stored pickle from `warrener.sdk.variables.dump`, which is a part of the workflow's code.
 
     Raises:
-        Exception: If the value's classes or environment variables are missing here.
+        Exception: If the value's classes or its key are missing here.
     """
 
     class Unpickler(importlib.import_module("pickle").Unpickler):  # type: ignore[misc]
         def persistent_load(self, reference: tuple[str, str, list[str]]) -> str:
             name, digest, parts = reference
-            text = directory if name == DIRECTORY_REFERENCE else os.environ.get(name, "")
-            if name != DIRECTORY_REFERENCE and hash_secret(text) != digest:
-                raise SerializationError(
-                    f"it contains the environment variable {name}, which Warrener never stores, and which is not the "
-                    "same here; set that with the option env or secrets"
-                )
+            if name == DIRECTORY_REFERENCE:
+                return directory.join(parts)
+            text = os.environ.get(name, "")  # Version 0.3 stored only the name of a variable, and a part of a digest.
+            if not importlib.import_module("hashlib").sha256(os.fsencode(text)).hexdigest().startswith(digest):
+                raise SerializationError(f"it needs the earlier value of the environment variable {name}")
             return text.join(parts)
 
-    return Unpickler(io.BytesIO(data)).load()
-
-
-def hash_secret(text: str) -> str:
-    """Return enough of a digest to notice another value, but not to confirm a guess."""
-    return str(importlib.import_module("hashlib").sha256(os.fsencode(text)).hexdigest()[:4])
+    return Unpickler(io.BytesIO(decrypt(data))).load()

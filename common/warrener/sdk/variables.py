@@ -20,12 +20,8 @@ from typing import Any, NamedTuple
 from warrener.sdk import members, pickling
 from warrener.sdk.code_references import NOTEBOOK, find_import_name, is_user_module, reduce_code, unwrap
 from warrener.sdk.conversion import find_object, get_module_name
-from warrener.sdk.encoding import SerializationError
 from warrener.sdk.pickling import DIRECTORY_REFERENCE
 
-_MIN_SECRET_LENGTH = 8
-"""A shorter value of an environment variable occurs in other text by chance."""
-_PUBLIC_PREFIXES = ("WARRENER_RUN", "WARRENER_TASK", "WARRENER_WORKFLOW", "LANG", "LC_", "TERM", "USER", "LOGNAME")
 _MAX_PART_DEPTH = 4
 _SCALARS = (type(None), bool, int, float, complex, str, bytes)
 _CODE = (BuiltinFunctionType, ModuleType, type)
@@ -295,50 +291,33 @@ def compute_digest(value: Any, directory: str) -> Digest:
         if is_plain:
             import_module("pickle").dump(value, hasher, 5)
         else:
-            _dump(value, hasher, code.append, {})
+            _dump(value, hasher, code.append)
         if hasher.has_text:  # This way is slower.
             hasher = _Hasher()
-            _dump(value, hasher, id, {directory: DIRECTORY_REFERENCE} if directory else {}, sorts_sets=True)
+            _dump(value, hasher, id, directory, sorts_sets=True)
     except Exception as error:  # noqa: BLE001 - the value's classes can raise anything
         return Digest("", (type(value),), str(error))
     return Digest(hasher.digest.hexdigest()[:16], tuple(code))
 
 
-def list_secrets(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the values of the environment variables that may be secrets, each with its name."""
-    return {
-        value: name
-        for name, value in sorted(environment.items())
-        if len(value) >= _MIN_SECRET_LENGTH and not value.startswith("/") and not name.startswith(_PUBLIC_PREFIXES)
-    }
-
-
-def dump(value: Any, secrets: Mapping[str, str], *, directory: str = "", on_code: Callable[[Any], Any] = id) -> bytes:
-    """Return a pickle that has only references to some `secrets`, and to the workflow's `directory` if that is given.
+def dump(value: Any, *, directory: str = "", on_code: Callable[[Any], Any] = id) -> bytes:
+    """Return a pickle that has only references to the workflow's `directory`, if that is given.
 
     `on_code` gets the functions, classes and modules in the value.
 
     Raises:
-        Exception: If the value cannot be pickled, or has a secret elsewhere than in a string.
+        Exception: If the value cannot be pickled.
     """
     file = io.BytesIO()
-    _dump(value, file, on_code, {})
-    data = file.getvalue()
-    candidates = {**secrets, directory: DIRECTORY_REFERENCE} if directory else secrets
-    references = {text: name for text, name in candidates.items() if os.fsencode(text) in data}
-    if not references:
-        return data
-    file = io.BytesIO()
-    _dump(value, file, id, references)
-    data = file.getvalue()
-    for text, name in references.items():
-        if name != DIRECTORY_REFERENCE and os.fsencode(text) in data:
-            raise SerializationError(f"it contains the value of the environment variable {name}")
-    return data
+    _dump(value, file, on_code)
+    if directory and os.fsencode(directory) in file.getvalue():
+        file = io.BytesIO()
+        _dump(value, file, id, directory)
+    return file.getvalue()
 
 
 def _dump(
-    value: Any, file: Any, on_code: Callable[[Any], Any], references: Mapping[str, str], *, sorts_sets: bool = False
+    value: Any, file: Any, on_code: Callable[[Any], Any], directory: str = "", *, sorts_sets: bool = False
 ) -> None:
     def reduce(item: Any) -> Any:
         if type(item).__module__.startswith("pathlib"):  # Their own pickles differ between versions of Python.
@@ -353,12 +332,10 @@ def _dump(
     def refer(item: Any) -> Any:
         if sorts_sets and type(item) in (set, frozenset):
             return type(item).__name__, sorted(item, key=repr)
-        for text, name in references.items() if type(item) is str else ():
-            if text in item:
-                return name, "" if name == DIRECTORY_REFERENCE else pickling.hash_secret(text), item.split(text)
-        return None
+        is_path = directory and type(item) is str and directory in item
+        return (DIRECTORY_REFERENCE, "", item.split(directory)) if is_path else None
 
-    pickling.create_pickler(file, reduce, refer if references or sorts_sets else None).dump(value)
+    pickling.create_pickler(file, reduce, refer if directory or sorts_sets else None).dump(value)
 
 
 def _find_sentinel(sentinel: object) -> str:

@@ -56,7 +56,7 @@ from warrener.sdk.encoding import (
     drop_hidden_arguments,
 )
 from warrener.sdk.file_access import iter_paths
-from warrener.sdk.job import FunctionCall, bind_positional, configure_logging
+from warrener.sdk.job import FunctionCall, add_changes, bind_positional, configure_logging
 from warrener.sdk.preload import finalize
 from warrener.sdk.previews import add_previews
 from warrener.sdk.random_streams import separate_streams
@@ -132,6 +132,7 @@ class _Call(FunctionCall):
 
     def load(self, process: _ProcessState) -> Callable[[], Any]:
         """Return the function with its arguments, after importing it and taking the state that it needs."""
+        self.effects.check_packaged_files(has_run=False)
         if process.first is self:
             self._prepare_imports(process.note_import)
             self.take_constants_from(self.find_callers_imports())
@@ -144,6 +145,7 @@ class _Call(FunctionCall):
         function, self._location = process.functions[key]
         self._take_state(process, function)
         kwargs = {name: self._decode_argument(None, name, node) for name, node in drop_hidden_arguments(nodes).items()}
+        self._watch_arguments(None, kwargs)
         self.effects.start_call([], [*map(os.path.abspath, iter_paths(kwargs))])
         args = bind_positional(function, getattr(inspect.unwrap(function), "__code__", None), kwargs)
         return partial(function, *args, **kwargs)
@@ -173,7 +175,8 @@ class _Call(FunctionCall):
 
     def encode_result(self, result: Any) -> Any:
         try:
-            return encode_result(result, self._store, self.request["pickle_key"], is_item=self.request["is_item"])
+            node = encode_result(result, self._store, self.request["pickle_key"], is_item=self.request["is_item"])
+            return add_changes(node, self._list_changed_arguments())
         except SerializationError as error:
             self.is_retryable = False
             raise SerializationError(f"{self._location}: {error}") from None
@@ -399,6 +402,7 @@ class _CallServer:
     def _answer(self, call: _Call, answer: dict[str, Any]) -> None:
         if not self._channel.is_open:
             os._exit(0)
+        call.effects.check_packaged_files(has_run=True)
         with suppress(OSError):  # The journal then says that its files may still be changing.
             call.effects.end_call()
         call.has_ended = True

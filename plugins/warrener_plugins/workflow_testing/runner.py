@@ -33,6 +33,7 @@ from warrener.sdk.decorators import TaskFunction, WorkflowFunction
 from warrener.sdk.driver import DRIVER_TASK
 from warrener.sdk.encoding import VALUES_DIR
 from warrener.sdk.serialization import Decoder, to_plain_json
+from warrener.sdk.state_encryption import create_key
 from warrener.sdk.storage import ValueStore
 from warrener.worker.startup import get_site
 from warrener.workflows.loader import set_directory
@@ -58,6 +59,7 @@ class WorkflowTestRunner:
     """The value of the fixture. `RunWorkflow` describes how it is called."""
 
     def __init__(self, tmp_path_factory: pytest.TempPathFactory, root: Path) -> None:
+        self._state_key = create_key()
         self._tmp_path_factory = tmp_path_factory
         self._root = root
 
@@ -88,6 +90,7 @@ class WorkflowTestRunner:
                     path.write_text(secret)
                 if loaded.package is not None:
                     client.upload(loaded.package)
+                    definition = {**definition, "state_key": client.seal_state_key(self._state_key)}
                 run = client.submit(definition, loaded.params, logical_time=logical_time)
                 try:
                     has_succeeded = run.wait(timeout).state == RunState.SUCCEEDED
@@ -132,7 +135,7 @@ class WorkflowTestRunner:
 
     def _load_function(self, workflow: WorkflowFunction[..., Any], params: Mapping[str, Any]) -> _Workflow:
         builder = DefinitionBuilder(workflow)
-        built = builder.build(params, caller=CallerOptions())
+        built = builder.build(params, caller=CallerOptions(self._state_key))
         fields = set_directory(built.definition, self._root if builder.file is None else builder.directory)
         definition = WorkflowDefinition.parse(fields, locate=builder.locate)
         namespace = inspect.unwrap(workflow.function).__globals__

@@ -37,6 +37,8 @@ from warrener.local.results import download_arguments
 from warrener.local.run_summary import format_command_lines, read_command
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.files import Layer
+from warrener.messages.signing import read_keys
+from warrener.messages.state_keys import list_keys
 from warrener.packaging.python_files import find_module_file, import_file
 from warrener.packaging.user_code import format_user_traceback, is_user_file
 from warrener.runtime.logs import configure_logs
@@ -45,6 +47,7 @@ from warrener.sdk.decorators import TaskFunction
 from warrener.sdk.encoding import STATE_ARGUMENT, SerializationError, drop_hidden_arguments
 from warrener.sdk.job import PICKLED_MODULE, bind_positional, decode_argument, find_decorated, is_internal
 from warrener.sdk.serialization import Decoder
+from warrener.sdk.state_encryption import add_keys
 from warrener.sdk.storage import ValueStore
 from warrener.worker.executor import AssignedAttempt
 from warrener.worker.targets import create_provider
@@ -234,11 +237,25 @@ def _debug_function(client: Client, task: TaskDetailView, spec: Mapping[str, Any
             nodes = drop_hidden_arguments(spec["kwargs"])
             kwargs = {name: decode_argument(plain, name, node, decoder) for name, node in nodes.items()}
             if is_own:  # The state of another user's task could make this process run any code.
-                apply_changes(decoder.decode(spec["kwargs"].get(STATE_ARGUMENT, {})), is_private=False)
+                _take_state(client, task, decoder.decode(spec["kwargs"].get(STATE_ARGUMENT, {})), spec)
         except SerializationError as error:
             raise InvalidRequestError(f"the arguments of {task.name} cannot be loaded: {error}") from None
         args = bind_positional(function.function, getattr(plain, "__code__", None), kwargs)
         return _call_and_examine(partial(function.function, *args, **kwargs))
+
+
+def _take_state(client: Client, task: TaskDetailView, state: Mapping[str, Any], spec: Mapping[str, Any]) -> None:
+    """Give this process the state that a task has got from its caller. Only a server on this host has the keys here."""
+    session = client._connection.local_session  # noqa: SLF001
+    if session is not None and session.state_dir is not None:
+        keys_dir = Path(session.configuration.get("keys") or session.state_dir / "keys")
+        project = client.get_status(task.run, max_tasks=0).project
+        add_keys(list_keys(read_keys(keys_dir).claims, project, spec.get("state_key", "")))
+    elif state.keys() & {"values", "process"}:
+        raise SerializationError("the state of its caller is encrypted; run this command on the server's host")
+    else:
+        state = {"seeds": state.get("seeds", {})}
+    apply_changes(state, is_private=False)
 
 
 def _import_task(name: str, *, is_own: bool) -> tuple[Path, TaskFunction[..., Any]]:

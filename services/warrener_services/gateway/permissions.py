@@ -151,6 +151,7 @@ ROUTE_PERMISSIONS: dict[str, Permission] = {
     "DELETE /api/v1/deployments/{workflow}": MAINTAIN_PROJECT,
     "POST /api/v1/deployments/{workflow}/backfills": MAINTAIN_PROJECT,
     "GET /api/v1/uploads/directory": USE_PROJECT,
+    "POST /api/v1/uploads/state-key": USE_PROJECT,
     "POST /api/v1/uploads/missing": LAUNCH_PROJECT,
     "POST /api/v1/uploads/chunks": LAUNCH_PROJECT,
     "PUT /api/v1/uploads/contents/{content}": LAUNCH_PROJECT,

@@ -31,6 +31,7 @@ from warrener.maintenance.collector import collect
 from warrener.messages.files import FILES_FIELD, FilesRequest
 from warrener.messages.reports import FullLogPage
 from warrener.messages.run_files import RunFileRequest, RunFileResponse
+from warrener.messages.state_keys import decrypt_keys
 from warrener.messages.usage_and_progress import RequestedResources, ResourceUsage
 from warrener.runtime.crash_points import crash_point
 from warrener.scheduling.attempt_progress import AttemptProgressSample
@@ -73,6 +74,7 @@ from warrener_services.job_submission.isolation import (
 from warrener_services.job_submission.job_builder import (
     apply_default_image,
     build_job,
+    decrypt_variables,
     extract_setup_error,
     get_checkpoint_dir,
 )
@@ -345,7 +347,8 @@ class JobExecutor:
         key = await assignment.secrets_key.get() if dispatch.secrets and assignment.secrets_key else ""
 
         def build() -> Job:
-            command = attempt.kind.build_command(dispatch, spec)
+            keys = decrypt_keys(key, dispatch.project, dispatch.secrets)
+            command = attempt.kind.build_command(dispatch, decrypt_variables(spec, keys), keys)
             directory = self._files.get_job_dir(dispatch, spec)
             site = self._files.host.site
             strace = attempt.isolation.find_tracer(env) if finds_tracer else ()

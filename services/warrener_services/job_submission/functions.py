@@ -101,7 +101,7 @@ class FunctionJobs:
         code_dir = self._site.get_code_dir(dispatch.project, spec.code or "none")
         return {"sdk": (self._site.code_dir / _read_sdk()[0]).absolute(), "code": code_dir.absolute()}
 
-    def build_command(self, dispatch: Dispatch, spec: JobSpec) -> JobSpec:
+    def build_command(self, dispatch: Dispatch, spec: JobSpec, state_keys: Sequence[str] = ()) -> JobSpec:
         """Install the SDK, and return a job's spec with the command that calls its function. This blocks."""
         with translate_os_errors("cannot install the modules that call the function"):
             install_sdk(self._site.code_dir)
@@ -126,6 +126,7 @@ class FunctionJobs:
             "outputs": spec.outputs,
             "task": f"{dispatch.run}/{dispatch.task_name}",
             "pickle_key": dispatch.pickle_key,
+            "state_keys": state_keys,
             "secrets": [*spec.secrets],
             "run": dispatch.run,
             "chain": dispatch.chain_id,

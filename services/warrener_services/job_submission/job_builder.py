@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import shlex
+from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import takewhile
@@ -18,6 +20,7 @@ from warrener.fs.secrets import read_secret
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
 from warrener.messages.encryption import decrypt
+from warrener.sdk import state_encryption
 from warrener.targets.attempt_dir import CHECKPOINT_ENV_VAR
 from warrener.targets.base import (
     AfterCommand,
@@ -168,6 +171,18 @@ def build_job(
         project=dispatch.project,
         priority=dispatch.priority,
     )
+
+
+def decrypt_variables(spec: JobSpec, keys: Sequence[str]) -> JobSpec:
+    """Return a spec with the values of the variables that a workflow function has set, or raise `TaskFailedError`."""
+    if not spec.caller_env:
+        return spec
+    try:
+        values = json.loads(state_encryption.decrypt(b64decode(spec.caller_env), keys))
+        env = {name: str(values[name]) for name in spec.env.keys() & values}
+    except (ValueError, TypeError) as error:
+        raise TaskFailedError(FailureCause.REJECTED, f"cannot read the job's variables: {error}") from None
+    return spec.model_copy(update={"env": spec.env | env})
 
 
 def _hide_repository(inherited: Mapping[str, str], directory: Path, attempt_dir: Path) -> Mapping[str, str]:

@@ -22,7 +22,7 @@ from warrener_services.job_submission.outcome import UsedFiles
 class JobKind(Protocol):
     """The steps of a job that depend on what it runs, in the order in which they are taken."""
 
-    def build_command(self, dispatch: Dispatch, spec: JobSpec) -> JobSpec:
+    def build_command(self, dispatch: Dispatch, spec: JobSpec, state_keys: Sequence[str] = ()) -> JobSpec:
         """Return a job's spec with the command that its target runs. This may block."""
         ...
 
@@ -66,7 +66,7 @@ class JobKind(Protocol):
 class CommandJobs:
     """Implements `JobKind` for commands, which need nothing but their inputs."""
 
-    def build_command(self, dispatch: Dispatch, spec: JobSpec) -> JobSpec:
+    def build_command(self, dispatch: Dispatch, spec: JobSpec, state_keys: Sequence[str] = ()) -> JobSpec:
         return spec
 
     async def list_support(self, dispatch: Dispatch, spec: JobSpec, report_wait: WaitReporter) -> list[Entry]:

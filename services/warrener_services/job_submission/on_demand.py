@@ -28,6 +28,7 @@ from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import PathPatterns
 from warrener.files.run_files import SiteFiles
 from warrener.fs.threads import run_in_thread
+from warrener.messages.state_keys import decrypt_keys
 from warrener.scheduling.attempt_progress import sanitize_progress_message, update_progress
 from warrener.sdk.encoding import VALUES_DIR
 from warrener.sdk.job import BOOTSTRAP
@@ -317,6 +318,7 @@ class OnDemandExecutor:
     ) -> Json:
         dispatch = assignment.dispatch
         assert processes.command is not None
+        pool_key = await assignment.secrets_key.get() if dispatch.secrets and assignment.secrets_key else ""
         request: dict[str, Any] = {
             "function": spec.reference,
             "kwargs": spec.args,
@@ -329,6 +331,7 @@ class OnDemandExecutor:
             "is_item": dispatch.is_item,
             "task": f"{dispatch.run}/{dispatch.task_name}",
             "pickle_key": dispatch.pickle_key,
+            "state_keys": decrypt_keys(pool_key, dispatch.project, dispatch.secrets),
             "secrets": [],
             "journal": ProjectWrites(self._stores.site).open_journal(dispatch.chain_id).directory,
             "attempt": dispatch.ref.file_name,

@@ -20,7 +20,7 @@ from warrener.files.workspace import iter_project_files
 from warrener.fs.safe_io import open_directory, open_regular_file, write_atomically
 from warrener.fs.site_layout import SiteLayout
 from warrener.messages.dispatches import Dispatch
-from warrener.sdk.encoding import STATE_ARGUMENT
+from warrener.sdk.encoding import drop_encryption
 from warrener.sdk.journal import CREATED, NAMED, REPLACED, RETURNED, Journal, Writes, get_signature, iter_tree
 from warrener.workflows.spec.task_kinds import JobSpec
 from warrener_services.job_submission.changed_inputs import is_script
@@ -88,7 +88,7 @@ class ProjectWrites:
         return left
 
     def _locate_record(self, spec: JobSpec) -> Path:
-        arguments = {name: node for name, node in spec.kwargs.items() if name != STATE_ARGUMENT}
+        arguments = drop_encryption(spec.kwargs)
         return self._site.digests_dir / f"left-{_hash([spec.directory, spec.function, spec.fingerprint, arguments])}"
 
 

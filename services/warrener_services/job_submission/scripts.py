@@ -50,7 +50,7 @@ class ScriptJobs(CommandJobs):
     def _get_support_dir(self, dispatch: Dispatch) -> Path:
         return self._files.host.site.get_attempt_work_dir(dispatch.ref).absolute() / "support"
 
-    def build_command(self, dispatch: Dispatch, spec: JobSpec) -> JobSpec:
+    def build_command(self, dispatch: Dispatch, spec: JobSpec, state_keys: Sequence[str] = ()) -> JobSpec:
         support = self._get_support_dir(dispatch)
         env = dict.fromkeys(_THREAD_VARIABLES, str(_count_threads(spec))) | spec.env
         argv = spec.argv

@@ -43,12 +43,12 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
 @pytest.mark.parametrize(
     ("service", "max_own_modules"),
     [
-        ("gateway", 368),
-        ("scheduler", 428),
-        ("gossip", 306),
-        ("job_submission", 274),
-        ("env_setup", 175),
-        ("data_staging", 219),
+        ("gateway", 380),
+        ("scheduler", 434),
+        ("gossip", 318),
+        ("job_submission", 290),
+        ("env_setup", 178),
+        ("data_staging", 223),
     ],
 )
 def test_started_service_imports_little_and_collects_garbage(service: str, max_own_modules: int) -> None:

@@ -152,7 +152,15 @@ class UploadApi(ClientApiBase):
         if upload is not None and not dry_run:
             await self.upload(upload, project=project, on_progress=on_progress if upload.paths else None)
         definition = add_value_types(definition, workflow.value_types)
+        if workflow.state_key and not dry_run:
+            definition["state_key"] = await self.seal_state_key(workflow.state_key, project=project)
         return {**definition, "configuration_files": [*configuration]} if configuration else definition
+
+    async def seal_state_key(self, key: str, *, project: str | None = None) -> str:
+        """Return the `state_key` for a definition whose values have been encrypted with a key."""
+        from warrener.api.uploads import SealedKeyView
+
+        return (await self._post(SealedKeyView, "/uploads/state-key", {"key": key}, project=project)).sealed
 
     def _add_project_environment(self, workflow: LoadedWorkflow, target: str | None) -> LoadedWorkflow:
         from warrener.client.project_environment import add_project_environment
@@ -407,9 +415,11 @@ def _load(
     attachments = attachments or SubmissionCodeAndValues()
     fields = attachments.workflow_fields
     if not isinstance(workflow, (str, Path)):
+        from warrener.client.caller_key import get_caller_key
         from warrener.packaging.python_definitions import CallerOptions
 
-        caller = CallerOptions(None if read_params is None else Path.cwd())  # A deployment outlives this directory.
+        directory = None if read_params is None else Path.cwd()  # A deployment outlives this directory.
+        caller = CallerOptions(get_caller_key(Path.cwd()), directory)
         return load_python_workflow(workflow, read_params=read_params, overrides=fields, caller=caller)
     if not is_python_workflow(workflow):
         path = attachments.resolve_path(workflow)

@@ -810,6 +810,10 @@ class JobSpec(SoftwareSpec, WorkflowDirectorySpec, JobCommandSpec):
     """A digest of the code that `function` uses. It replaces the digest of the whole package in the cache key."""
     is_workflow_function: SkipJsonSchema[bool] = False
     """Whether `function` is a workflow. See `warrener.sdk.driver`."""
+    state_key: SkipJsonSchema[str] = ""
+    """See `WorkflowFieldsSpec.state_key`."""
+    caller_env: SkipJsonSchema[str] = ""
+    """The variables that a workflow function has set for a command, encrypted. `env` has their digests."""
     gets_upstream: SkipJsonSchema[bool] = False
     """Whether all outputs of the upstream tasks are inputs, because a driver has selected these tasks."""
     python: SkipJsonSchema[str] = ""
@@ -987,6 +991,7 @@ class FunctionCallSpec(TaskKindSpec):
     """The function as a job would name it; see `JobSpec.function`."""
     changed_variables: SkipJsonSchema[str] = ""
     """The variables that the function reads and that its caller has changed. A user's own worker rejects the call."""
+    state_key: SkipJsonSchema[str] = ""
     is_async: SkipJsonSchema[bool] = False
     isolate: SkipJsonSchema[bool] = False
     upstream_outputs: SkipJsonSchema[tuple[str, ...] | None] = None

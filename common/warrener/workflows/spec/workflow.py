@@ -49,6 +49,7 @@ from warrener.workflows.spec.notify import NotifySpec
 from warrener.workflows.spec.overrides import OVERRIDES_FIELD, JobOverrideSpec, apply_overrides
 from warrener.workflows.spec.params import ParamDeclarations, ParamSpec, flatten_params, parse_workflow_params
 from warrener.workflows.spec.schedule import Calendars, ScheduleSpec
+from warrener.workflows.spec.script_types import list_script_types
 from warrener.workflows.spec.software import (
     PROJECT_ENVIRONMENT_FIELD,
     SOFTWARE_FIELDS,
@@ -72,7 +73,7 @@ from warrener.workflows.spec.task_parser import (
     parse_defaults,
 )
 from warrener.workflows.spec.triggers import DatasetTriggerSpec
-from warrener.workflows.spec.value_types import ValueType, add_value_types, list_script_types
+from warrener.workflows.spec.value_types import ValueType, add_value_types
 from warrener.workflows.templates import TEMPLATE_OPEN
 from warrener.workflows.templates.compiler import compile_template
 from warrener.workflows.templates.filters import TemplateError
@@ -240,6 +241,8 @@ class WorkflowFieldsSpec(SpecModel):
     """The name of the set in `values` to use. `--env` sets this field."""
     code: UploadSpec | None = None
     """The files that have been uploaded with the workflow. The client sets this field."""
+    state_key: SkipJsonSchema[str] = Field(default="", max_length=400, pattern=r"^[A-Za-z0-9:+/=]*$")
+    """The sealed key with which the program that starts the run has encrypted its state. The client sets this field."""
     directory: DirectoryPath | None = None
     """The directory that relative inputs and `file:` URLs refer to. The default is that of the workflow's file."""
     directory_inode: SkipJsonSchema[int | None] = Field(default=None, ge=0, strict=True)
@@ -406,6 +409,7 @@ def _apply_workflow_settings(
         tasks = tuple(_add_workflow_awaits(task, awaits) for task in tasks)
     for job in (task for task in tasks if task.kind is TaskKind.JOB or _is_python_call(task)):
         _attach_code(job, header.code)
+        job.spec.update({"state_key": header.state_key} if header.state_key and "function" in job.spec else {})
     if header.directory is not None or (header.code is not None and header.code.has_sources):
         tasks = _apply_directory(header, tasks)
     zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else None

@@ -33,7 +33,8 @@ from warrener_services.gateway.middleware.request_guard import (
 
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _UNRECORDED_PATH = re.compile(
-    rf"{API_PREFIX}/(runs/results|dry-runs|uploads/(manifests/\w+/)?(missing|chunks|(contents|pieces)/\w+))"
+    rf"{API_PREFIX}/(runs/results|dry-runs|uploads/state-key"
+    r"|uploads/(manifests/\w+/)?(missing|chunks|(contents|pieces)/\w+))"
 )
 """These are not recorded. An upload has no effect before the request that completes it, which is."""
 _OIDC_CALLBACK_PATH = f"{LOGIN_PATH}/oidc/callback"

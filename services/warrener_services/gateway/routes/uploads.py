@@ -27,10 +27,12 @@ from warrener.api.uploads import (
     DownloadedChunksResponse,
     FindMissingRequest,
     MissingContentsResponse,
+    SealedKeyView,
+    StateKeyRequest,
     UploadChunksRequest,
 )
 from warrener.api.workflows import ParamFile
-from warrener.core.errors import InvalidRequestError, NotFoundError, TaskFailedError
+from warrener.core.errors import ConflictError, InvalidRequestError, NotFoundError, TaskFailedError
 from warrener.core.ids import new_token
 from warrener.core.json_utils import Json, dump_json
 from warrener.core.pools import DEFAULT_POOL
@@ -40,8 +42,10 @@ from warrener.db.rows.runs import UploadRow
 from warrener.files.manifest import LAUNCH_FILES_DIR, PARAM_FILES_DIR, VARIABLES_DIR, Entry, Manifest, is_selected
 from warrener.fs.project_roots import current_project
 from warrener.messages.base import DigestText, RunIdText, Token
+from warrener.messages.encryption import seal
 from warrener.messages.run_files import MAX_PIECE_BYTES
 from warrener.messages.signing import is_same_token
+from warrener.messages.state_keys import STATE_KEYS
 from warrener.workflows.planning.definition import WorkflowDefinition
 from warrener.workflows.spec.directory import DirectoryPath
 from warrener_services.gateway.contents import explain_store_errors
@@ -75,6 +79,14 @@ async def get_directory_access(
 ) -> DirectoryAccessView:
     """Return whether the project's workers can read a directory in place."""
     return DirectoryAccessView(is_shared=await _is_directory_shared(gateway, project, path, inode))
+
+
+@router.post("/state-key", summary="Seal the key of a program's state")
+async def seal_state_key(request: StateKeyRequest, project: ProjectDep, gateway: GatewayDep) -> SealedKeyView:
+    """Return a key in a form that only the project's jobs can use. Nothing is stored."""
+    if (public_key := await gateway.read(lambda tx: tx.secrets.get_public_key())) is None:
+        raise ConflictError("there is no key for a program's state before a scheduler has run; start one")
+    return SealedKeyView(sealed=seal(public_key, project, STATE_KEYS, request.key))
 
 
 @router.post("/missing", summary="Find the contents that must be uploaded")

@@ -29,6 +29,7 @@ from warrener.messages.base import split_into_batches
 from warrener.messages.dispatches import DIRECT_DISPATCH_TTL, DispatchBatch, UploadDownloadLink
 from warrener.messages.encryption import encrypt, unseal
 from warrener.messages.signing import SIGNATURE_HEADER
+from warrener.messages.state_keys import STATE_KEYS, encrypt_keys, needs_keys
 from warrener.messages.usage_and_progress import parse_progress
 from warrener.scheduling.attempt_progress import MAX_MESSAGE_LENGTH
 from warrener.scheduling.dispatch_credit import LONG_TASK_DURATION, compute_batch_size, compute_job_batch_size
@@ -254,8 +255,9 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"retried_causes":{dump_json(causes)}'
     if policy.is_workflow_function:
         own_fields += f',"history":{serialize_page(tick, row)}'
-    if claim and row.kind == TaskKind.JOB:
+    if (claim and row.kind == TaskKind.JOB) or (row.kind == TaskKind.CALL and policy.is_dynamic):
         own_fields += _serialize_secrets(tick, row, body)
+    if claim and row.kind == TaskKind.JOB:
         own_fields += f',"uncounted_attempts":{row.uncounted_attempts}' if row.uncounted_attempts else ""
         if not row.spec.has_fast_inputs:
             own_fields += ',"is_fast":false'
@@ -312,18 +314,19 @@ def _serialize_chain(tick: Tick, row: TaskRow) -> str:
 def _serialize_secrets(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:
     """Serialize the `secrets` field, which holds the secrets that a job names, encrypted for its pool."""
     references = body.get("secrets", {}).values()
-    if not any(reference.startswith(SECRET_PREFIX) for reference in references):
-        return ""
     keys = tick.config.keys.claims
     found = {}
-    for secret in tick.tx.secrets.list_all(row.project):
+    if needs_keys(body):
+        found[STATE_KEYS] = encrypt_keys(keys, row.project, row.pool, body.get("state_key", ""))
+    has_secrets = any(reference.startswith(SECRET_PREFIX) for reference in references)
+    for secret in tick.tx.secrets.list_all(row.project) if has_secrets else ():
         if SECRET_PREFIX + secret.name in references:
             try:
                 value = unseal(keys.secrets_key(), row.project, secret.name, secret.sealed)
                 found[secret.name] = encrypt(keys.secrets_key(row.pool), row.project, secret.name, value)
             except ValueError:
                 found[secret.name] = ""  # The worker fails the job, and says why.
-    return f',"secrets":{dump_json(found)}'
+    return f',"secrets":{dump_json(found)}' if found else ""
 
 
 def _serialize_upload_address(tick: Tick, row: TaskRow, body: dict[str, Json]) -> str:

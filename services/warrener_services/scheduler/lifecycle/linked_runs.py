@@ -31,7 +31,7 @@ from datetime import datetime
 from functools import partial
 from typing import NamedTuple
 
-from warrener.cache.cache_keys import WorkKey, compute_work_key, render_cached_spec
+from warrener.cache.cache_keys import WorkKey, compute_work_key, match_fingerprint_form, render_cached_spec
 from warrener.cache.resolve import Examine, Execute, Resolution, Work, explain_miss, resolve
 from warrener.core.errors import FailureCause, TaskFailedError
 from warrener.core.ids import RunId, TaskRef
@@ -46,6 +46,7 @@ from warrener.db.rows.tasks import TaskRow
 from warrener.messages.files import parse_task_files
 from warrener.scheduling.wait_state import CacheHit
 from warrener.sdk.encoding import is_pickled_output
+from warrener.sdk.state_encryption import hash_variable
 from warrener.workflows.planning.default_cache import is_incoming_stage
 from warrener.workflows.planning.map_items import has_reader
 from warrener.workflows.planning.unresolved_spec import get_unresolved_spec
@@ -497,7 +498,7 @@ def _is_same_work(tick: Tick, row: TaskRow, earlier: TaskRow) -> bool:
     if row.for_each or earlier.for_each or row.kind == TaskKind.SWITCH:  # These have no key.
         return row.spec == earlier.spec and _list_upstream(tick, row) == _list_upstream(tick, earlier, until)
     try:
-        return _compute_key(tick, row).digest == _compute_key(tick, earlier, until).digest
+        return _compute_key(tick, row, like=earlier).digest == _compute_key(tick, earlier, until).digest
     except TaskFailedError:
         return False
 
@@ -508,7 +509,7 @@ def _resolve_against(tick: Tick, row: TaskRow, earlier: TaskRow) -> Resolution:
         return Execute("it was a map")
     input_digest = parse_task_files(earlier.files).input_digest
     before = _compute_key(tick, earlier, until=earlier.dispatched_at or earlier.finished_at)
-    key = _compute_key(tick, row)._replace(reads_files=bool(input_digest))
+    key = _compute_key(tick, row, like=earlier)._replace(reads_files=bool(input_digest))
     scope = get_pickle_scope(tick, row.run)
     result = ResultCacheEntryRow(
         key=before.add_inputs(input_digest),
@@ -540,14 +541,22 @@ def _render(tick: Tick, row: TaskRow) -> Mapping[str, Json]:
         return render_cached_spec(spec, tick.get_upstream_results(row.run, spec))
 
 
-def _compute_key(tick: Tick, row: TaskRow, until: datetime | None = None) -> WorkKey:
-    """Return the key that a task would have if it were cached. `until` is that of `_list_upstream`."""
+def _compute_key(tick: Tick, row: TaskRow, until: datetime | None = None, *, like: TaskRow | None = None) -> WorkKey:
+    """Return the key that a task would have if it were cached, in the form in which a task `like` it has its own.
+
+    `until` is that of `_list_upstream`.
+    """
     spec = get_unresolved_spec(row) or {"task": row.name, "kind": row.kind, "known": {}}
     own = spec.get("data", {}).get("cache", {})
     cache = {"key": own.get("key", "auto"), "version": own.get("version", 1), "scope": "project"}
+    body = _render(tick, row)
+    if like is not None and row.policy.is_dynamic:
+        body = match_fingerprint_form(body, _render(tick, like))
+    if row.policy.is_dynamic and "env" in body:  # Whether a variable was stored encrypted makes no difference.
+        body = {**body, "env": {name: hash_variable(v, body.get("directory", "")) for name, v in body["env"].items()}}
     return compute_work_key(
         {**spec, "data": {"cache": cache}},
-        _render(tick, row),
+        body,
         tick.get_upstream_results(row.run, spec) if row.templated else {},
         tick.runs.read(row.run),
         upstream={} if row.policy.is_dynamic else _list_upstream(tick, row, until),

@@ -1,0 +1,40 @@
+"""Passes the keys of `warrener.sdk.state_encryption` from a scheduler to a job, among the secrets of its dispatch."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import lru_cache
+
+from warrener.core.json_utils import Json
+from warrener.messages.encryption import decrypt, encrypt, unseal
+from warrener.messages.signing import ClaimTokenKey
+
+STATE_KEYS = "/state"
+"""The name under which the keys are sealed and encrypted. No secret of a project can have it."""
+
+
+def needs_keys(body: Mapping[str, Json]) -> bool:
+    """Return whether a rendered spec is that of a Python function, or of a command with encrypted variables."""
+    return bool(body.get("reference") or body.get("caller_env") or ("function" in body and "argv" in body))
+
+
+@lru_cache(maxsize=1_024)
+def list_keys(claims: ClaimTokenKey, project: str, sealed: str) -> tuple[str, ...]:
+    """Return the key of a project, followed by the sealed key of a run if that has one which can be opened."""
+    with suppress(ValueError):
+        if sealed:
+            return claims.state_key(project), unseal(claims.secrets_key(), project, STATE_KEYS, sealed)
+    return (claims.state_key(project),)
+
+
+def encrypt_keys(claims: ClaimTokenKey, project: str, pool: str, sealed: str) -> str:
+    """Return the entry `STATE_KEYS` for the secrets of a dispatch."""
+    return encrypt(claims.secrets_key(pool), project, STATE_KEYS, " ".join(list_keys(claims, project, sealed)))
+
+
+def decrypt_keys(pool_key: str, project: str, secrets: Mapping[str, str]) -> list[str]:
+    """Reverse `encrypt_keys`. A dispatch that has no keys for this pool gives none."""
+    with suppress(KeyError, ValueError):
+        return decrypt(pool_key, project, STATE_KEYS, secrets[STATE_KEYS]).split()
+    return []

@@ -1,0 +1,164 @@
+"""A workflow does what plain Python does, or stops. Its caller's passwords are stored nowhere."""
+
+from __future__ import annotations
+
+import secrets
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.terminal import Terminal
+
+
+@pytest.fixture
+def terminal(shared_server: Terminal, tmp_path: Path) -> Terminal:
+    return Terminal(tmp_path, shared_server.environment)
+
+
+def run_python(terminal: Terminal, *arguments: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, *arguments], cwd=terminal.directory, env=terminal.environment, capture_output=True, text=True,
+        check=False,
+    )  # fmt: skip
+
+
+PASSWORDS = """
+import base64, logging, os, sys
+from warrener import Executor, shell, task, workflow
+
+AT_IMPORT = open("password").read()
+SETTINGS = {}
+
+@task
+def check():
+    logging.getLogger("json").info("GET /?key=%s", AT_IMPORT)
+    assert SETTINGS["url"].endswith(AT_IMPORT) and os.environ["DB_PASSWORD"] == AT_IMPORT == sys.argv[1]
+    assert SETTINGS["late"] == AT_IMPORT.encode()
+
+@task(worker="w")
+def check_in_worker():
+    assert SETTINGS["url"].endswith(AT_IMPORT)
+
+@task
+def fail_once():
+    if not os.path.exists("failed"):
+        open("failed", "w").close()
+        raise RuntimeError("once")
+
+@workflow
+def flow():
+    local = os.environ["DB_PASSWORD"] = open("password").read()
+    SETTINGS["late"] = local.encode()
+    check()
+    check_in_worker()
+
+    @task
+    def nested():
+        return len(local)
+
+    nested()
+    shell('test "$DB_PASSWORD" = "$(cat password)"')
+    fail_once()
+
+def measure():
+    return len(SETTINGS["url"])
+
+if __name__ == "__main__":
+    SETTINGS["url"] = "postgresql://me:" + AT_IMPORT
+    with Executor() as executor:
+        assert executor.submit(measure).result() == len(SETTINGS["url"])
+    flow.run()
+"""
+
+
+def test_password_in_the_callers_state_is_stored_nowhere(terminal: Terminal, tmp_path: Path) -> None:
+    password = secrets.token_hex(8)
+    (tmp_path / "password").write_text(password)
+    (tmp_path / "flow.py").write_text(PASSWORDS)
+
+    def find_password() -> list[Path]:
+        files = (path for path in Path(terminal.environment["WARRENER_STATE"]).rglob("*") if path.is_file())
+        return [path for path in files if password.encode() in path.read_bytes()]
+
+    failed = run_python(terminal, "flow.py", password)
+    assert "RuntimeError: once" in failed.stderr
+    assert find_password() == []
+    assert "succeeded" in terminal.check_output("rerun", "last", "--watch")
+    assert find_password() == []
+
+
+CONTEXT = """
+import decimal, logging, logging.handlers
+from warrener import task, workflow
+
+log = logging.getLogger("etl")
+
+@task
+def to_cents(amount):
+    log.info("rounding")
+    log.debug("details")
+    logging.getLogger("json").warning("hidden")
+    return str(round(decimal.Decimal(amount), 2))
+
+@workflow
+def flow():
+    to_cents("1")
+    logging.basicConfig(filename="run.log", filemode="w", level=logging.DEBUG, format="%(name)s %(message)s")
+    logging.getLogger("json").setLevel(logging.ERROR)
+    log.info("start")
+    with decimal.localcontext() as context:
+        context.rounding = decimal.ROUND_HALF_UP
+        inside = to_cents("2.665")
+    amounts = inside, to_cents.options(worker="w")("2.665")
+    log.info("end")
+    return amounts
+"""
+
+
+def test_task_has_its_callers_decimal_context_and_logging(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(CONTEXT)
+    assert '["2.67", "2.66"]' in terminal.check_output("run", "flow.py").replace("'", '"').replace("(", "[").replace(
+        ")", "]"
+    )
+    assert (tmp_path / "run.log").read_text().split("\n") == [
+        "etl start",
+        *["etl rounding", "etl details"] * 2,
+        "etl end",
+        "",
+    ]
+    first = terminal.run("logs", "last/to_cents")
+    assert "INFO etl: rounding\nWARNING json: hidden" in first.stdout + first.stderr
+
+
+CHANGES = """
+from warrener import task, workflow
+
+@task(cache=True, {options})
+def drop_missing(readings):
+    readings.remove(-999)
+    return readings
+
+@task
+def mean(readings):
+    return sum(readings) / len(readings)
+
+@workflow
+def flow(keeps_result: bool = False):
+    readings = [10, -999, 20]
+    cleaned = drop_missing.submit(readings)
+    if keeps_result:
+        return mean(cleaned), cleaned.result()
+    cleaned.result()
+    return mean(readings)
+"""
+
+
+def test_changed_argument_fails_only_a_function_that_uses_the_original(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(CHANGES.format(options=""))
+    assert "15.0, [10, 20]" in terminal.check_output("run", "flow.py", "-p", "keeps_result=true")
+    cached = terminal.run("run", "flow.py")
+    assert "flow.py:20: drop_missing has changed its argument readings" in cached.stdout + cached.stderr
+    (tmp_path / "flow.py").write_text(CHANGES.format(options="private_arguments=True"))
+    assert "Returned: -323.0" in terminal.check_output("run", "flow.py")
