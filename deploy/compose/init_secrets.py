@@ -31,8 +31,8 @@ from warrener.broker.permissions import CLIENT_PERMISSIONS, UNRESTRICTED, Broker
 from warrener.core.errors import InvalidWorkflowError
 from warrener.core.validation_messages import ValidationProblem, format_problems
 from warrener.messages.signing import create_keys
-from warrener.workflows.yaml_reader import build_locator, parse_yaml
 from warrener.workflows.spec.base import validate_model
+from warrener.workflows.yaml_reader import build_locator, parse_yaml
 from warrener_services.cli.broker_users import build_installation_definitions, generate_broker_users
 
 _VALID = timedelta(days=3650)

@@ -32,8 +32,8 @@ from warrener.files.base import MissingContentError, UploadedFiles, WaitReporter
 from warrener.files.local_access import LocalAccess
 from warrener.files.manifest import FileView, is_selected, is_user_table
 from warrener.files.transfers.base import ObjectStoreTransfer
-from warrener.fs.project_roots import current_project
 from warrener.files.workspace import format_names
+from warrener.fs.project_roots import current_project
 from warrener.fs.safe_io import open_resolved_file
 from warrener.fs.site_layout import SiteLayout
 from warrener.fs.threads import run_in_thread

@@ -255,8 +255,7 @@ def _serialize_dispatch(tick: Tick, row: TaskRow, previous_progress: str | None,
         own_fields += f',"retried_causes":{dump_json(causes)}'
     if policy.is_workflow_function:
         own_fields += f',"history":{serialize_page(tick, row)}'
-    if (claim and row.kind == TaskKind.JOB) or (row.kind == TaskKind.CALL and policy.is_dynamic):
-        own_fields += _serialize_secrets(tick, row, body)
+    own_fields += _serialize_secrets(tick, row, body) if row.kind in (TaskKind.JOB, TaskKind.CALL) else ""
     if claim and row.kind == TaskKind.JOB:
         own_fields += f',"uncounted_attempts":{row.uncounted_attempts}' if row.uncounted_attempts else ""
         if not row.spec.has_fast_inputs:
