@@ -224,7 +224,10 @@ def _get_code_argument(body: Mapping[str, Json]) -> Mapping[str, Json]:
 def match_fingerprint_form(body: Mapping[str, Json], earlier: Mapping[str, Json]) -> Mapping[str, Json]:
     """Return a rendered spec with the fingerprint that version 0.3 would give it, if an `earlier` one has such."""
     fingerprint = _get_code_argument(body).get("earlier")
-    return {**body, "fingerprint": fingerprint} if fingerprint and not _get_code_argument(earlier) else body
+    if not fingerprint or _get_code_argument(earlier):
+        return body
+    field = "kwargs" if "kwargs" in body else "args"
+    return {**body, "fingerprint": fingerprint, field: {**body[field], CODE_ARGUMENT: None}}
 
 
 def may_have_trace(unresolved_spec: Mapping[str, Any]) -> bool:
@@ -279,7 +282,7 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
     field = "kwargs" if "kwargs" in body else "args"  # A call to a worker has the latter.
     if "function" in body and isinstance(body.get(field), dict):
         arguments = drop_encryption(body[field])
-        parts["values of its variables"] = arguments.pop(VARIABLES_ARGUMENT, None)
+        parts["values of its variables"] = _drop_unread(arguments.pop(VARIABLES_ARGUMENT, None), body)
         body = {**body, field: arguments}
         if not arguments:  # A rendered spec has no such field if there are not even hidden arguments.
             del body[field]
@@ -300,6 +303,15 @@ def _group_fields(body: Mapping[str, Json]) -> dict[str, Json]:
     # The workflow's directory can be moved. Its files count by their contents.
     prefix = _dump_sorted(f"{body['directory']}/")[1:-1]
     return {name: text.replace(prefix, "\0") for name, text in texts.items()}
+
+
+def _drop_unread(variables: Json, body: Mapping[str, Json]) -> Json:
+    """Return the `VARIABLES_ARGUMENT` of a rendered spec without the variables that its function cannot reach."""
+    unread = _get_code_argument(body).get("unread")
+    if not (isinstance(unread, list) and isinstance(variables, dict) and isinstance(variables.get(VALUE), dict)):
+        return variables
+    digests = {name: digest for name, digest in variables[VALUE].items() if name not in unread}
+    return {**variables, VALUE: digests} if digests else None
 
 
 def _get_relevant_value(field: str, value: Json) -> Json:

@@ -174,8 +174,8 @@ def explain_miss(key: WorkKey, inputs: ExaminedInputs | None, previous: ResultCa
     if inputs is not None and key.has_inputs and names_files and not inputs.change:
         before = stored
         after = key.parts | list_file_parts(inputs.parts)
-    if before != after:
-        return describe_key_change(before, after)
+    if change := describe_key_change(before, after):
+        return change
     if previous.work_key != key.digest:
         return _OLD_RESULT_REASON if previous.owner is None else "the cache scope changed"
     return (inputs and inputs.change) or _CHANGED_INPUTS_REASON

@@ -24,24 +24,31 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
 from warrener.core import system
 from warrener.core.errors import InvalidRequestError
 from warrener.core.json_utils import Json
-from warrener.fs.python_imports import LocalModule, find_modules, iter_imports, list_with_parents, parse_source
+from warrener.fs.python_imports import LocalModule, find_modules, list_with_parents, parse_source
 from warrener.fs.python_projects import is_local_path
 from warrener.packaging.credentials import may_hold_credentials
+from warrener.packaging.data_references import DataFile
+from warrener.packaging.module_fingerprints import ModuleFingerprints, was_packaged_by_0_3
+from warrener.packaging.module_names import FunctionNode, is_main_block
+from warrener.packaging.reachability import build_graph
 from warrener.packaging.source_trees import IGNORE_FILE, is_ignored, list_tree_files
 from warrener.packaging.uploads import CREDENTIALS_REASON, Upload
 from warrener.sdk import pickling
+from warrener.sdk.code_graph import IMPORTS, CodeGraph
 from warrener.sdk.code_references import reduce_code
 from warrener.sdk.conversion import get_module_name
 from warrener.sdk.decorators import DecoratedFunction
 from warrener.sdk.job import CATALOG_FILE, ORIGINS_FILE, PICKLED_MODULE, get_python_tag
+from warrener.sdk.packaged_files import DATA_MARKER_FILE, GRAPH_FILE
 from warrener.sdk.serialization import get_class_tag
+from warrener.sdk.state_encryption import encrypt
 from warrener.sdk.storage import ConstantStore
 
 Function = Callable[..., Any]
@@ -51,21 +58,8 @@ MAX_DATA_FILE_BYTES = 4 * 1024 * 1024
 _OWN_PACKAGES = frozenset({"warrener", "warrener_services", "warrener_plugins"})
 _TOOL_FILES = (".git*", ".keep", ".DS_Store", ".ipynb_checkpoints", IGNORE_FILE, ".*.sw?", "*.pyc", "*.ipynb")
 """Files and directories in a package that belong to the user's tools, and not to the package."""
-_DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
-"""Code that uses one of these names may call any function of its module."""
-_DYNAMIC_IMPORT_PATTERN = re.compile(rb"import_module|__import__|pkgutil|entry_points")
-_INERT_MODULES = frozenset(
-    {
-        "base64", "bisect", "calendar", "collections", "contextlib", "copy", "csv", "dataclasses", "datetime",
-        "decimal", "enum", "fnmatch", "fractions", "functools", "glob", "gzip", "hashlib", "heapq", "io", "itertools",
-        "json", "math", "operator", "os", "pathlib", "pprint", "random", "re", "shlex", "shutil", "statistics",
-        "string", "struct", "subprocess", "sys", "tempfile", "textwrap", "time", "typing", "uuid",
-    }
-)  # fmt: skip
-"""Standard modules whose import only binds a name. Importing any other module may change how unrelated code behaves."""
 _CLOCK_SKEW_S = 60.0
 """How far the clock of a file server may lag behind."""
-_FUNCTION_NODES = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
 class FunctionPackage:
@@ -77,6 +71,7 @@ class FunctionPackage:
         entry: The workflow's file, if it has one.
         directory: The workflow's directory. The default is that of `entry`, or the current one.
         imports: The names of further modules to include, if they are local.
+        key: Encrypts a pickled function, which has variables of its program in it.
 
     Attributes:
         name: The field `function` of a job that calls it.
@@ -87,7 +82,7 @@ class FunctionPackage:
 
     def __init__(
         self, function: Function | None, *,
-        entry: Path | None = None, directory: Path | None = None, imports: Iterable[str] = (),
+        entry: Path | None = None, directory: Path | None = None, imports: Iterable[str] = (), key: str = "",
     ) -> None:  # fmt: skip
         directory = directory or (Path.cwd() if entry is None else entry.absolute().parent)
         name = function and _get_import_name(function)
@@ -97,31 +92,39 @@ class FunctionPackage:
         start = dict(_iter_start_files([function] if function and name else [], entry, locate))
         if function and name is None:
             name, content, pickled = pickle_function(function, has_state=isinstance(function, DecoratedFunction))
-            self._files[name.replace(":", "/")] = content
+            self._files[name.replace(":", "/")] = encrypt(key, content) if key else content
             used = used | pickled
         self.name = name or ""
         try:
             self._modules = modules = find_modules(start, locate, used)
-            data = dict(_iter_package_files(modules, directory))
-            reasons = {name: reason for name, path in data.items() if (reason := _find_reason_to_omit(name, path))}
-            omitted = {os.path.relpath(data.pop(name), directory): reason for name, reason in reasons.items()}
-            self._left_out = {path: reason for path, reason in omitted.items() if not is_ignored(directory, path)}
             paths = {_get_archive_name(name, module): module for name, module in modules.items()}
-            files = {name: path.read_bytes() for name, path in data.items() if name not in paths}
+            found = {name: path for name, path in _iter_package_files(modules, directory) if name not in paths}
+            sources = found | {name: module.path for name, module in paths.items()}
+            self._origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
+            data = [name for name in found if name.endswith(".py") or not is_ignored(directory, self._origins[name])]
+            reasons = {name: _find_reason_to_omit(name, found[name]) for name in data}
+            small = {name for name, path in found.items() if _can_be_packaged(name, path)}
+            needed = (name for name in small if reasons.get(name) == "" or was_packaged_by_0_3(name))
+            contents = {name: found[name].read_bytes() for name in sorted(needed)}
         except OSError as error:
             raise InvalidRequestError(f"{error.filename} cannot be packaged: {error.strerror}") from error
         for name, module in modules.items():
             _check_unchanged(name, module)
-        self._fingerprints = _Fingerprints(modules, files)
-        sources = data | {name: module.path for name, module in paths.items()}
-        origins = {name: os.path.relpath(path, directory) for name, path in sorted(sources.items())}
-        self._files |= files | {name: module.source for name, module in paths.items()}
-        self._files[ORIGINS_FILE] = json.dumps(origins).encode()
-
-    @cached_property
-    def fingerprint(self) -> str:
-        """The digest of all modules, which is the field `fingerprint` of a pickled function."""
-        return self._fingerprints.for_imports(self._modules)
+        self._left_out = {self._origins[name]: reason for name, reason in reasons.items() if reason}
+        files = {name: contents[name] for name in data if not reasons[name]}
+        self._data = {
+            name: DataFile(str(found[name]), self._origins[name], files.get(name))
+            for name in data
+            if name in files or name not in small
+        }
+        self._trees = {name: parse_source(module.source) for name, module in modules.items()}
+        self._fingerprints = ModuleFingerprints(modules, self._trees, files)
+        earlier_files = {name: content for name, content in contents.items() if was_packaged_by_0_3(name)}
+        self._earlier_fingerprints = ModuleFingerprints(modules, self._trees, earlier_files)
+        self._has_workflow = function is not None
+        files |= {name: module.source for name, module in paths.items()}
+        self._files |= files
+        self._files[ORIGINS_FILE] = json.dumps({name: self._origins[name] for name in sorted(files)}).encode()
 
     def compute_fingerprint(self, functions: Iterable[str], imports: Iterable[str]) -> str:
         """Return the digest of what some packaged functions `module:qualname` can reach, and of some whole modules."""
@@ -137,7 +140,7 @@ class FunctionPackage:
     def list_keywords(self) -> list[dict[str, Any]]:
         """Return each keyword argument in the packaged modules that is a literal `pip` or `conda`."""
         found = []
-        for node in (node for tree in self._fingerprints.trees.values() for node in ast.walk(tree)):
+        for node in (node for tree in self._trees.values() for node in ast.walk(tree)):
             if isinstance(node, ast.keyword) and node.arg in ("pip", "conda"):
                 with suppress(ValueError):
                     found.append({node.arg: ast.literal_eval(node.value)})
@@ -154,28 +157,35 @@ class FunctionPackage:
 
         `python` is the interpreter of its jobs on this host.
         """
-        decorated = (
-            f"{name}:{node.name}"
-            for name, tree in self._fingerprints.trees.items()
-            for node in tree.body
-            if isinstance(node, _FUNCTION_NODES) and node.decorator_list
-        )
-        fingerprints = {name: self._fingerprints.for_name(name) for name in decorated}
-        fingerprints[""] = self.fingerprint
         sources = b" ".join(module.source for module in self._modules.values())
-        catalog = {
-            "fingerprints": fingerprints,
+        catalog: dict[str, Json] = {
             "software": software or {},
-            "top_level": self._fingerprints.for_top_levels(),
             "words": sorted({*re.findall(r"[A-Z_][A-Z0-9_]+", sources.decode(errors="replace").upper())}),
         }
-        files = (
-            self._files
-            | {CATALOG_FILE: json.dumps(catalog, sort_keys=True).encode()}
-            | (constants.files if constants else {})
-        )
+        files = self._files | (constants.files if constants else {})
+        if self._has_workflow:
+            origins = {name: path for name, path in self._origins.items() if name in files or name in self._data}
+            fields = build_graph(self._modules, self._trees, self._data, origins)
+            files[GRAPH_FILE] = json.dumps(fields, separators=(",", ":")).encode()
+            files |= {DATA_MARKER_FILE: b""} if self._data else {}
+            graph = CodeGraph(fields)
+            catalog["imports"] = graph.compute_digest(graph.reach(graph.names[IMPORTS], enters_tasks=False))
+            catalog["fingerprints"] = self._list_earlier_fingerprints()
+            catalog["top_level"] = self._earlier_fingerprints.for_top_levels()
+        files[CATALOG_FILE] = json.dumps(catalog, sort_keys=True).encode()
         upload = Upload.from_contents(files, python=f"{system.get_host_name()}:{python}")
         return replace(upload, left_out=self._left_out)
+
+    def _list_earlier_fingerprints(self) -> dict[str, str]:
+        """Return what version 0.3 has given to each decorated function, and under the empty name to all others."""
+        decorated = (
+            f"{name}:{node.name}"
+            for name, tree in self._trees.items()
+            for node in tree.body
+            if isinstance(node, FunctionNode) and node.decorator_list
+        )
+        fingerprints = {name: self._earlier_fingerprints.for_name(name) for name in decorated}
+        return fingerprints | {"": self._earlier_fingerprints.for_imports(self._modules)}
 
 
 def _get_import_name(function: Function) -> str | None:
@@ -202,7 +212,7 @@ def _is_in_main_block(function: Function) -> bool:
     """Return whether a script defines a function only when it is run, and not when it is imported."""
     code = function.__code__
     with suppress(OSError):
-        blocks = filter(_is_main_block, parse_source(Path(code.co_filename).read_bytes()).body)
+        blocks = filter(is_main_block, parse_source(Path(code.co_filename).read_bytes()).body)
         return any(block.lineno <= code.co_firstlineno <= (block.end_lineno or 0) for block in blocks)
     return False
 
@@ -260,6 +270,12 @@ def _iter_package_files(modules: Mapping[str, LocalModule], directory: Path) -> 
 def _is_package_data(name: str) -> bool:
     parts = Path(name).parts
     return "results" not in parts[:-1] and not any(fnmatchcase(part, one) for part in parts for one in _TOOL_FILES)
+
+
+def _can_be_packaged(name: str, path: Path) -> bool:
+    """Return whether a file of a Python package is a module, or else a small and regular file."""
+    is_regular = path.is_file() and not path.is_symlink()
+    return name.endswith(".py") or (is_regular and path.stat().st_size <= MAX_DATA_FILE_BYTES)
 
 
 def _find_reason_to_omit(name: str, path: Path) -> str:
@@ -401,120 +417,3 @@ def pickle_function(function: Function, *, has_state: bool = False) -> tuple[str
             "connections, locks and open files inside the function, or move the function to a module"
         ) from error
     return f"{PICKLED_MODULE}:{get_python_tag()}_f{hashlib.sha256(content).hexdigest()}", content, frozenset(used)
-
-
-# ── Fingerprints for the result cache ────────────────────────────────────────────────────────────────────────
-
-
-class _Fingerprints:
-    """Computes digests of the code that functions can reach.
-
-    Of the function's own module, the digest covers everything except the `__main__` block, and the top-level functions
-    and imports of `_INERT_MODULES` that the function never names. It covers the modules that this code imports
-    entirely, and the classes of all other modules, because an argument may be an instance of any of them. Comments and
-    formatting do not count.
-    """
-
-    def __init__(self, modules: Mapping[str, LocalModule], data_files: Mapping[str, bytes]) -> None:
-        self._modules = modules
-        self.trees = {name: parse_source(module.source) for name, module in modules.items()}
-        self._dump = cache(ast.dump)
-        # The files include the modules of a package that nothing imports by name.
-        is_dynamic = any(_DYNAMIC_IMPORT_PATTERN.search(module.source) for module in modules.values())
-        self._data = [
-            (name, hashlib.sha256(content).hexdigest())
-            for name, content in sorted(data_files.items())
-            if is_dynamic or not name.endswith(".py")
-        ]
-
-    def for_name(self, function: str) -> str:
-        """Return the fingerprint of the function `module:qualname`."""
-        module, _, qualname = function.partition(":")
-        return self._compute({module: qualname.partition(".")[0]}, list_with_parents(module)[:-1])
-
-    def for_imports(self, imports: Iterable[str]) -> str:
-        """Return the fingerprint of the modules that a pickled function uses."""
-        return self._compute({}, imports)
-
-    def _select(
-        self, functions: Mapping[str, str], imports: Iterable[str]
-    ) -> tuple[dict[str, list[ast.stmt]], set[str]]:
-        """Return the statements that some functions and imports can reach, and the modules that count entirely."""
-        covered = dict[str, list[ast.stmt]]()
-        pending = [*imports]
-        for name, tree in self.trees.items():
-            if name in functions or any(isinstance(node, ast.ClassDef) for node in tree.body):
-                covered[name] = _select_statements(tree, functions.get(name))
-                package = name if self._modules[name].is_package else name.rpartition(".")[0]
-                pending += iter_imports(ast.Module(covered[name], []), package)
-        whole = set[str]()
-        while pending:
-            for name in {*list_with_parents(pending.pop())}.intersection(self._modules) - whole:
-                whole.add(name)
-                covered[name] = self.trees[name].body
-                pending += self._modules[name].imports
-        return covered, whole
-
-    def _compute(self, functions: Mapping[str, str], imports: Iterable[str]) -> str:
-        covered, whole = self._select(functions, imports)
-        inert = _INERT_MODULES.difference(self._modules)  # A local module can have the name of a standard one.
-        covered |= {name: _drop_unused_imports(covered[name], inert) for name in covered.keys() - whole}
-        code = [(name, [*map(self._dump, body)]) for name, body in sorted(covered.items())]
-        return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
-
-    def for_top_levels(self) -> str:
-        """Return the fingerprint of the code that importing the modules can execute."""
-        code = [[*map(self._dump, _select_statements(tree, None))] for _, tree in sorted(self.trees.items())]
-        return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
-
-
-def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]:
-    """Return the top-level statements of a module that can affect one of its functions, or its classes."""
-    body = [node for node in tree.body if not _is_main_block(node)]
-    optional = [node for node in body if isinstance(node, _FUNCTION_NODES) and _has_no_effect(node)]
-    selected = {*body}.difference(optional)
-    names = {function}
-    new = [*selected]
-    while True:
-        names |= {getattr(node, "id", None) or getattr(node, "attr", None) for top in new for node in ast.walk(top)}
-        if not names.isdisjoint(_DYNAMIC_LOOKUPS):
-            return body
-        if not (new := [node for node in optional if node.name in names and node not in selected]):
-            return [node for node in body if node in selected]
-        selected.update(new)
-
-
-def _drop_unused_imports(body: list[ast.stmt], inert: frozenset[str]) -> list[ast.stmt]:
-    """Return a module's statements without the names that they import from the `inert` modules and never mention."""
-    words = set[str | None]()
-    for node in (node for statement in body for node in ast.walk(statement)):
-        words.add(getattr(node, "id", None) or getattr(node, "attr", None))
-        if isinstance(node, ast.Constant) and isinstance(node.value, str):  # It may be an annotation or an expression.
-            words.update(re.findall(r"\w+", node.value))
-    if not words.isdisjoint({*_DYNAMIC_LOOKUPS, "locals", "dir", "f_globals", "__dict__"}):
-        return body
-
-    def is_needed(module: str | None, alias: ast.alias) -> bool:
-        return module not in inert or alias.asname is not None or alias.name == "*" or alias.name in words
-
-    kept = list[ast.stmt]()
-    for statement in body:
-        if isinstance(statement, ast.Import):
-            names = [alias for alias in statement.names if is_needed(alias.name, alias)]
-            kept += [ast.Import(names)] if names else []
-        elif isinstance(statement, ast.ImportFrom) and not statement.level:
-            names = [alias for alias in statement.names if is_needed(statement.module, alias)]
-            kept += [ast.ImportFrom(statement.module, names, 0)] if names else []
-        else:
-            kept.append(statement)
-    return kept
-
-
-def _is_main_block(node: ast.stmt) -> bool:
-    return isinstance(node, ast.If) and not node.orelse and ast.unparse(node.test) == "__name__ == '__main__'"
-
-
-def _has_no_effect(node: ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
-    """Return whether defining a function only binds its name. An unknown decorator could register it somewhere."""
-    called = (decorator.func if isinstance(decorator, ast.Call) else decorator for decorator in node.decorator_list)
-    return all(ast.unparse(name).rpartition(".")[2] in ("task", "workflow", "cache", "lru_cache") for name in called)

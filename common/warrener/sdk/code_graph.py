@@ -14,6 +14,8 @@ from typing import Any, NamedTuple
 TASK = "task"
 VALUE = "value"
 """A class, or a function that is not only called. A task that can reach it may return it."""
+ORDER = "order"
+"""Marks where a module imports another that has effects. It comes and goes with edits to that other module."""
 DATA = "data"
 STATE = "state"
 """A data file that the code itself writes. Its content is no part of the code's version."""
@@ -26,7 +28,8 @@ UNSEEN_UPDATE = "update"
 
 EVERYTHING = "*"
 VALUES = "*values"
-"""The names in a graph for all of its nodes, and for all of the kind `VALUE`."""
+IMPORTS = "*imports"
+"""The names in a graph for all of its nodes, for those of the kind `VALUE`, and for the calls that imports make."""
 
 
 class Node(NamedTuple):

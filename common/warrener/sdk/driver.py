@@ -945,11 +945,11 @@ class Driver:
         roots = roots.union(*map(fingerprints.list_values, {one.roots for one in producers if one.kind != "shell"}))
         if options.get("worker"):  # The other calls of its process may have left any value there.
             roots |= fingerprints.list_values()
-        call.roots = fingerprints.add_variables(roots, call.arguments["nodes"].get(VARIABLES_ARGUMENT, {}))
+        digests = call.arguments["nodes"].get(VARIABLES_ARGUMENT, {})
+        call.roots = fingerprints.add_variables(roots, digests)
         digest, argument = fingerprints.compute(call.roots, is_cached=bool(options.get("cache")))
-        self._values.add_hidden_arguments(
-            call.arguments, {CODE_ARGUMENT: {**argument, "earlier": call.fields["fingerprint"]}}
-        )
+        details = {"earlier": call.fields["fingerprint"], "unread": fingerprints.list_unread(call.roots, digests)}
+        self._values.add_hidden_arguments(call.arguments, {CODE_ARGUMENT: {**argument, **drop_empty(details)}})
         call.fields = {**call.fields, "fingerprint": digest}
 
     def _check_worker_state(self, worker: str, digests: Mapping[str, str]) -> None:

@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 
 from warrener.sdk import code_graph
 from warrener.sdk.code_graph import CodeGraph, Node
-from warrener.sdk.encoding import VALUE
+from warrener.sdk.encoding import CODE_ARGUMENT, VALUE
 from warrener.sdk.journal import CREATED, READ, SPAWNED, STILL_OPEN, UPDATED, Journal, append_lines, read_lines
 
 GRAPH_FILE = ".graph.json"
@@ -29,6 +29,7 @@ DATA_MARKER_FILE = ".has-data"
 """A code package has this empty file if it has data files. The jobs of other packages need not read its graph."""
 OWN_FILES_DIR = "own-files"
 """The directory of a site with the files that jobs have been seen to write, for each workflow directory."""
+_MAX_REPORTED_FILES = 50
 _PROGRAM_SUFFIXES = (".sql", ".sh", ".r", ".jl", ".j2", ".jinja", ".jinja2")
 """A child process that is given such a file executes it, so it is not the one who has changed it."""
 
@@ -97,7 +98,7 @@ class PackagedFiles:
         self._own: set[str] = set()
         self._has_spawned = False
         self._is_in_project = not request["is_private"]
-        roots = request["kwargs"].get("__code__", {}).get(VALUE, {}).get("roots")
+        roots = request["kwargs"].get(CODE_ARGUMENT, {}).get(VALUE, {}).get("roots")
         is_watched = roots is not None or request.get("is_workflow_function")
         has_data = is_watched and os.path.exists(os.path.join(request["code"], DATA_MARKER_FILE))
         if has_data and (graph := load_graph(request["code"])) is not None:
@@ -158,10 +159,10 @@ class PackagedFiles:
             elif name not in self._opened:  # Otherwise the code has read it when it was still right.
                 self._compare(node)
 
-    def list_uncovered(self, is_input: Callable[[str], bool]) -> list[str]:
-        """Return the paths that the call has read, or may have, although its key does not cover their content."""
+    def list_uncovered(self, inputs: Iterable[str]) -> list[str]:
+        """Return the first few paths that the call may have read, and that neither its key nor its `inputs` cover."""
         names = {*self._read_by_call, *self._unseen} - (self._covered - self._own)
-        return [path for path in (self._graph.origins[name] for name in sorted(names)) if not is_input(path)]
+        return sorted({self._graph.origins[name] for name in names}.difference(inputs))[:_MAX_REPORTED_FILES]
 
     def _compare(self, node: Node) -> None:
         if not self._is_in_project or node.file in self._own:

@@ -90,8 +90,8 @@ def build(module: ModuleType) -> Upload:
 def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
     package = build(load())
     assert {*package.modules} == {
-        ".catalog.json", ".origins.json", "etl.py", "lazy.py", "space/dynamic.py", "lab/__init__.py", "lab/model.py",
-        "lab/maths.py", "lab/templates/report.html",
+        ".catalog.json", ".graph.json", ".has-data", ".origins.json", "etl.py", "lazy.py", "space/dynamic.py",
+        "lab/__init__.py", "lab/model.py", "lab/maths.py", "lab/templates/report.html",
     }  # fmt: skip
     assert build(load()).digest == package.digest
 
@@ -119,7 +119,7 @@ def test_package_has_the_local_imports_and_nothing_else(load: Loader) -> None:
         ("etl.py", "LIMIT = 1", "\n\nLIMIT = 1  # A comment.", False),
     ],
 )
-def test_fingerprint_follows_the_code_that_a_function_uses(
+def test_fingerprint_of_version_0_3_follows_the_code_that_a_function_uses(
     load: Loader, file: str, old: str, new: str, changes: bool
 ) -> None:
     before, after = (json.loads(build(load(*edit)).modules[CATALOG_FILE]) for edit in ((), (file, old, new)))
