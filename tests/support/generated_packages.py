@@ -153,7 +153,7 @@ class GeneratedPackage:
     def _render_workflow(self, tasks: str) -> str:
         modules = "".join(f"import pkg.m{module}\n" for module in range(MODULE_COUNT))
         calls = ", ".join(f"{task}({self.render_argument(task)})" for task in self.arguments)
-        return f"import os\n{modules}from warrener import task, workflow\n{tasks}@workflow\ndef flow():\n    return [{calls}]\n"
+        return f"{modules}from warrener import task, workflow\n{tasks}@workflow\ndef flow():\n    return [{calls}]\n"
 
     def render_argument(self, task: str) -> str:
         """Return the expression for the argument of a task."""
@@ -176,14 +176,15 @@ class GeneratedPackage:
         value = " + ".join(terms)
         body = "; ".join([*inside, f"return {value}"])
         name, m = one.name, one.module
+        hidden = f"{f'_{name}'[::-1]!r}[::-1]"
         note = f"open({ledger!r}, 'a', buffering=1).write('{name}\\n'); " if ledger else ""
         return {
             "function": f"def {name}():\n    {body}\n",
             "constant": f"{name} = {value}\n",
             "computed": f"{name} = {value}\n",
-            "class": f"class {name}:\n    def __call__(self):\n        return self.add()\n    def add(self):\n        {body}\n",
+            "class": f"class {name}:\n    def __call__(self): return self.add()\n    def add(self): {body}\n",
             "data": f"def {name}():\n    return int({one.read_style.format(name=name, m=m)})\n",
-            "registered": f"@register{m}\ndef _{name}():\n    {body}\ndef {name}():\n    return TABLE{m}['_' + {name[::-1]!r}[::-1]]()\n",
+            "registered": f"@register{m}\ndef _{name}(): {body}\ndef {name}(): return TABLE{m}[{hidden}]()\n",
             "entry": f"TABLE{m}[{name[::-1]!r}] = {value}\ndef {name}():\n    return TABLE{m}[{name[::-1]!r}]\n",
             "task": f"@task(cache=True)\ndef {name}(given):\n    {note}{body} + (given() if given else 0)\n",
         }[one.kind]

@@ -25,7 +25,9 @@ from warrener.packaging.module_names import (
     get_called_name,
     get_chain,
     iter_scope,
+    list_children,
     list_header,
+    list_nodes,
     list_parameters,
 )
 
@@ -178,9 +180,9 @@ class DataReferences:
                 pending += self._list_operands(node)
                 found += ((owner, *one) for one in self._substitute(node, scope))
             elif isinstance(node, ast.List | ast.Tuple | ast.Dict | ast.Starred):
-                pending += ((child, use) for child in ast.iter_child_nodes(node))
+                pending += ((child, use) for child in list_children(node))
             elif not get_chain(node):
-                leaves += ast.iter_child_nodes(node)
+                leaves += list_children(node)
             else:  # It may be an attribute of a path that is not known here.
                 leaves += [node.value] if isinstance(node, ast.Attribute) else []
             pending += ((leaf, Use.MENTION) for leaf in leaves)
@@ -387,11 +389,12 @@ def _get_assigned_value(node: ast.AST) -> ast.expr | None:
 
 def _enter(function: FunctionNode | ast.Lambda, *, is_top_level: bool) -> _Scope:
     """Return the scope of a function, which is also that of the functions inside it."""
-    nodes = [*ast.walk(function)]
+    nodes = [*list_nodes(function)]
     counts = Counter(node.id for node in nodes if isinstance(node, ast.Name) and not isinstance(node.ctx, ast.Load))
     counts.update(node.arg for node in nodes if isinstance(node, ast.arg))
     counts.update(name for node in nodes if isinstance(node, ast.Global | ast.Nonlocal) for name in node.names)
-    assignments = iter_scope(function.body) if isinstance(function.body, list) else ()
+    body = function.body if isinstance(function.body, list) else ()
+    assignments = (node for node in iter_scope(body) if isinstance(node, ast.stmt))
     values = {_get_assigned_name(node): value for node in assignments if (value := _get_assigned_value(node))}
     is_plain = is_top_level and not any(
         "cache" not in ast.unparse(decorator).partition("(")[0] for decorator in getattr(function, "decorator_list", ())

@@ -19,7 +19,9 @@ from warrener.packaging.module_names import (
     get_chain,
     iter_scope,
     list_bound_names,
+    list_children,
     list_header,
+    list_nodes,
     list_parameters,
 )
 
@@ -38,11 +40,12 @@ _INERT_CALLABLES = re.compile(
     builtins\.(abs|all|any|bool|bytes|chr|classmethod|dict|enumerate|float|format|frozenset|int|isinstance|len|list|max
         |min|object|ord|print|property|range|repr|reversed|round|set|sorted|staticmethod|str|sum|tuple|zip
         |\w*(Error|Exception|Warning))
-    | (abc|collections|dataclasses|datetime|enum|fractions|math|operator|os\.path|re|string|textwrap|tomllib|typing
+    | (abc|collections|dataclasses|datetime|enum|fractions|math|operator|os\.path|string|textwrap|tomllib|typing
         |importlib\.resources|warrener)\.[\w.]+
     | functools\.(cache|cached_property|lru_cache|partial|total_ordering|wraps) | contextlib\.(async)?contextmanager
     | pathlib\.(Pure)?Path | os\.(getenv|environ\.get|fspath) | json\.(loads?|dumps) | csv\.(reader|DictReader)
-    | decimal\.Decimal | logging\.getLogger | pkgutil\.get_data | yaml\.safe_load | (pandas|polars)\.read_(csv|parquet)
+    | re\.(compile|escape) | decimal\.Decimal | logging\.getLogger | pkgutil\.get_data | yaml\.safe_load
+    | (pandas|polars)\.read_(csv|parquet)
     | numpy\.(array|arange|linspace) | pydantic\.(BaseModel|ConfigDict|Field|field_validator|model_validator)
     | jinja2\.(Environment|FileSystemLoader|PackageLoader|Template) | sklearn\.base\.\w+ | torch\.nn\.Module
     """,
@@ -70,7 +73,7 @@ class InertStatements:
         self._names = names
         self._has_subclass_hooks = not _SUBCLASS_HOOKS.isdisjoint(words)
         trees = (module.tree for module in names.modules.values())
-        classes = (node for tree in trees for node in ast.walk(tree) if isinstance(node, ast.ClassDef))
+        classes = (node for tree in trees for node in list_nodes(tree) if isinstance(node, ast.ClassDef))
         self._reading_methods = _READING_METHODS.difference(*(list_bound_names(node.body) for node in classes))
         self._known = dict[tuple[ast.AST, bool], bool]()
 
@@ -157,14 +160,15 @@ class InertStatements:
                 self._known[node, True] = is_plain and self._is_inert_body(module, node, set())
             elif isinstance(node, ast.ClassDef) and not node.bases and self.is_inert(module, node):
                 methods = [one for one in node.body if isinstance(one, FunctionNode) and one.name in _CONSTRUCTORS]
-                has_hooks = "__setattr__" in list_bound_names(node.body) or "default_factory" in ast.dump(node)
+                special = {name for name in list_bound_names(node.body) if name.startswith("__")} - {*_CONSTRUCTORS}
+                has_hooks = bool(special or re.search("default_factory|property", ast.dump(node)))
                 self._known[node, True] = not has_hooks and all(self._is_inert_body(module, m, set()) for m in methods)
         return self._known[node, True]
 
     def _is_inert_body(self, module: str, function: FunctionNode, outer: set[str]) -> bool:
         parameters = [parameter.arg for parameter in list_parameters(function)]
         creations = [node for node in iter_scope(function.body) if _creates_value(node)]
-        targets = {target for node in creations for target in ast.iter_child_nodes(node)}
+        targets = {target for node in creations for target in list_children(node)}
         targets |= {node.target for node in iter_scope(function.body) if isinstance(node, ast.AugAssign)}
         stores = [n for n in iter_scope(function.body) if isinstance(n, ast.Name) and isinstance(n.ctx, ast.Store)]
         owned = list_bound_names(creations).difference(parameters, (one.id for one in stores if one not in targets))
@@ -177,7 +181,7 @@ def _iter_executed(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
     pending = [*nodes]
     while pending:
         yield (node := pending.pop())
-        pending += list_header(node) if isinstance(node, FunctionNode | ast.Lambda) else ast.iter_child_nodes(node)
+        pending += list_header(node) if isinstance(node, FunctionNode | ast.Lambda) else list_children(node)
 
 
 def _list_locals(function: FunctionNode) -> set[str]:

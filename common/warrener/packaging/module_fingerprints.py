@@ -15,7 +15,7 @@ from fnmatch import fnmatchcase
 from functools import cache
 
 from warrener.fs.python_imports import LocalModule, iter_imports, list_with_parents
-from warrener.packaging.module_names import FunctionNode, is_main_block
+from warrener.packaging.module_names import FunctionNode, is_main_block, list_nodes
 
 _DYNAMIC_LOOKUPS = frozenset({"globals", "vars", "eval", "exec", "modules", "__globals__", "import_module"})
 """Code that uses one of these names may call any function of its module."""
@@ -57,6 +57,8 @@ class ModuleFingerprints:
         self._modules = modules
         self._trees = trees
         self._dump = cache(ast.dump)
+        self._list_imports = cache(lambda statement, package: [*iter_imports(statement, package)])
+        self._select_statements = cache(lambda module, function: _select_statements(trees[module], function))
         # The files include the modules of a package that nothing imports by name.
         is_dynamic = any(_DYNAMIC_IMPORT_PATTERN.search(module.source) for module in modules.values())
         self._data = [
@@ -82,9 +84,9 @@ class ModuleFingerprints:
         pending = [*imports]
         for name, tree in self._trees.items():
             if name in functions or any(isinstance(node, ast.ClassDef) for node in tree.body):
-                covered[name] = _select_statements(tree, functions.get(name))
+                covered[name] = self._select_statements(name, functions.get(name))
                 package = name if self._modules[name].is_package else name.rpartition(".")[0]
-                pending += iter_imports(ast.Module(covered[name], []), package)
+                pending += (one for node in covered[name] for one in self._list_imports(node, package))
         whole = set[str]()
         while pending:
             for name in {*list_with_parents(pending.pop())}.intersection(self._modules) - whole:
@@ -102,7 +104,7 @@ class ModuleFingerprints:
 
     def for_top_levels(self) -> str:
         """Return the fingerprint of the code that importing the modules can execute."""
-        code = [[*map(self._dump, _select_statements(tree, None))] for _, tree in sorted(self._trees.items())]
+        code = [[*map(self._dump, self._select_statements(name, None))] for name in sorted(self._trees)]
         return hashlib.sha256(json.dumps([code, self._data]).encode()).hexdigest()
 
 
@@ -114,7 +116,7 @@ def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]
     names = {function}
     new = [*selected]
     while True:
-        names |= {getattr(node, "id", None) or getattr(node, "attr", None) for top in new for node in ast.walk(top)}
+        names |= {getattr(node, "id", None) or getattr(node, "attr", None) for top in new for node in list_nodes(top)}
         if not names.isdisjoint(_DYNAMIC_LOOKUPS):
             return body
         if not (new := [node for node in optional if node.name in names and node not in selected]):
@@ -125,7 +127,7 @@ def _select_statements(tree: ast.Module, function: str | None) -> list[ast.stmt]
 def _drop_unused_imports(body: list[ast.stmt], inert: frozenset[str]) -> list[ast.stmt]:
     """Return a module's statements without the names that they import from the `inert` modules and never mention."""
     words = set[str | None]()
-    for node in (node for statement in body for node in ast.walk(statement)):
+    for node in (node for statement in body for node in list_nodes(statement)):
         words.add(getattr(node, "id", None) or getattr(node, "attr", None))
         if isinstance(node, ast.Constant) and isinstance(node.value, str):  # It may be an annotation or an expression.
             words.update(re.findall(r"\w+", node.value))

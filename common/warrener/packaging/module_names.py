@@ -12,6 +12,8 @@ from warrener.fs.python_imports import LocalModule, list_with_parents
 
 FunctionNode = ast.FunctionDef | ast.AsyncFunctionDef
 _COMPREHENSIONS = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
+_SCOPES = FunctionNode | ast.Lambda | ast.ClassDef | _COMPREHENSIONS
+_NAMED_BINDERS = FunctionNode | ast.ClassDef | ast.ExceptHandler | ast.MatchAs | ast.MatchStar | ast.MatchMapping
 _MAX_ATTRIBUTES = 30
 
 
@@ -155,6 +157,23 @@ class ModuleNames:
             target.definitions.extend(Definition(owner, node, rest) for node in module.bindings.get("__getattr__", ()))
 
 
+def list_children(node: ast.AST) -> list[ast.AST]:
+    """Return the children of a node that have any fields. It keeps the list, because each tree is walked often."""
+    fields = vars(node)
+    if "children" not in fields:
+        fields["children"] = [child for child in ast.iter_child_nodes(node) if child._fields]
+    children: list[ast.AST] = fields["children"]
+    return children
+
+
+def list_nodes(root: ast.AST) -> list[ast.AST]:
+    """Return a node and all inside it."""
+    nodes = [root]
+    for node in nodes:  # The list grows.
+        nodes += list_children(node)
+    return nodes
+
+
 def is_main_block(node: ast.AST) -> bool:
     """Return whether a top-level statement is executed only when its module is run as a script."""
     return isinstance(node, ast.If) and not node.orelse and ast.unparse(node.test) == "__name__ == '__main__'"
@@ -176,13 +195,13 @@ def get_called_name(call: ast.Call) -> str:
 
 def list_parameters(function: FunctionNode | ast.Lambda) -> list[ast.arg]:
     """Return all parameters of a function."""
-    return [node for node in ast.iter_child_nodes(function.args) if isinstance(node, ast.arg)]
+    return [node for node in list_children(function.args) if isinstance(node, ast.arg)]
 
 
 def list_header(function: FunctionNode | ast.Lambda) -> list[ast.AST]:
     """Return the parts of a function that are evaluated where it is defined."""
     body = function.body if isinstance(function.body, list) else [function.body]
-    return [node for node in ast.iter_child_nodes(function) if node not in body]
+    return [node for node in list_children(function) if node not in body]
 
 
 def iter_scope(nodes: Sequence[ast.AST]) -> Iterator[ast.AST]:
@@ -190,23 +209,20 @@ def iter_scope(nodes: Sequence[ast.AST]) -> Iterator[ast.AST]:
     pending = [*nodes]
     while pending:
         yield (node := pending.pop())
-        if isinstance(node, FunctionNode | ast.Lambda):
+        if not isinstance(node, _SCOPES):
+            pending += list_children(node)
+        elif isinstance(node, FunctionNode | ast.Lambda):
             pending += list_header(node)
         elif isinstance(node, _COMPREHENSIONS):
-            pending += (inner.target for inner in ast.walk(node) if isinstance(inner, ast.NamedExpr))
-        elif not isinstance(node, ast.ClassDef):
-            pending += ast.iter_child_nodes(node)
+            pending += (inner.target for inner in list_nodes(node) if isinstance(inner, ast.NamedExpr))
 
 
 def list_bound_names(nodes: Sequence[ast.AST]) -> set[str]:
     """Return the names that some statements bind in their own scope, other than by imports."""
-    names = set[str]()
+    names = set[str | None]()
     for node in iter_scope(nodes):
-        match node:
-            case ast.Name(id=name, ctx=ast.Store() | ast.Del()) | ast.MatchMapping(rest=str(name)):
-                names.add(name)
-            case ast.FunctionDef() | ast.AsyncFunctionDef() | ast.ClassDef():
-                names.add(node.name)
-            case ast.ExceptHandler(name=str(name)) | ast.MatchAs(name=str(name)) | ast.MatchStar(name=str(name)):
-                names.add(name)
-    return names
+        if type(node) is ast.Name:
+            names.add(None if type(node.ctx) is ast.Load else node.id)
+        elif isinstance(node, _NAMED_BINDERS):
+            names.add(node.rest if isinstance(node, ast.MatchMapping) else node.name)
+    return {name for name in names if name}

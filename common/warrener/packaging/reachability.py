@@ -39,7 +39,9 @@ from warrener.packaging.module_names import (
     is_main_block,
     iter_scope,
     list_bound_names,
+    list_children,
     list_header,
+    list_nodes,
     list_parameters,
 )
 from warrener.sdk import code_graph
@@ -198,7 +200,7 @@ class _GraphBuilder:
         if imported.name == "*":  # The `__all__` of a package may name its modules.
             source = self._names.modules.get(imported.module)
             lists = source.bindings.get("__all__", ()) if source else ()
-            texts = (node.value for one in lists for node in ast.walk(one) if isinstance(node, ast.Constant))
+            texts = (node.value for one in lists for node in list_nodes(one) if isinstance(node, ast.Constant))
             names += (f"{imported.module}.{text!s}" for text in texts)
         return [self._effects[name] for name in names if name in self._effects]
 
@@ -261,7 +263,7 @@ class _GraphBuilder:
                 case ast.ListComp() | ast.SetComp() | ast.DictComp() | ast.GeneratorExp():
                     pending.append(node.generators[0].iter)
                     targets = list_bound_names([generator.target for generator in node.generators])
-                    self._visit(ast.iter_child_nodes(node), scope._replace(local=scope.local | targets))
+                    self._visit(list_children(node), scope._replace(local=scope.local | targets))
                 case ast.Import() | ast.ImportFrom():
                     self._visit_import(node, scope)
                 case ast.Call() if self._visit_lookup(node, scope):
@@ -290,20 +292,21 @@ class _GraphBuilder:
                         scope.node.edges.add(self._everything)
                     if isinstance(node, ast.ClassDef):
                         self._expose_imports(iter_scope(node.body), scope)
-                    pending += ast.iter_child_nodes(node)
+                    pending += list_children(node)
 
     def _visit_function(self, function: FunctionNode | ast.Lambda, outer: _Scope) -> None:
         node = outer.node
         is_statement = function in self._by_syntax
         if not is_statement:  # It can be pickled on its own, and then needs only what it uses itself.
             line = min(one.lineno for one in (function, *getattr(function, "decorator_list", ())))
-            node = self._add(f"{outer.module.name}@{line}", node.file, node.name, ast.dump(function))
-            node.edges.update(() if outer.depth or isinstance(function, ast.Lambda) else [outer.node])
+            is_part = not (outer.depth or isinstance(function, ast.Lambda))  # A method needs its class, for example.
+            node = self._add(f"{outer.module.name}@{line}", node.file, node.name, "" if is_part else ast.dump(function))
+            node.edges.update([outer.node] if is_part else ())
             node.edges.add(self._effects[outer.module.name])
             outer.node.edges.add(node)
             self._by_syntax[function] = node
         body: Sequence[ast.AST] = function.body if isinstance(function.body, list) else [function.body]
-        own = [*iter_scope(body)]
+        own = [one for one in iter_scope(body) if isinstance(one, ast.stmt)]
         declared = {name for one in own if isinstance(one, ast.Global) for name in one.names}
         imports = {**outer.imports}
         for _, imported in (pair for one in own for pair in outer.module.iter_imports(one)):
@@ -442,5 +445,5 @@ def _defines_code(statement: ast.AST) -> bool:
 
 def _list_words(tree: ast.Module) -> set[str]:
     """Return the names of the attributes and the functions in a module."""
-    nodes = (node for node in ast.walk(tree) if isinstance(node, ast.Attribute | FunctionNode))
+    nodes = (node for node in list_nodes(tree) if isinstance(node, ast.Attribute | FunctionNode))
     return {node.attr if isinstance(node, ast.Attribute) else node.name for node in nodes}

@@ -105,7 +105,9 @@ class Fingerprints:
     def _is_readable(self, variable: str, reached: set[int]) -> bool:
         module, _, path = variable.partition(":")
         definitions = self._graph.names.get(f"{module}:{path.partition('.')[0]}")
-        return not definitions or not reached.isdisjoint(definitions)
+        if definitions is None:  # Importing a module makes it a variable of its package.
+            return f"{module}.{path}" not in self._graph.names
+        return not reached.isdisjoint(definitions)
 
     def _find_in_variable(self, name: str, digest: str) -> frozenset[int]:
         if (name, digest) not in self._in_variables:

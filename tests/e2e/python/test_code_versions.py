@@ -147,8 +147,7 @@ def test_ignored_file_is_live_data(terminal: Terminal) -> None:
         'path = HERE / "mark.txt"; path.write_text(path.read_text() + "x"); return len(path.read_text()) - 1',
         'name = "shop/" + "txt.kram"[::-1]; text = open(name).read(); print(file=open(name, "a")); return len(text)',
         'return len(subprocess.getoutput("sed -i s/$/x/ shop/mark.txt; cat shop/mark.txt")) - 1',
-        'db = sqlite3.connect(HERE / "state.db", isolation_level=None); '
-        'return db.execute("insert into runs values (1)").lastrowid',
+        'with sqlite3.connect(HERE / "state.db") as db: return db.execute("insert into runs values (1)").lastrowid',
     ],
 )
 def test_file_that_the_deployment_writes_persists(terminal: Terminal, body: str) -> None:
@@ -179,7 +178,8 @@ def test_edit_reaches_a_cached_call_through_its_arguments_and_variables(terminal
 
 
 @pytest.mark.slow
-def test_generated_edits_give_the_results_of_plain_python(terminal: Terminal, edits: int = 5) -> None:
+@pytest.mark.parametrize("edits", [5])
+def test_generated_edits_give_the_results_of_plain_python(terminal: Terminal, edits: int) -> None:
     def run() -> tuple[bool, set[str]]:
         """Return whether the workflow gives the result of plain Python, and the tasks that it has executed."""
         package.write(terminal.directory, str(ledger))

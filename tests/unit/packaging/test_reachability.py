@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.generated_packages import GeneratedPackage
 from tests.support.sampling import SEED
-from warrener.cache.cache_keys import describe_key_change
+from warrener.cache.cache_keys import describe_key_change, match_fingerprint_form
 from warrener.fs.python_imports import LocalModule
 from warrener.packaging.data_references import DataFile
 from warrener.packaging.function_packages import FunctionPackage
@@ -54,7 +54,8 @@ MARKS = ("limit", "used", "other", "render", "main")
 
 
 def build(body: str, top: str = "", lib: str = LIB, data: dict[str, str] = DATA) -> CodeGraph:
-    flow = f"import sys, pickle, sqlite3\nfrom pkg import lib\nfrom warrener import task\n{top}\n@task\ndef t(x):\n    {body}"
+    imports = "import sys, pickle, sqlite3\nfrom pkg import lib\nfrom warrener import task"
+    flow = f"{imports}\n{top}\n@task\ndef t(x):\n    {body}"
     sources = {"flow": ("flow.py", flow), "pkg": ("pkg/__init__.py", ""), "pkg.lib": ("pkg/lib.py", lib)}
     modules = {name: LocalModule(Path(path), b"", frozenset()) for name, (path, _) in sources.items()}
     files = {f"pkg/{name}": DataFile(f"/p/pkg/{name}", f"pkg/{name}", text.encode()) for name, text in data.items()}
@@ -140,6 +141,12 @@ def test_miss_names_the_edited_function_or_file(edit: dict, expected: str) -> No
     assert describe_key_change({"code": "of version 0.3"}, after) == "the code changed"
 
 
+def test_call_is_compared_with_one_of_version_0_3_by_that_versions_fingerprint() -> None:
+    call = {"fingerprint": "new", "kwargs": {"__code__": {"$type": "result", "value": {"earlier": "old"}}}}
+    assert match_fingerprint_form(call, {"fingerprint": "any"})["fingerprint"] == "old"
+    assert match_fingerprint_form(call, call)["fingerprint"] == "new"
+
+
 @pytest.fixture
 def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.syspath_prepend(tmp_path)
@@ -163,7 +170,7 @@ def observe(package: GeneratedPackage, directory: Path) -> dict[str, tuple[int, 
     fingerprints = Fingerprints(CodeGraph(json.loads(files[GRAPH_FILE])), None)
     found = {}
     for name in package.arguments:
-        function, argument = getattr(flow, name).function, eval(package.render_argument(name), vars(flow))  # noqa: S307
+        function, argument = getattr(flow, name).function, eval(package.render_argument(name), vars(flow))
         roots = fingerprints.find_task(function, [type(argument), argument])
         found[name] = function(argument), fingerprints.compute(roots, is_cached=True).digest
     return found
