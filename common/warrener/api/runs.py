@@ -148,6 +148,9 @@ class ApprovalRequest(RunCommandRequest):
     answer: dict[LongString, Json] = Field(
         default={}, max_length=100, description="The values of the fields that the task requests."
     )
+    answer_texts: dict[LongString, str] = Field(
+        default={}, max_length=100, description="Further values as a person has typed them, as for `-p`."
+    )
 
 
 class AuditEntryView(ResponseModel):

@@ -85,7 +85,8 @@ def apply_edits(
             updated.append(source)
             continue
         is_config = source.get("values") is None
-        declared = {"params": definition.get("params")} if is_config else {**definition, "config": current.config}
+        params = definition.get("params")  # An edited definition has not been validated yet.
+        declared = {"params": params if isinstance(params, dict) else {}, "config": {} if is_config else current.config}
         reader = ValueReader(parse_workflow_params(declared, []))
         layer = read_files(
             reader, [parse_values_file(texts[path], path) for path in source["paths"]], is_config=is_config

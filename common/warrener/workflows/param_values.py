@@ -137,11 +137,13 @@ class ValueReader:
         self._is_config = False
         self._is_file = False
         self._has_templates = False
+        self._earlier_types = set[ValueType]()
         self.types = set[ValueType]()
 
     def add_earlier(self, layer: Mapping[str, Json]) -> None:
         """Note values that the following layers replace. They decide only where the earlier ones were null."""
         self._replaced = _fill_gaps(self._replaced, layer)
+        self._earlier_types |= self.types
 
     def read_layer(
         self, layer: Mapping[str, Json], locate: Locator | None = None, *, is_config: bool = False,
@@ -209,13 +211,22 @@ class ValueReader:
         is_other = None not in kinds and kinds[0] != kinds[1] and not (kinds[0] == "string" and isinstance(value, str))
         if spec.type is None and is_other:
             expected = f"expected {TYPE_DESCRIPTIONS[str(kinds[0])]} like the value that it replaces"
-            self._refuse(place, f"{expected}, got {describe_value(value)}; to allow both, declare `type: any`")
+            advice = _suggest_correction(value, kinds[0])
+            self._refuse(place, f"{expected}, got {describe_value(value)}; {advice}, or declare `type: any` for both")
+        elif value is not None and is_date(old) and not is_date(value) and self._has_date(place.path):
+            self._refuse(place, f"expected a date like the {old} that it replaces, got {describe_value(value)}")
         return value
+
+    def _has_date(self, path: JsonPath) -> bool:
+        note = ValueType.create("date", path)
+        spec = self._specs.get(str(path[0]), _UNDECLARED)
+        return note in self._earlier_types or note.path[1:] in spec.dates
 
     def _read_mapping(
         self, value: Mapping[str, Json], spec: ParamSpec, old: Mapping[str, Json], path: JsonPath
     ) -> Json:
-        if any(isinstance(key, Spelled) and is_typed_key(key) for key in value) and not any(map(is_typed_key, old)):
+        keys = (key for key in value if isinstance(key, Spelled) and (self._is_file or not is_date(key)))
+        if any(map(is_typed_key, keys)) and not any(map(is_typed_key, old)):
             self.types.add(ValueType.create("keys", path))
         return {
             str(key): _parse_spelling(item)
@@ -265,7 +276,7 @@ class ValueReader:
             self._refuse(place, message)
         elif text.lower() in _BOOLEAN_WORDS and not (place.siblings and place.siblings.has_text):
             self._refuse(place, f"{text} is ambiguous; write {_BOOLEAN_WORDS[text.lower()]}, or put it in quotes")
-        elif self._is_file and DATE_PATTERN.fullmatch(text):
+        elif self._is_file and is_date(text):
             self.types.add(ValueType.create("date", place.path))
         elif self._is_config and isinstance(found, str):
             number = parse_plain_scalar(_UNDERSCORE_PATTERN.sub("", text))
@@ -321,16 +332,15 @@ def restore_types(value: Json, types: Collection[ValueType]) -> Json:
     """Return a value with its infinities, and with the keys and dates that some notes describe."""
     kinds = {kind for kind, path in types if not path}
     if isinstance(value, str):
-        if "date" in kinds and DATE_PATTERN.fullmatch(value):
-            with suppress(ValueError):
-                return date.fromisoformat(value) if ":" not in value else datetime.fromisoformat(value)
+        if ("date" in kinds and is_date(value)) or ("key" in kinds and is_typed_key(value)):
+            return _parse_typed(value)
         return float(value) if value in NON_FINITE_NUMBERS and "text" not in kinds else value
     inner = defaultdict[str | None, list[ValueType]](list)
     for kind, path in (note for note in types if note.path):
         inner[path[0]].append(ValueType(kind, path[1:]))
     if isinstance(value, Mapping):
         return {
-            _parse_spelling(key) if "keys" in kinds and is_typed_key(key) else key: restore_types(
+            _parse_typed(key) if "keys" in kinds and is_typed_key(key) else key: restore_types(
                 item, [*inner[key], *inner[None]]
             )
             for key, item in value.items()
@@ -357,8 +367,30 @@ def _parse_spelling(text: str) -> Json:
 
 
 def is_typed_key(key: str) -> bool:
-    """Return whether a key is a number or a boolean unless it has quotes."""
-    return isinstance(_parse_spelling(key), (int, float))
+    """Return whether a key is a number, a boolean or a date unless it has quotes."""
+    return not isinstance(_parse_typed(key), str | None)
+
+
+def is_date(value: Json) -> bool:
+    """Return whether a value is the text of a valid day or time."""
+    return isinstance(value, str) and isinstance(_parse_typed(value), date)
+
+
+def _parse_typed(text: str) -> Json:
+    with suppress(ValueError):
+        if DATE_PATTERN.fullmatch(text):
+            return datetime.fromisoformat(text) if ":" in text else date.fromisoformat(text)
+    return _parse_spelling(text)
+
+
+def _suggest_correction(value: Json, kind: ParamType | None) -> str:
+    if kind == "string" and _get_kind(value) == "number":
+        return "put it in quotes"
+    if isinstance(value, str) and _get_kind(_parse_spelling(value)) == kind:
+        return "remove its quotes"
+    if isinstance(value, str) and kind == "number" and "," in value:
+        return "write it with a point and without commas"
+    return "correct it"
 
 
 def _get_kind(value: Json) -> ParamType | None:

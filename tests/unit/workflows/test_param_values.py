@@ -23,6 +23,7 @@ from warrener.workflows.planning.plan import RunAttributes
 from warrener.workflows.planning.run_admission import SubmissionPlanner
 from warrener.workflows.spec.params import parse_params, resolve_params
 from warrener.workflows.spec.task_kinds import JobSpec
+from warrener.workflows.spec.value_types import ValueType
 from warrener_services.cli.input_parsing import read_params
 from warrener_services.cli.sweep import iter_param_rows
 from warrener_services.gateway.workflows import parse_param_texts
@@ -189,6 +190,8 @@ budget: {2030: 0.5, 2040: 1_000_000, 0.5: x, other: -.inf}
 quoted: {"2030": "2013-01-01", limit: "+Infinity"}
 periods: [{start: 2013-01-01, at: 2013-01-01 06:30:00, 1: [.inf]}]
 ratio: 1.50
+rain: {2026-01-01: 5}
+days: [2026-01-01]
 """
 
 
@@ -212,6 +215,27 @@ def test_types_follow_templates_and_later_layers(tmp_path: Path) -> None:
         "budget": {2030: 0.5, 2040: 1_000_000, 0.5: "x", "other": -inf, 2050: 2}, "start": date(2013, 1, 1),
         "own": {1: "a"}, "label": "on 2013-01-01", "day": "2013-01-01",
     }  # fmt: skip
+
+
+@pytest.mark.parametrize(("for_each", "variable", "expected"), [
+    ("params.rain", "item", date(2026, 1, 1)), ("{over: params.days, as: d}", "d", date(2026, 1, 1)),
+    ("params.budget", "item", 2030), ("{matrix: {day: '{{ params.days }}'}}", "item.day", date(2026, 1, 1)),
+    ("params.quoted", "item", "2030"),
+])  # fmt: skip
+def test_item_has_the_type_of_its_key_or_value(tmp_path: Path, for_each: str, variable: str, expected: object) -> None:
+    (tmp_path / "config.yaml").write_text(CONFIG)
+    task = f"{{script: s.py, for_each: {for_each}, config: false, params: ['{{{{ {variable} }}}}']}}"
+    (tmp_path / "w.yaml").write_text(f"workflow: w\nconfig: config.yaml\ntasks:\n  t: {task}\n")
+    notes = load_workflow(tmp_path / "w.yaml").task_templates[0].spec.get("value_types", ())
+    types = [ValueType(kind, tuple(path)) for kind, path in notes]
+    assert restore_types({"params": [str(expected)]}, types) == {"params": [expected]}
+
+
+@pytest.mark.parametrize(("text", "expected"), [("2026-02-28", "2026-02-28"), ("2026-02-30", REFUSED), ("5", REFUSED)])
+def test_only_a_date_replaces_a_date_of_the_configuration(tmp_path: Path, text: str, expected: str) -> None:
+    (tmp_path / "config.yaml").write_text("x: 2026-03-01")
+    ways = Ways(tmp_path, "config: config.yaml")
+    assert ways.give(text) == ways.give(json.dumps(text), "request") == {json.dumps(expected)}
 
 
 @dataclass

@@ -18,6 +18,7 @@ from __future__ import annotations
 import math
 import posixpath
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time
@@ -196,6 +197,8 @@ class ParamSpec(SpecModel):
     """The declaration of each item of a list, such as `{type: string}`."""
     is_inferred: SkipJsonSchema[bool] = False
     """Whether `type` is only that of a plain default."""
+    dates: SkipJsonSchema[tuple[tuple[str | None, ...], ...]] = ()
+    """The places in the value at which the workflow's `config` has dates; see `value_types`."""
     shape: SkipJsonSchema[ParamSpec | None] = None
     """What a Python annotation says about the inside of the value. It supplies no defaults, as the class has them."""
     options: SkipJsonSchema[tuple[ParamSpec, ...] | None] = None
@@ -248,6 +251,11 @@ def parse_workflow_params(definition: Mapping[str, Json], problems: list[Validat
         params.setdefault(name, ParamSpec(type="object") if isinstance(value, dict) else ParamSpec())
     problems.extend(validate_layer(params, config, ("config",)))
     params = _replace_defaults(params, config)
+    dates = defaultdict[str, list[tuple[str | None, ...]]](list)
+    for kind, path in definition.get("value_types") or ():
+        if kind == "date" and path and path[0] in params:
+            dates[path[0]].append((*path[1:],))
+    params |= {name: params[name].model_copy(update={"dates": (*paths,)}) for name, paths in dates.items()}
     values = definition.get("values") or {}
     for env, given in values.items():
         problems.extend(validate_layer(params, given, ("values", env)))

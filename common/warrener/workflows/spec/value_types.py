@@ -16,7 +16,7 @@ from warrener.core.json_utils import Json
 VALUE_TYPES_FIELD = "value_types"
 """The field that has the notes: in a definition for its parameters, and in a script's task for what that gets."""
 DATE_PATTERN = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}(?:[Tt ][0-9]{2}:[0-9]{2}:[0-9]{2}[-+.:0-9Z]{0,20})?")
-Kind = Literal["keys", "date", "text"]
+Kind = Literal["keys", "key", "date", "text"]
 TypePath = tuple[str | None, ...]
 
 
@@ -24,8 +24,8 @@ class ValueType(NamedTuple):
     """A note about a place.
 
     Attributes:
-        kind: `keys` for a mapping with keys that are numbers or booleans, `date` for a day or a time, and `text` for
-            a text that only looks like an infinite number.
+        kind: `keys` for a mapping with keys that are numbers, booleans or dates, and `key` for one such key. `date` is
+            for a day or a time, and `text` for a text that only looks like an infinite number.
         path: The keys that lead there. None stands for every item of a list or a mapping.
     """
 

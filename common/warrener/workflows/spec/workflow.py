@@ -356,8 +356,12 @@ def parse_workflow_spec(definition: Mapping[str, Json], problems: list[Validatio
     raw_tasks = {name: apply_overrides(overrides, name, task) for name, task in header.tasks.items()}
     parser = TaskParser(defaults, raw_tasks, problems, frozenset(header.finally_tasks), header.max_parallel is not None)
     tasks = tuple(map(parser.parse, header.tasks))
-    for job in {id(task.spec): task.spec for task in tasks if header.value_types and "script" in task.spec}.values():
-        job.update(add_value_types(job, list_script_types(job, header.value_types)))
+    tasks = tuple(
+        replace(task, spec=add_value_types(task.spec, list_script_types(task, header.value_types)))
+        if header.value_types and "script" in task.spec
+        else task
+        for task in tasks
+    )
     tasks += _build_publish_task(header, tasks, problems)
     tasks = assign_sites(tasks, header.site, problems)
     tasks = _apply_workflow_settings(header, tasks, problems)

@@ -107,7 +107,7 @@ class Table:
         for record in self._layout.read():
             is_below = record.line > self.line
             has_ended = has_ended or (is_below and self._layout.has_sections and is_section(record))
-            if record.line != self.line and (not is_below or has_ended or self._is_comment(record)):
+            if record.line != self.line and (not is_below or has_ended or self._is_no_row(record)):
                 if not was_skipped:
                     self._skipped.append([record.line, record.line])
                 self._skipped[-1][1] = record.line
@@ -135,7 +135,10 @@ class Table:
             parts.append(f"the unnamed {'columns' if numbers[1:] else 'column'} {_join(numbers)}")
         if self._layout.worksheet:
             parts.append(f"all worksheets but '{format_name(self._layout.worksheet)}'")
-        return f"skipped {', and '.join(parts)}" if parts else ""
+        notes = [f"skipped {', and '.join(parts)}"] if parts else []
+        if self._is_shifted and not self._is_preview:
+            notes.append("took the first cell of each row for its row name")
+        return "; ".join(notes)
 
     def _build_error(self, line: int, message: str) -> TableError:
         return TableError(f"{self.name}:{line}: {message}")
@@ -151,13 +154,21 @@ class Table:
         if self._layout.separator != "\t":  # With commas, the extra cells may come from decimal commas.
             return False
         names = set[str]()
-        has_last_cell = False
+        filled = 0
+        is_numbered = True
         for record in self._iter_data():
             if len(record.cells) != self._width + 1 or not record.cells[0] or record.cells[0] in names:
                 return False
             names.add(record.cells[0])
-            has_last_cell = has_last_cell or bool(record.cells[-1])  # Otherwise, each row just ends with a tab.
-        return has_last_cell
+            filled += bool(record.cells[-1])
+            is_numbered = is_numbered and record.cells[0] == str(len(names))
+        if filled == len(names) or bool(filled) == is_numbered:  # Without either, each row just ends with a tab.
+            return filled > 0
+        raise self._build_error(
+            self.line,
+            "each row has one cell more than the header, so either the first column has R's row names, or the last "
+            "column has no name; add the missing name to the header",
+        )
 
     def _may_have_title(self) -> bool:
         """Return whether the first row with a row name looks like the real header."""
@@ -165,6 +176,9 @@ class Table:
         return not first and (self._width == 1 or any(rest))
 
     def _match_columns(self, needed: Collection[str]) -> None:
+        if len(self.columns) == 1 and '" "' in self.columns[0]:
+            message = 'the cells are separated by spaces; use tabs, commas or semicolons, as with sep = "\\t" in R'
+            raise self._build_error(self.line, message)
         if self.has_row_names:
             if ROW_NAME_COLUMN in self.columns:
                 raise self._build_error(
@@ -188,6 +202,10 @@ class Table:
                 self.columns[n] = name
 
     # ── The rows ────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _is_no_row(self, record: Record) -> bool:
+        header = self._layout.header  # Tables that were joined with `cat` repeat it.
+        return (record.cells == header.cells and header.count_filled() > 1) or self._is_comment(record)
 
     def _is_comment(self, record: Record) -> bool:
         if record.is_remark():
@@ -223,7 +241,8 @@ class Table:
                 advice = (
                     "if a number has a decimal comma, quote it or write a point; otherwise remove the extra cells"
                     if may_be_decimal
-                    else f"name all columns, quote the cells that contain {separator!r}, and start a title with #"
+                    else f"name all columns, quote the cells that contain {separator!r}, and start a title with #; "
+                    "in R, write it with row.names = FALSE"
                 )
                 counts = f"the header has {width} {'cells' if width > 1 else 'cell'}, but this row has {len(cells)}"
                 raise self._build_error(record.line, f"{counts}; {advice}")

@@ -12,6 +12,8 @@ from typing import Final, NamedTuple
 
 _LINE_PATTERN: Final = re.compile(r"\ufeff*+([^\r\n]*+)(?:\r\n?|\n|\Z)")
 """A line. In concatenated files, each part may start with a byte order mark."""
+_BACKSLASH_QUOTED_PATTERN: Final = re.compile(r'"((?:[^"\\]|\\"|\\(?!"))*)"')
+"""A quoted cell of R's `write.table`, which puts a backslash before each quote in it."""
 _UNCLOSED_QUOTE: Final = (
     "the row cannot be parsed, because a cell starts with a quote but does not end with one; "
     'close the quote, and write a quote inside a quoted cell as ""'
@@ -94,7 +96,8 @@ def _split_quoted(
         if quoted is None:
             if plain.startswith('"') and separator != "\t":  # Most programs write TSV without any quoting.
                 return [], position, _UNCLOSED_QUOTE
-            cells.append(plain.strip())
+            escaped = _BACKSLASH_QUOTED_PATTERN.fullmatch(plain.strip())
+            cells.append(escaped[1].replace('\\"', '"') if escaped else plain.strip())
         elif separator == "\t" and "\t" in quoted and ("\n" in quoted or "\r" in quoted):
             return [], position, "a quote makes one cell of the following rows; remove it"
         else:

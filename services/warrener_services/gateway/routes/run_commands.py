@@ -19,6 +19,7 @@ from warrener.core.errors import ConflictError, InvalidWorkflowError
 from warrener.core.json_utils import Json, dump_json, dump_json_unicode
 from warrener.core.run_states import FINAL_RUN_STATES
 from warrener.core.task_kinds import MAX_OUTPUT_BYTES, TaskKind
+from warrener.core.validation_messages import format_path
 from warrener.db.base import Transaction
 from warrener.db.rows.run_commands import CommandAction
 from warrener.db.rows.runs import RunRow
@@ -151,7 +152,7 @@ async def approve(run: RunIdParam, request: ApprovalRequest, gateway: GatewayDep
     """Approve or reject a task that is waiting for approval. A rejected task fails."""
     action: CommandAction = "reject" if request.rejected else "approve"
     detail: dict[str, Json] = {"tasks": [request.task]}
-    if request.rejected and request.answer:
+    if request.rejected and (request.answer or request.answer_texts):
         raise ConflictError("answer: not allowed when rejecting a task; use `reason` to explain the rejection")
     if not request.rejected:
         answer = await gateway.read(lambda tx: _validate_approval_answer(tx, find_latest_run(tx, run), request))
@@ -170,10 +171,12 @@ def _validate_approval_answer(tx: Transaction, run: RunRow, request: ApprovalReq
     """
     row = get_task(tx, run, request.task)
     if not get_approval_fields(row):
-        if request.answer:
+        if request.answer or request.answer_texts:
             raise ConflictError(f"answer: {request.task} only needs approval and has no input fields")
         return None
-    return _read_answer(row, request.answer, "answer")
+    reader = ValueReader(parse_params(get_approval_fields(row), []))
+    typed = (reader.read_text(name, text, format_path(("answer", name))) for name, text in request.answer_texts.items())
+    return _read_answer(row, merge_params(request.answer, *typed), "answer")
 
 
 def _validate_skip_output(tx: Transaction, run: RunRow, request: SkipTaskRequest) -> Json:

@@ -34,6 +34,7 @@ def read(text: str, name: str = "s.csv", needed: tuple[str, ...] = NEEDED) -> tu
     ("sample\tgroup\nA\tx\t\nB\ty\t\n", ""),
     (",sample,group\n,A,x\n,B,y\n", ""),
     ("#sample\tgroup\n#q2:types\tcategorical\nA\tx\nB\ty\n", "skipped line 2"),
+    ("sample,group\nA,x\nsample,group\nB,y\n", "skipped line 3"),
     ("sep=;\nsample;group\nA;x\nB;y\n", "skipped line 1"),
     ('# a,"b\nsample,group\nA,x\n# later,\n#one, two, three\nB,y\n', "skipped lines 1 and 4-5"),
     ("# sample,group\nsample,group\nA,x\nB,y\n", "skipped line 1"),
@@ -60,6 +61,8 @@ def test_header_is_found_without_needed_columns(above: str) -> None:
     ("s.csv", "sample;dose, mg\nA;1,5\n", [{"sample": "A", "dose, mg": "1,5"}]),
     ("s.tsv", "full name\nDoe, J\n", [{"full name": "Doe, J"}]),
     ("s.tsv", '"sample"\t"n"\n"r1"\t"A"\t1\n', [{"row_name": "r1", "sample": "A", "n": "1"}]),
+    ("s.tsv", '"sample"\t"n"\n"1"\t"5\\" x"\t\n"2"\t"B"\t2\n', [
+        {"row_name": "1", "sample": '5" x', "n": ""}, {"row_name": "2", "sample": "B", "n": "2"}]),
     ("s.csv", ",group\nA,x\n", [{"row_name": "A", "group": "x"}]),
     ("s.csv", 'sample,group\n"#1"," x"\n', [{"sample": "#1", "group": " x"}]),
     ("s.tsv", 'sample\tgroup\nA\t"5\nB\t6 "in"\n',
@@ -74,7 +77,7 @@ def test_header_is_found_without_needed_columns(above: str) -> None:
     ("s.csv", "id,type\nA,sample\nB,blank\n", [{"id": "A", "type": "sample"}, {"id": "B", "type": "blank"}]),
 ])  # fmt: skip
 def test_cells_are_in_their_columns(name: str, text: str, rows: list[dict[str, str]]) -> None:
-    assert read(text, name) == (rows, "")
+    assert read(text, name)[0] == rows
 
 
 @pytest.mark.parametrize(("text", "message"), [
@@ -139,3 +142,9 @@ def test_any_text_gives_full_rows_or_our_error(parts: list[str], is_preview: boo
     with suppress(TableError):
         table = parse_table("s.csv", "".join(parts), NEEDED, is_preview=is_preview)
         assert {len(row.cells) for row in table.iter_rows()} <= {len(table.columns)}
+
+
+@pytest.mark.parametrize("rows", ["A\t1\tredo\nB\t2\t\n", "1\tA\t\n2\tB\t\n"])
+def test_surplus_cell_that_may_be_at_either_end_is_refused(rows: str) -> None:
+    with pytest.raises(TableError, match=r"s\.tsv:1: each row has one cell more than the header"):
+        parse_table("s.tsv", f"sample\tdose\n{rows}", ["sample", "dose"])
