@@ -33,7 +33,7 @@ from warrener.packaging.module_names import (
 
 _UNKNOWN = "\0"
 _PACKAGE = "\1"
-"""Any directory of the package."""
+"""Any directory of the package, or one above it."""
 _PARAMETER = re.compile("\2(\\w+)\3")
 _TOKEN = re.compile(r"""(>\s*|\b(?i:to)\s+(?=['"]))?['"]?([^\s'"`(),;=<>|\[\]]+)""")
 """A word of a command or a query, after what says that it is written to."""
@@ -109,6 +109,12 @@ class DataReferences:
         """The functions that call themselves, directly or not. Their arguments count as unknown."""
         self._parts = {part for name, file in files.items() for part in f"{name}/{file.origin}".split("/")}
         self._suffixes = {os.path.splitext(name)[1].encode() for name in files} - {b""}  # noqa: PTH122
+        self._directories = {
+            node: module.package.replace(".", "/")
+            for module in (names.modules.values() if files else ())
+            for node in list_nodes(module.tree)
+            if isinstance(node, ast.Name) and node.id == "__file__"
+        }
         self._match = cache(self._match_word)
 
     def find(self) -> Iterator[Reference]:
@@ -239,7 +245,7 @@ class DataReferences:
         for pattern, use in {(pattern, use) for _, pattern, use in found if _PARAMETER.search(pattern)}:
             yield _PARAMETER.sub(lambda match: values.get(match[1]) or _UNKNOWN, pattern), use
 
-    def _evaluate(self, node: ast.AST, scope: _Scope, leaves: list[ast.AST]) -> str | None:  # noqa: PLR0911
+    def _evaluate(self, node: ast.AST, scope: _Scope, leaves: list[ast.AST]) -> str | None:  # noqa: C901, PLR0911
         """Return the pattern of an expression, if it has one, and then add its other parts to `leaves`."""
 
         def join(separator: str, nodes: Iterable[ast.AST]) -> str:
@@ -262,13 +268,14 @@ class DataReferences:
             case ast.BinOp(op=ast.Mod(), left=left, right=right):
                 leaves.append(right)
                 return re.sub(r"%(\(\w+\))?[\d.]*\w", _UNKNOWN, join("", [left]))
-            case ast.Name(id="__file__" | "__package__" | "__path__") | ast.Attribute(attr="__file__" | "__path__"):
+            case ast.Name(id="__file__"):  # Code that gets it may use any file beside it.
+                return f"{_PACKAGE}/{self._directories[node]}/{_UNKNOWN}"
+            case ast.Name(id="__package__" | "__path__") | ast.Attribute(attr="__file__" | "__path__"):
                 return _PACKAGE
-            case (
-                ast.Attribute(attr="parent", value=path)
-                | ast.Subscript(value=ast.Attribute(attr="parents", value=path))
-            ):
+            case ast.Attribute(attr="parent", value=path):
                 return _get_parent(join("", [path]))
+            case ast.Subscript(value=ast.Attribute(attr="parents", value=path)):
+                return _PACKAGE if _PACKAGE in join("", [path]) else _UNKNOWN
             case ast.Attribute(attr="name" | "stem" | "suffix", value=path) if self._evaluate(path, scope, leaves):
                 return _UNKNOWN
             case ast.Call():
@@ -292,7 +299,10 @@ class DataReferences:
         if any(not definition.attributes for definition in target.definitions):
             return None
         if target.external and (name in _RESOURCE_CALLS or name == "files"):
-            return "/".join([_PACKAGE, *map(evaluate, call.args[1:2])])
+            anchor = getattr(call.args[0], "value", None) if call.args else None
+            module = self._names.modules.get(anchor) if isinstance(anchor, str) else None
+            package = module.package if module else anchor if isinstance(anchor, str) else ""
+            return "/".join([_PACKAGE, *package.split("."), *map(evaluate, call.args[1:2])])
         if call.keywords and name not in ("format", "resolve"):
             return None
         if receiver is None and (name in _JOINING_CALLS or "os.path.join" in target.external):
@@ -350,7 +360,7 @@ class DataReferences:
         """Return the files whose paths end with a pattern, or have a directory that does."""
         is_in_package = _PACKAGE in word
         rest = re.sub(r"^(file|sqlite|duckdb):(///)?|\?mode=.*", "", word).rpartition(_PACKAGE)[2]
-        parts = [part for part in rest.rpartition("../")[2].split("/") if part not in ("", ".", "..")]
+        parts = [part for part in f"{rest}/".rpartition("../")[2].split("/") if part not in ("", ".", "..")]
         while parts and not parts[0].strip(f"{_UNKNOWN}*"):
             del parts[0]
         if not parts:
@@ -373,7 +383,10 @@ class DataReferences:
 
 
 def _get_parent(pattern: str) -> str:
-    return _PACKAGE if _PACKAGE in pattern else f"{pattern}/.." if "/" not in pattern else pattern.rpartition("/")[0]
+    head, _, last = pattern.rstrip("/").rpartition("/")
+    if _PACKAGE in last:
+        return _PACKAGE
+    return head if head.strip(".") and last != ".." else f"{pattern}/.."
 
 
 def _get_assigned_name(node: ast.AST) -> str:

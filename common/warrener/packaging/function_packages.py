@@ -217,6 +217,12 @@ def _is_in_main_block(function: Function) -> bool:
     return False
 
 
+def list_local_modules(entry: Path) -> list[LocalModule]:
+    """Return the module of a file that has been imported, and the local modules that it may import."""
+    locate = cache(partial(_locate_module, entry.absolute().parent))
+    return [*find_modules(dict(_iter_start_files([], entry, locate)), locate).values()]
+
+
 def _iter_start_files(
     functions: Iterable[Function], entry: Path | None, locate: Callable[[str], list[Path]]
 ) -> Iterator[tuple[str, Path]]:

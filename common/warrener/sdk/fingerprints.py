@@ -44,7 +44,10 @@ class Fingerprints:
 
     def __init__(self, graph: CodeGraph, directory: str | None) -> None:
         self._graph = graph
-        self._copies = ProjectCopies(graph, directory) if directory else None
+        self._copies = copies = ProjectCopies(graph, directory) if directory else None
+        files = (node for node in graph.nodes if node.kind == code_graph.DATA)
+        self._intact = {node.file: copies.get_version(node) for node in files if copies and not copies.is_changed(node)}
+        """The project's files that have the packaged content. To open one later would count as the function's use."""
         self._has_data = any(node.kind in (code_graph.DATA, code_graph.STATE) for node in graph.nodes)
         self._reached: dict[frozenset[int], list[int]] = {}
         self._fingerprints: dict[frozenset[int], tuple[Fingerprint, list[code_graph.Node]]] = {}
@@ -146,7 +149,7 @@ class Fingerprints:
         fingerprint, files = self._fingerprints[roots]
         if not (is_cached and (copies := self._copies)):
             return fingerprint
-        others = [node for node in files if node.kind == code_graph.LIVE or copies.is_changed(node)]
+        others = [node for node in files if self._intact.get(node.file) != copies.get_version(node)]
         if not others:
             return fingerprint
         versions = {self._label(node.file): _hash(copies.get_version(node)) for node in others}

@@ -16,6 +16,7 @@ import json
 import os
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from os import stat  # Later, `os.stat` reports each call as a use of the file.
 from typing import Any, NoReturn
 
 from warrener.sdk import code_graph
@@ -56,7 +57,7 @@ class ProjectCopies:
     def get_version(self, node: Node) -> str:
         """Return a text that changes whenever a data file is written, or nothing if the file is missing."""
         with suppress(OSError):
-            stats = os.stat(os.path.join(self._directory, self._origins[node.file]))
+            stats = stat(os.path.join(self._directory, self._origins[node.file]))
             return f"{stats.st_ino} {stats.st_size} {stats.st_mtime_ns} {stats.st_ctime_ns}"
         return ""
 
