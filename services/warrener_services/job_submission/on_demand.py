@@ -334,6 +334,7 @@ class OnDemandExecutor:
             "state_keys": decrypt_keys(pool_key, dispatch.project, dispatch.secrets),
             "secrets": [],
             "journal": ProjectWrites(self._stores.site).open_journal(dispatch.chain_id).directory,
+            "run": dispatch.run,
             "attempt": dispatch.ref.file_name,
             "writer": get_writer(dispatch),
             "is_dynamic": True,
