@@ -47,12 +47,16 @@ SOAK = "soak"
 _SOAK_HELP = "Measure the hourly growth of memory, files, threads, directories and the database under a long load."
 
 
-def main() -> int:
+def main() -> int:  # noqa: PLR0911 - one for each command
     install_cleanup_signal_handlers()
     if sys.argv[1:2] == ["everyday"]:
         from benchmarks.everyday.command import main as everyday
 
         return everyday(sys.argv[2:])
+    if sys.argv[1:] == ["watching"]:
+        from benchmarks.watching import main as watching
+
+        return watching()
     if any(token.split("=")[0] == "--against-commit" for token in sys.argv):
         from benchmarks.compare_commits import main as against_commit
 

@@ -27,6 +27,7 @@ from warrener.packaging.python_definitions import CallerOptions
 from warrener.packaging.user_code import format_line, locate_caller
 from warrener.sdk.decorators import WorkflowFunction
 from warrener.sdk.futures import DirectRunner, Request
+from warrener.sdk.signatures import read_signature
 
 _JOB_MODULE = "warrener.sdk.job_main"
 
@@ -118,7 +119,7 @@ def run_in_process(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], 
 
 def _bind(workflow: WorkflowFunction[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
     try:
-        return inspect.signature(workflow.function).bind(*args, **kwargs).arguments
+        return read_signature(workflow.function).bind(*args, **kwargs).arguments
     except TypeError as error:
         raise InvalidWorkflowError([f"{locate_caller()}: {workflow.__name__}: {error}"]) from None
 

@@ -29,6 +29,7 @@ from warrener.sdk.conversion import convert, describe_type, get_field_types
 from warrener.sdk.encoding import SerializationError
 from warrener.sdk.parameter_types import declare_inside, declare_type, get_main_type, list_alternatives
 from warrener.sdk.serialization import to_plain_json
+from warrener.sdk.signatures import read_annotations, read_signature
 from warrener.workflows.spec.params import parse_params
 
 
@@ -109,12 +110,13 @@ def list_parameters(function: Callable[..., Any]) -> dict[str, WorkflowParameter
     hints = get_field_types(inspect.unwrap(function))
     descriptions = _parse_argument_descriptions(inspect.getdoc(function) or "")
     found = {}
-    for name, parameter in inspect.signature(function).parameters.items():
+    for name, parameter in read_signature(function).parameters.items():
         problem = None
         if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
             problem = "a workflow cannot take *args or **kwargs; use a list or a dict"
         elif name not in hints and parameter.annotation is not parameter.empty:
-            problem = f"the type {parameter.annotation} is not defined at the top level of the module; import it there"
+            written = read_annotations(inspect.unwrap(function)).get(name, parameter.annotation)
+            problem = f"the type {written} is not defined at the top level of the module; import it there"
         if problem:
             raise InvalidWorkflowError([f"{locate_function(function)}: parameter {name}: {problem}"])
         default = parameter.default

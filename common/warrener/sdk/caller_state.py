@@ -533,9 +533,14 @@ def apply_changes(state: Mapping[str, Any], *, is_private: bool) -> None:
     for module in process.get("modules", ()):
         __import__(module)
     values = {name: _load(name, data) for name, (data, _) in state.get("values", {}).items()}
-    for name in sorted(values):  # A class or a dictionary comes before its parts.
-        with suppress(LookupError):  # The job has no such class or dictionary yet, and so has got it as a whole.
-            variables.assign(name, values[name], in_place=state["values"][name][1])
+
+    def assign(names: Iterable[str]) -> None:
+        for name in sorted(names):  # A class or a dictionary comes before its parts.
+            with suppress(LookupError):  # The job has no such class or dictionary yet, and so has got it as a whole.
+                variables.assign(name, values[name], in_place=state["values"][name][1])
+
+    cached = {name for name in values if members.CACHED_RESULT in name}
+    assign(values.keys() - cached)
     apply_seeds(state.get("seeds", {}))
     if "logging" in state:
         task_logging.apply_changes(_load("logging", state["logging"]))
@@ -558,6 +563,7 @@ def apply_changes(state: Mapping[str, Any], *, is_private: bool) -> None:
     if "directory" in process:
         os.chdir(process["directory"])
         os.environ["PWD"] = os.getcwd()
+    assign(cached)  # This calls the functions, which may depend on everything above.
 
 
 def format_variables(names: Iterable[str]) -> str:

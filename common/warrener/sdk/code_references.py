@@ -13,6 +13,7 @@ from typing import Any
 from warrener.sdk import members
 from warrener.sdk.conversion import find_object, get_module_name
 from warrener.sdk.encoding import SerializationError
+from warrener.sdk.signatures import read_annotations
 
 NOTEBOOK = "__main__"
 """The name of a module that no job can import."""
@@ -69,8 +70,12 @@ def reduce_code(code: Any) -> Any:
     for position, cell in enumerate(code.__closure__ or ()):
         with suppress(ValueError):  # It is empty.
             contents[position] = cell.cell_contents
-    names = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__annotations__")
-    attributes = {**{name: getattr(code, name) for name in names}, **vars(code)}
+    names = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")
+    attributes = {
+        **{name: getattr(code, name) for name in names},
+        "__annotations__": read_annotations(code),
+        **vars(code),
+    }
     return _create_function, (code.__code__, module.__name__), (attributes, contents), None, None, _fill_function
 
 

@@ -13,6 +13,7 @@ import sys
 from typing import Any
 
 from warrener.sdk.encoding import SerializationError
+from warrener.sdk.signatures import read_annotations
 
 _GENERIC_NAMES = {
     **dict.fromkeys(("list", "Sequence", "MutableSequence", "Iterable", "Collection"), "list"),
@@ -104,7 +105,7 @@ def get_field_types(owner: Any) -> dict[str, Any]:
     namespace = getattr(owner, "__globals__", None) or vars(sys.modules.get(owner.__module__, sys))
     found = {}
     for base in reversed(getattr(owner, "__mro__", (owner,))):
-        for name, annotation in getattr(base, "__annotations__", {}).items():
+        for name, annotation in read_annotations(base).items():
             try:
                 found.update(
                     typing.get_type_hints(types.SimpleNamespace(__annotations__={name: annotation}), namespace)

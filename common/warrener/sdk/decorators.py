@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, cast, overloa
 
 from warrener.sdk.futures import Future, Request, find_runner, get_runner, load_launcher
 from warrener.sdk.options import COMMON_OPTIONS, WORKER_OPTIONS, TaskOptions, WorkflowOptions
+from warrener.sdk.signatures import read_signature
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Mapping
@@ -128,9 +129,7 @@ class DecoratedFunction(Generic[P, R_co]):
         return arguments
 
     def _submit_map(self, items: Iterable[Any], kwargs: dict[str, Any]) -> list[Future[Any]]:
-        import inspect
-
-        parameters = [*inspect.signature(self.function).parameters.values()][len(self._instance) :]
+        parameters = [*read_signature(self.function).parameters.values()][len(self._instance) :]
         free = (one for one in parameters if one.name not in kwargs and one.kind is not one.VAR_KEYWORD)
         if (parameter := next(free, None)) is None:
             raise TypeError(f"{self.__name__} has no parameter left for the items; leave out a keyword argument")

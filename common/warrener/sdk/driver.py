@@ -60,6 +60,7 @@ from warrener.sdk.fingerprints import Fingerprints
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
 from warrener.sdk.outdated_originals import OutdatedOriginals, is_referenced
 from warrener.sdk.random_streams import is_generator
+from warrener.sdk.signatures import read_signature
 from warrener.sdk.state_encryption import hash_variable
 from warrener.sdk.task_fields import (
     FieldBuilder,
@@ -1486,7 +1487,7 @@ def _list_item_keys(items: Sequence[Any]) -> list[str]:
 
 def _bind(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the given arguments of a call by name, and all arguments including the defaults."""
-    signature = inspect.signature(function)
+    signature = read_signature(function)
     parameters = signature.parameters
     try:
         arguments = dict(signature.bind(*args, **kwargs).arguments)

@@ -50,6 +50,7 @@ from warrener.sdk.encoding import (
 )
 from warrener.sdk.file_access import FileWatcher
 from warrener.sdk.fingerprints import Fingerprints
+from warrener.sdk.function_effects import FunctionEffects
 from warrener.sdk.futures import PROCESS_RUNNER, CancelledError
 from warrener.sdk.job import (
     CATALOG_FILE,
@@ -61,7 +62,6 @@ from warrener.sdk.job import (
 from warrener.sdk.omitted_calls import CallLog
 from warrener.sdk.packaged_files import load_graph
 from warrener.sdk.random_streams import seed_workflow
-from warrener.sdk.side_effects import FunctionEffects
 
 REQUESTS_PIPE = "to-driver"
 REPLIES_PIPE = "from-driver"
@@ -135,6 +135,7 @@ class DriverProcess:
         self._effects.is_replaying = self._driver.is_replaying
         self._effects.check_packaged_files(has_run=False)
         self._call_log = CallLog(request, self._effects.find_undone_file) if request["journal"] else None
+        self._effects.start_imports()
         workflow = self._import_workflow()
         seed_workflow(request["chain"], is_imported=True)
         self._caller = Caller(self._baseline, self._values.store, self._imports, self._get_key())

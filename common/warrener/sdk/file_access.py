@@ -16,15 +16,24 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Any
 
+from warrener.sdk.audit_events import (
+    FILE_EVENTS,
+    FORK_EVENTS,
+    LISTED,
+    SEARCH_EVENTS,
+    SPAWN_EVENTS,
+    Access,
+    replace_function,
+    subscribe,
+)
+
 _MAX_ENTRIES = 100_000
 _CLOCK_SLACK_S = 0.01
 """How far the timestamps of files may lag behind the clock. Python takes longer than this to start."""
 _MAX_REPORT_BYTES = 8_000
 """The size of each list of paths in the job's answer."""
-_LISTING_EVENTS = frozenset({"os.listdir", "os.scandir"})
-_GLOB_EVENTS = frozenset({"glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"})
-_PROCESS_EVENTS = frozenset({"subprocess.Popen", "os.system", "os.posix_spawn", "os.fork"})
-_EVENTS = frozenset({"open", "os.rename", "sqlite3.connect", *_GLOB_EVENTS, *_LISTING_EVENTS, *_PROCESS_EVENTS})
+_stat = os.stat
+"""The function as it is before `FileWatcher.watch_existence_tests` wraps it."""
 _CODE_SUFFIXES = (".py", ".pyc", ".egg-info", ".dist-info", "__pycache__")
 
 
@@ -98,7 +107,8 @@ class FileWatcher:
         self._started_s = time.time() - _CLOCK_SLACK_S
         self.on_use: Callable[..., None] | None = None
         self.on_test: Callable[[str], None] | None = None
-        sys.addaudithook(self._record)
+        self._directory_kinds: dict[str, str] = {}
+        subscribe(FILE_EVENTS | SEARCH_EVENTS | SPAWN_EVENTS | FORK_EVENTS, self._record)
 
     def watch_existence_tests(self, code_dir: str) -> None:
         """Also notice when the code in a directory asks whether a file exists, for which Python has no audit event."""
@@ -117,9 +127,9 @@ class FileWatcher:
                     _add(self._tested, full)
                 raise
 
-        os.stat = stat_and_record
+        replacement = replace_function(os, "stat", stat_and_record)
         for supported in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
-            supported.add(stat_and_record)
+            supported.add(replacement)
 
     def allow_reads(self) -> None:
         """Accept what is read until `watch_call`. These are returned files, whose digests are in the arguments."""
@@ -136,47 +146,48 @@ class FileWatcher:
                 self._read.update([path] if os.path.exists(path) else ())
         return [*self._arguments]
 
-    def _record(self, event: str, args: tuple[Any, ...]) -> None:
-        if event not in _EVENTS or not (self._phase or self.on_use):
+    def _record(self, access: Access) -> None:
+        if not (self._phase or self.on_use):
             return
-        if event in _PROCESS_EVENTS:
-            if self._phase == "call":
-                self._unwatched.add(event)
+        try:
+            if access.reads or access.writes:
+                self._record_file(access)
+            elif access.use == LISTED:
+                self._record_search(access.path)
+            elif not access.path and self._phase == "call":
+                self._unwatched.add(access.event)
+        except (TypeError, ValueError, OSError):  # The code gets its own error for a missing or invalid path.
             return
-        with suppress(TypeError, ValueError, OSError):  # The argument may be a file descriptor, for example.
-            path = os.fsdecode(args[0] or ".")
-            if event == "open":
-                if args[1] is not None or os.path.isabs(path):  # With `os.open`, it may be relative to a descriptor.
-                    self._record_file(path, args[2])
-            elif event == "os.rename":
-                self._record_file(os.fsdecode(args[1]), os.O_WRONLY)
-            elif event == "sqlite3.connect":
-                self._record_file(path.removeprefix("file:").partition("?mode=")[0], os.O_RDONLY)
-            elif event == "glob.glob/2":
-                self._record_search(os.path.join(args[2] or "", path if args[1] else path.replace("**", "*")))
-            elif event in _GLOB_EVENTS:
-                self._record_search(os.path.join(path, "**" if event.endswith("rglob") else "", args[1]))
-            elif not _is_internal_listing(sys._getframe(1)):  # noqa: SLF001
-                self._record_search(os.path.join(path, "*"))
 
-    def _record_file(self, name: str, flags: int) -> None:
-        path = os.path.abspath(name)
-        if self.on_use:
-            self.on_use(path, is_write=bool(flags & (os.O_WRONLY | os.O_RDWR)))
-        is_read = not flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL) and path not in self._written
+    def _record_file(self, access: Access) -> None:
+        path = access.path
+        if self.on_use and access.is_certain:
+            self.on_use(path, is_write=access.writes)
         if self._phase == "decode":
             self._inputs.add(self._shorten(path))
-        elif self._is_private(path):
-            if is_read and self._phase == "call" and not os.path.lexists(path):
+            return
+        is_read = access.reads and path not in self._written
+        directory, _, name = path.rpartition("/")
+        kind = self._directory_kinds.get(directory) or self._classify(directory)
+        if kind == "private":
+            if is_read and access.is_certain and self._phase == "call" and not os.path.lexists(path):
                 _add(self._missed, path)
-        else:
-            if is_read and self._is_data(path) and os.path.isfile(path):
-                _add(self._read, path)
-            if flags & (os.O_WRONLY | os.O_RDWR):
-                _add(self._written, path)
+            return
+        is_new_data = is_read and kind == "data" and path not in self._read and not name.endswith(_CODE_SUFFIXES)
+        if access.writes:
+            _add(self._written, path)
+        if is_new_data and stat.S_ISREG(_stat(path).st_mode):
+            _add(self._read, path)
 
-    def _record_search(self, name: str) -> None:
-        pattern = os.path.abspath(name)
+    def _classify(self, directory: str) -> str:
+        """Return whether the files in a directory are `private`, `data` or `other`, and remember that."""
+        file = f"{directory}/file"
+        kind = "private" if self._is_private(file) else "data" if self._is_data(file) else "other"
+        if len(self._directory_kinds) < _MAX_ENTRIES:
+            self._directory_kinds[directory] = kind
+        return kind
+
+    def _record_search(self, pattern: str) -> None:
         if self.on_use:
             parts = pattern.split("/")  # From the first part with more than a `*`, anything may match.
             end = next((n for n, part in enumerate(parts) if "**" in part or "?" in part or "[" in part), None)
@@ -287,16 +298,10 @@ def iter_paths(kwargs: Mapping[str, Any]) -> Iterator[Any]:
             pending += getattr(value, "__dict__", {}).values()
 
 
-def _is_internal_listing(caller: Any) -> bool:
-    """Return whether a directory is listed for an import, or for a glob, which has an event of its own."""
-    package = str(caller.f_globals.get("__name__")).partition(".")[0]
-    is_internal = "importlib" in package or package in ("glob", "pathlib", "pkgutil")
-    return is_internal and caller.f_code.co_name not in ("iterdir", "walk")
-
-
 def _get_name(path: str, directories: Iterable[str]) -> str | None:
     """Return a path relative to the first directory that contains it, or None."""
     for directory in directories:
-        if f"{path}/".startswith(f"{directory.rstrip('/')}/"):
-            return os.path.relpath(path, directory)
+        prefix = f"{directory.rstrip('/')}/"
+        if f"{path}/".startswith(prefix):
+            return path[len(prefix) :].strip("/") or "."
     return None

@@ -16,6 +16,8 @@ from importlib import import_module
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, overload
 
+from warrener.sdk.task_run import find_task_run
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator, Mapping, Sequence
     from datetime import datetime
@@ -198,7 +200,7 @@ def load_launcher(name: Literal["workflow", "executor", "direct_call"]) -> Calla
 
 
 class CurrentRun:
-    """The run of the workflow function that is executing.
+    """The run of the workflow function or the task that is executing.
 
     Attributes:
         id: The ID of the run, which is empty if the function is called directly.
@@ -219,8 +221,14 @@ class CurrentRun:
 
 
 def current_run() -> CurrentRun:
-    """Return the run of the workflow function that is executing."""
+    """Return the run of the workflow function or the task that is executing."""
+    if find_runner() is None and (run_id := find_task_run()):
+        return CurrentRun(run_id, _refuse_state)
     return get_runner().get_run()
+
+
+def _refuse_state() -> dict[str, Any]:
+    raise RuntimeError("only the workflow function can use current_run().state; pass the value to the task")
 
 
 def as_completed(futures: Iterable[Future[R]], timeout: Duration | None = None) -> Iterator[Future[R]]:
@@ -261,8 +269,8 @@ def now() -> datetime:
 def sleep(duration: Duration) -> None:
     """Wait for a `timedelta`, a number of seconds, or text such as `"2h"`.
 
-    Unless other calls are active or the workflow function has written a file, the wait holds no process, however short
-    it is. The function is then replayed.
+    Unless other calls are active, or the workflow function has written a file, used a connection or started a program,
+    the wait holds no process, however short it is. The function is then replayed.
     """
     _wait("sleep", {"delay": duration})
 

@@ -43,6 +43,7 @@ from collections.abc import Callable, Iterator, MutableMapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from warrener.sdk import task_run
 from warrener.sdk.conversion import describe_type, find_object, get_field_types
 from warrener.sdk.encoding import (
     CHANGED_ARGUMENTS,
@@ -58,9 +59,11 @@ from warrener.sdk.encoding import (
     get_tag,
 )
 from warrener.sdk.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
+from warrener.sdk.job_effects import JobEffects
 from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
-from warrener.sdk.side_effects import JobEffects, is_user_code
+from warrener.sdk.side_effects import is_user_code
+from warrener.sdk.signatures import read_signature
 from warrener.sdk.state_encryption import add_keys, decrypt
 from warrener.sdk.storage import ValueStore, list_tree
 
@@ -101,6 +104,10 @@ _CLOCK_SLACK_S = 0.05
 _MAX_MESSAGE_LENGTH = 4_000
 _MAX_NAMED_FILES = 3
 _VARARGS_FLAG = 0x04
+_LOCK_HINT = (
+    "Every task imports the module again, while its caller has locked this database. Open and close the connection "
+    "inside the tasks, or use read_only=True everywhere. "
+)
 _IMMUTABLE_TYPES = (str, bytes, int, float, bool, type(None))
 _SDK_DIR = os.path.dirname(os.path.abspath(__file__))
 
@@ -185,6 +192,7 @@ class FunctionCall:
 
     def __init__(self, request: dict[str, Any]) -> None:
         self._request = request
+        task_run.process_run = request["run"]
         add_keys(request.get("state_keys", ()))
         self._code = request["code"]
         self._arguments = os.path.join(request["support"], VALUES_DIR)
@@ -379,7 +387,7 @@ class FunctionCall:
 
     def describe_error(self, error: BaseException) -> str:
         """Return an exception's message, in which the paths of a private directory are relative."""
-        message = _describe_error(error)
+        message = (_LOCK_HINT if _is_locked_at_import(error) else "") + _describe_error(error)
         return message.replace(f"{self._directory}/", "") if self._is_private else message
 
     def describe_failure(self, error: BaseException) -> tuple[dict[str, Any], str]:
@@ -577,7 +585,7 @@ def bind_positional(function: Any, code: Any, kwargs: dict[str, Any]) -> tuple[A
         return ()
     import inspect
 
-    signature = inspect.signature(function)
+    signature = read_signature(function)
     named = {name for name, item in signature.parameters.items() if item.kind is not item.VAR_KEYWORD}
     bound = inspect.BoundArguments(signature, {name: kwargs.pop(name) for name in named.intersection(kwargs)})
     bound.apply_defaults()
@@ -608,6 +616,15 @@ def configure_logging() -> None:
         from warrener.sdk.task_logging import show_own_records
 
         show_own_records()
+
+
+def _is_locked_at_import(error: BaseException) -> bool:
+    """Return whether the top level of a module has failed to open a DuckDB database that another process has."""
+    import traceback
+
+    if "duckdb" not in type(error).__module__ or "Could not set lock" not in str(error):
+        return False
+    return any(frame.f_code.co_name == "<module>" for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 def _describe_error(error: BaseException) -> str:

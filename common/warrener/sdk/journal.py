@@ -21,6 +21,7 @@ import os
 import stat
 from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
+from json.encoder import encode_basestring_ascii as _quote
 from typing import Any, NamedTuple
 
 Signature = Any
@@ -73,6 +74,11 @@ class Write(NamedTuple):
     attempt: str = ""
 
 
+def exists(path: str) -> bool:
+    """Return what `os.path.lexists` does, but sooner for a new file, because no exception is involved."""
+    return "\0" not in path and os.access(path, os.F_OK, follow_symlinks=False)
+
+
 def get_signature(path: str) -> Signature:
     """Return the signature of a path, without following a symbolic link."""
     try:
@@ -99,9 +105,11 @@ def iter_tree(path: str) -> Iterator[str]:
 
 def append_lines(path: str, lines: Iterable[Any]) -> None:
     """Append JSON lines to a private file in one write, so that those of other processes cannot come between them."""
-    text = "".join(f"\n{json.dumps(line)}" for line in lines)  # The break ends a line that a crash has cut short.
-    if not text:
-        return
+    if text := "".join(f"\n{json.dumps(line)}" for line in lines):  # The break ends a line that a crash has cut short.
+        _append(path, text)
+
+
+def _append(path: str, text: str) -> None:
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     try:
         descriptor = os.open(path, flags, 0o600)
@@ -196,6 +204,13 @@ class Journal:
             lines.append([path, writer, use, signature, tail])
         append_lines(self._locate(attempt), lines)
 
+    def note_one(self, attempt: str, writer: str, path: str, use: str) -> None:
+        """Do what `note` does for one path. A task may create thousands of files, so that case is made fast."""
+        if exists(path):
+            self.note(attempt, writer, [path], use)
+        else:
+            _append(self._locate(attempt), f'\n[{_quote(path)}, {_quote(writer)}, "{use}", null, null]')
+
     def add(self, writes: Iterable[tuple[str, Write]]) -> None:
         """Record changes to paths."""
         append_lines(os.path.join(self.directory, _WRITES_FILE), ([path, *write] for path, write in writes))
@@ -271,7 +286,7 @@ class Journal:
         return Writes(by_path)
 
     def _locate(self, attempt: str) -> str:
-        return os.path.join(self.directory, _ATTEMPT_PREFIX + attempt)
+        return f"{self.directory}/{_ATTEMPT_PREFIX}{attempt}"
 
 
 def _list_new_entries(directories: Iterable[str], known: dict[str, Signature]) -> list[str]:

@@ -27,6 +27,10 @@ _ESCAPES = {"%": "%25", ".": "%2E", "{": "%7B", "#": "%23"}
 _VARIADIC_FLAGS = 0x04 | 0x08
 
 
+class FixedMemberError(Exception):
+    """A member can be compared, but Python has no way to assign it. The message says why, and what to do instead."""
+
+
 def list_members(owner: Any) -> dict[str, Any]:
     """Return the members of an object by their keys."""
     kind = type(owner)
@@ -43,7 +47,11 @@ def list_members(owner: Any) -> dict[str, Any]:
 
 
 def set_member(owner: Any, key: str, value: Any) -> None:
-    """Assign a member of an object, or remove it if the value is `DELETED`."""
+    """Assign a member of an object, or remove it if the value is `DELETED`.
+
+    Raises:
+        FixedMemberError: For the value of an enum, the default of a model, and `CACHED_RESULT`.
+    """
     kind = type(owner)
     if issubclass(kind, dict):
         _set_entry(owner, decode_key(key), value)
@@ -139,11 +147,11 @@ def _set_class_member(cls: Any, key: str, value: Any) -> None:
     elif not key.startswith("<"):
         setattr(cls, key, value)
     elif hasattr(cls, "__members__"):
-        cls[key[1:-1]]._value_ = value
+        raise FixedMemberError("it is the value of an enum; compute it in a variable of the module first")
     else:
-        field = cls.model_fields[key[1:-1]]
-        setattr(field, "default_factory" if field.default_factory else "default", value)
-        cls.model_rebuild(force=True)
+        raise FixedMemberError(
+            "it is the default of a pydantic model; use default_factory, or compute it in a module's variable first"
+        )
 
 
 def _list_function_members(function: Any) -> dict[str, Any]:
@@ -162,7 +170,12 @@ def _list_function_members(function: Any) -> dict[str, Any]:
 
 def _set_function_member(function: Any, key: str, value: Any) -> None:
     if _is_cached_constant(function) and key == CACHED_RESULT:
-        _set_cached_result(function, value)
+        if not _is_deleted(value):
+            raise FixedMemberError(
+                "it is cached by functools, and this process computes another result; pass it as an argument, or "
+                "keep it in a variable of the module"
+            )
+        function.cache_clear()
     elif key in _DEFAULTS:
         setattr(function, key, None if _is_deleted(value) else value)
     elif key.startswith("<"):
@@ -177,23 +190,3 @@ def _is_cached_constant(function: Any) -> bool:
         return False
     code = inner.__code__
     return not (code.co_argcount or code.co_kwonlyargcount or code.co_flags & _VARIADIC_FLAGS)
-
-
-def _set_cached_result(function: Any, value: Any) -> None:
-    """Fill the cache of a function by one call, for which the user's function only returns the value."""
-    function.cache_clear()
-    if _is_deleted(value):
-        return
-    inner = function.__wrapped__
-    original = inner.__code__
-    inner.__code__ = _return_argument.__code__
-    inner.__defaults__ = (value,)
-    try:
-        function()
-    finally:
-        inner.__code__ = original
-        inner.__defaults__ = None
-
-
-def _return_argument(value: Any) -> Any:
-    return value

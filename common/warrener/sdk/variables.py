@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from warrener.sdk import members, pickling
 from warrener.sdk.code_references import NOTEBOOK, find_import_name, is_user_module, reduce_code, unwrap
 from warrener.sdk.conversion import find_object, get_module_name
+from warrener.sdk.encoding import SerializationError
 from warrener.sdk.pickling import DIRECTORY_REFERENCE
 
 _MAX_PART_DEPTH = 4
@@ -359,13 +360,25 @@ def read(name: str) -> Any:
 
 
 def assign(name: str, value: Any, *, in_place: bool) -> None:
-    """Give a variable a value. With `in_place`, other references to its present container see the new content too."""
+    """Give a variable a value. With `in_place`, other references to its present container see the new content too.
+
+    Raises:
+        SerializationError: If the variable cannot be assigned.
+    """
     owner, key = _locate(name)
+    if key == members.CACHED_RESULT and not (type(value) is str and value == members.DELETED):
+        if compute_digest(owner(), "").text == compute_digest(value, "").text:  # Only a call can fill the cache.
+            return
+        in_place = True
     present = _get_member(owner, key)
     if present is value:  # A singleton has taken its state when it was unpickled.
         return
     if not (in_place and type(present) is type(value) and _replace_content(present, value)):
-        members.set_member(owner, key, value)
+        try:
+            members.set_member(owner, key, value)
+        except members.FixedMemberError as error:
+            shown = name.partition(":")[2].replace(f".{members.CACHED_RESULT}", "()").replace("<", "").replace(">", "")
+            raise SerializationError(f"{shown} differs from the caller's value, and cannot be set: {error}") from None
 
 
 def _replace_content(present: Any, value: Any) -> bool:

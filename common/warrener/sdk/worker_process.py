@@ -39,6 +39,7 @@ from types import ModuleType
 from typing import Any, NoReturn
 
 from warrener.sdk import variables
+from warrener.sdk.audit_events import Access, subscribe
 from warrener.sdk.caller_state import (
     ImportValues,
     apply_changes,
@@ -57,11 +58,12 @@ from warrener.sdk.encoding import (
 )
 from warrener.sdk.file_access import iter_paths
 from warrener.sdk.job import FunctionCall, add_changes, bind_positional, configure_logging
+from warrener.sdk.job_effects import JOB_EVENTS, WorkerCallEffects
 from warrener.sdk.preload import finalize
 from warrener.sdk.previews import add_previews
 from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Encoder
-from warrener.sdk.side_effects import UNKNOWN_CALL, WorkerCallEffects
+from warrener.sdk.side_effects import UNKNOWN_CALL
 from warrener.sdk.storage import ValueStore
 
 _PROGRESS_INTERVAL_S = 0.5
@@ -160,10 +162,10 @@ class _Call(FunctionCall):
         values = {name: value for name, value in state.get("values", {}).items() if name in new}
         imported = {name: digest for name, digest in new.items() if name not in values and not process.is_rebound(name)}
         source = ImportValues(state["imports"]) if state.get("imports") else None
-        taken = take_import_values(imported, source, self.request["directory"])
-        if own := [name for name, has_value in taken.items() if not has_value]:
-            self.send(stream="stderr", text=f"warning: {format_own_variables(format_variables(own))}\n")
         try:
+            taken = take_import_values(imported, source, self.request["directory"])
+            if own := [name for name, has_value in taken.items() if not has_value]:
+                self.send(stream="stderr", text=f"warning: {format_own_variables(format_variables(own))}\n")
             apply_changes({"values": values} if process.has_state else state, is_private=False)
         except SerializationError as error:
             self.is_retryable = False
@@ -306,7 +308,7 @@ class _CallServer:
 
     def serve(self) -> None:
         """Make calls until the server closes the socket."""
-        sys.addaudithook(self._pass_on_event)
+        subscribe(JOB_EVENTS, self._pass_on)
         threading.Thread(target=self._read_messages, name="warrener-reader", daemon=True).start()
         while (call := self._requested.get()) is not None:
             _current_call.set(call)
@@ -319,12 +321,11 @@ class _CallServer:
         if self._other_effects is not None:
             self._other_effects.end_call()
 
-    def _pass_on_event(self, event: str, args: tuple[Any, ...]) -> None:
-        if event in WorkerCallEffects.events:
-            call = _current_call.get()
-            effects = self._other_effects if call is None or call.has_ended else call.effects
-            if effects is not None:
-                effects.receive(event, args)
+    def _pass_on(self, access: Access) -> None:
+        call = _current_call.get()
+        effects = self._other_effects if call is None or call.has_ended else call.effects
+        if effects is not None:
+            effects.receive(access)
 
     def _refuse(self, message: str) -> NoReturn:
         """Fail all calls at once, because an import is about to destroy a file."""

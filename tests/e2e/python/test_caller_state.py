@@ -226,11 +226,13 @@ STAGE = contextvars.ContextVar("stage", default="production")
 SHARED = {"lock": threading.Lock(), "db.url": "production", 1: "one", "removed": True}
 OFFSET = 1
 
+STARTED = time.time_ns()
+
 class Clock(enum.Enum):
-    STARTED = time.time_ns()
+    STARTED = STARTED
 
 class Settings(pydantic.BaseModel):
-    started: int = time.time_ns()
+    started: int = STARTED
     is_dry_run: bool = False
 
 class Base:

@@ -55,7 +55,7 @@ class FunctionProcessPool:
         process = self._take_idle() or _IsolatedProcess(self._imports)
         reusable = False
         try:
-            request = assignment.dispatch.model_dump(include={"body", "pickle_key", "progress", "is_item"})
+            request = assignment.dispatch.model_dump(include={"body", "pickle_key", "progress", "is_item", "run"})
             request["directory"] = directory and str(directory)
             reply = await process.call(assignment, request)
             reusable = not reply["needs_restart"]

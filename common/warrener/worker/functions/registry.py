@@ -22,6 +22,7 @@ from warrener.sdk.encoding import FAILURE_DIR, VALUES_DIR, SerializationError, d
 from warrener.sdk.exceptions import encode_exception
 from warrener.sdk.job import bind_positional
 from warrener.sdk.serialization import UNLIMITED, Decoder, Encoder
+from warrener.sdk.signatures import read_signature
 from warrener.sdk.storage import ConstantStore, ValueStore
 from warrener.sdk.worker_process import encode_result
 from warrener.worker.results import format_exception, format_traceback_for_log
@@ -59,7 +60,7 @@ class RegisteredFunction:
         self.call = task.function
         self.isolate = bool(task.settings.get("isolate"))
         self.is_async = inspect.iscoroutinefunction(self.call)
-        self.signature = inspect.signature(self.call)
+        self.signature = read_signature(self.call)
         self._code = inspect.unwrap(self.call).__code__
         named = [
             one for one in self.signature.parameters.values() if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)

@@ -23,6 +23,7 @@ import time
 from typing import IO, Any
 
 from warrener.core import system
+from warrener.sdk import task_run
 from warrener.sdk.worker_process import fork_watchdog
 from warrener.worker import results
 from warrener.worker.functions import progress
@@ -82,6 +83,7 @@ class _FunctionCallServer:
 
     def _execute(self, functions: dict[str, RegisteredFunction], request: dict[str, Any]) -> dict[str, Any]:
         progress.previous_progress_line = request["progress"]
+        task_run.process_run = request["run"]
         self._progress = None
         try:
             function = functions[request["body"]["function"]]

@@ -44,7 +44,6 @@ _SHIPPED_MODULES = {
         "maintenance/site_cleanup.py",
         "sdk/__init__.py",
         "sdk/encoding.py",
-        "sdk/file_access.py",
         "targets/*.py",
         "workflows/__init__.py",
         "workflows/command_words.py",
