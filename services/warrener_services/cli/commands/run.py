@@ -42,6 +42,7 @@ from warrener_services.cli.options import (
     select_host,
 )
 from warrener_services.cli.workflow_command import WorkflowCommand, is_pair, suggest_param_option
+from warrener_services.cli.working_directory import check_working_directory
 
 if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow, Selector
@@ -177,6 +178,7 @@ def run(
     options |= {"check_inputs": check_inputs} if check_inputs or touch else {}  # Otherwise the setting decides.
     is_remote = is_target_remote(Path(file).absolute().parent, profile, target)
     workflow = read_workflow(file, code_dir, env, param or [], params or [], is_remote=is_remote, select=select)
+    check_working_directory(workflow.function, workflow.params, "run", file)
     build_run_request(workflow.params, **options)  # This reports invalid options before the server is used.
     options |= {"target": target, "batch_options": batch_options, "pilots": pilots}
     if dry_run:
@@ -250,6 +252,7 @@ def _run_in_process(file: str, pairs: list[str], params_files: list[Path]) -> in
     builder = DefinitionBuilder(workflow)
     given = read_params(builder.declare_nested_params(), pairs, params_files)
     builder.check_fields(given)
+    check_working_directory(workflow, given, "run", file)
     arguments = builder.to_arguments(given)
     try:
         with chdir(builder.directory):

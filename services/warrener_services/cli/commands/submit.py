@@ -36,6 +36,7 @@ from warrener_services.cli.options import (
     select_profile,
 )
 from warrener_services.cli.workflow_command import WorkflowCommand
+from warrener_services.cli.working_directory import check_working_directory
 
 if TYPE_CHECKING:
     from warrener.client.workflow_files import LoadedWorkflow, ParamsReader
@@ -120,6 +121,7 @@ def submit(
 
     moment = None if logical_time is None else parse_datetime(logical_time)
     workflow = read_workflow(file, code_dir, env, param or [], params or [], is_sweep=param_file is not None)
+    check_working_directory(workflow.function, workflow.params, "submit", file)
     options: dict[str, Any] = {
         "key": key,
         "priority": priority,
