@@ -49,7 +49,14 @@ from warrener.workflows.spec.params import (
 )
 from warrener.workflows.spec.value_types import DATE_PATTERN, ValueType
 from warrener.workflows.templates import TEMPLATE_OPEN
-from warrener.workflows.yaml_reader import Locator, Spelled, SpelledNumber, parse_plain_scalar, parse_spelled
+from warrener.workflows.yaml_reader import (
+    Locator,
+    Spelled,
+    SpelledNumber,
+    parse_plain_scalar,
+    parse_scalars,
+    parse_spelled,
+)
 
 _UNDECLARED = ParamSpec()
 _NON_FINITE_SPELLINGS = {".inf": "+Infinity", "+.inf": "+Infinity", "-.inf": "-Infinity", ".nan": "+NaN"}
@@ -225,15 +232,24 @@ class ValueReader:
     def _read_mapping(
         self, value: Mapping[str, Json], spec: ParamSpec, old: Mapping[str, Json], path: JsonPath
     ) -> Json:
+        for key in (key for key, item in value.items() if isinstance(key, Spelled) and ":" in key and item == ""):
+            if isinstance(value[key], Spelled):
+                self._refuse(Place(path), f"{key[:40]} is a key without a value; put a space after its colon")
         keys = (key for key in value if isinstance(key, Spelled) and (self._is_file or not is_date(key)))
         if any(map(is_typed_key, keys)) and not any(map(is_typed_key, old)):
             self.types.add(ValueType.create("keys", path))
         return {
-            str(key): _parse_spelling(item)
-            if key == REPLACE_KEY and isinstance(item, Spelled)
+            str(key): self._read_marker(item, Place((*path, REPLACE_KEY)))
+            if key == REPLACE_KEY
             else self._read(item, get_field(spec.fields or {}, key), old.get(key), Place((*path, str(key))))
             for key, item in value.items()
         }
+
+    def _read_marker(self, value: Json, place: Place) -> Json:
+        found = parse_scalars(value)
+        if found is not True:
+            self._refuse(place, f"expected true, got {describe_value(found)}; to merge the mapping, omit this entry")
+        return found
 
     def _read_scalar(self, value: Json, spec: ParamSpec, old: Json, place: Place) -> Json:
         kind = _get_expected_kind(spec, old)
@@ -300,12 +316,14 @@ def _parse_typed_text(text: str, spec: ParamSpec, old: Json) -> Json:
         return text if is_literal else Spelled(text)
     if text in (spec.choices or ()):
         return text if is_null else Spelled(text)
+    if kind and not text.strip():  # It may come from a variable that is not set.
+        raise InvalidWorkflowError([f"the value is empty; give {TYPE_DESCRIPTIONS[kind]}, or write null"])
     if kind in ("list", "object") or text.lstrip().startswith(("[", "{", '"', "'")):
         try:
             return parse_spelled(text, "value")[0]
         except InvalidWorkflowError as error:
             raise InvalidWorkflowError([f"invalid YAML value: {error.problems[0].partition(': ')[2]}"]) from error
-    return Spelled(text.strip() if kind else text)
+    return Spelled(text.strip(" \t\r\n") if kind else text) if text else text
 
 
 def _is_yaml(text: str) -> bool:

@@ -90,3 +90,14 @@ def format_yaml_error(error: yaml.MarkedYAMLError) -> str:
         _DEFAULT_YAML_ERROR,
     )
     return message.format(get_mark_line(error.context_mark))
+
+
+def explain_pasted_text(text: str, error: yaml.MarkedYAMLError) -> str | None:
+    """Return advice if a syntax error is in a line with something that copying from a document leaves behind."""
+    numbers = {get_mark_line(mark) for mark in (error.problem_mark, error.context_mark) if mark}
+    for line in (line for number, line in enumerate(StringIO(text), 1) if number in numbers):
+        if line.startswith("```"):
+            return "``` belongs to Markdown; remove the lines that start with it"
+        if ":\xa0" in line or line.lstrip(" ").startswith("\xa0"):
+            return "there is a no-break space (U+00A0) here; replace it with an ordinary one"
+    return None

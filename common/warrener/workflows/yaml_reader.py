@@ -24,6 +24,7 @@ from warrener.core.validation_messages import MAX_DEPTH, JsonPath, format_path
 from warrener.workflows.spec.workflow import get_size_error
 from warrener.workflows.yaml_errors import (
     explain_colon_in_value,
+    explain_pasted_text,
     explain_unquoted_template,
     find_control_character,
     format_yaml_error,
@@ -191,7 +192,8 @@ def _parse_events(text: str, name: str) -> tuple[Json, dict[JsonPath, int]]:
         raise InvalidWorkflowError([f"{name}:{unsupported.line}: {message}"]) from unsupported
     except yaml.MarkedYAMLError as error:
         line = get_mark_line(error.problem_mark)
-        advice = explain_colon_in_value(text, error) or explain_unquoted_template(text, line)
+        advice = explain_pasted_text(text, error) or explain_colon_in_value(text, error)
+        advice = advice or explain_unquoted_template(text, line)
         raise InvalidWorkflowError([f"{name}:{line}: {advice or format_yaml_error(error)}"]) from error
     except (yaml.YAMLError, ValueError) as error:
         line, message = find_control_character(text)

@@ -125,6 +125,8 @@ tasks:
         ('a: "\\d"', "f.yaml:1: in double quotes, \\ starts an escape sequence; use single quotes"),
         ("a: |x\n b", "f.yaml:1: after | or >, the text must begin on the next line"),
         ("a: ,", "f.yaml:1: expected a key or a value; quote text that contains special characters"),
+        ("```yaml\na: 1\n```", "f.yaml:1: ``` belongs to Markdown"),
+        ("a: 1\nb:\xa02\nc: 3", "there is a no-break space"),
         ("a: *b", "f.yaml:1: *b: there is no complete anchor &b"),
         ("a: &a [*a]", "f.yaml:1: *a: there is no complete anchor &a"),
         ("a: !!python/object/apply:os.system [id]", "is not supported; remove it"),

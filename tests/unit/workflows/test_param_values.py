@@ -119,6 +119,7 @@ class Ways:
     ("params: {x: {choices: [yes, no, '1.10', 2]}}", "no", "no"),
     ("params: {x: {choices: ['1.10', 2]}}", "1.10", "1.10"),
     ("params: {x: {type: string, choices: [1.9, 1.10]}}", "1.10", "1.10"),
+    ("config: {x: {k: 1}}", "{k:3}", REFUSED), ("config: {x: {k: 1}}", "{_replace: yes}", REFUSED),
     ("params: {x: null}", "1.10", REFUSED), ("params: {x: null}", "off", REFUSED), ("params: {x: null}", "1e6", 1e6),
     ("params: {x: {type: number, max: 9}}", ".inf", REFUSED), ("params: {x: {type: number, min: 0}}", ".nan", REFUSED),
 ])  # fmt: skip
@@ -177,6 +178,11 @@ def test_default_with_two_readings_is_refused_with_its_line(tmp_path: Path, text
 def test_value_is_not_checked_against_an_invalid_declaration(rules: str) -> None:
     with pytest.raises(InvalidWorkflowError, match=r"params\.x\.(min|pattern)"):
         load_workflow(f"workflow: w\nconfig: {{x: a}}\nparams: {{x: {rules}}}\ntasks: {{t: {{shell: ls}}}}")
+
+
+@pytest.mark.parametrize("default", ["1", "true", "[a]", "{k: 1}"])
+def test_empty_text_is_not_null(tmp_path: Path, default: str) -> None:
+    assert Ways(tmp_path, f"config: {{x: {default}}}").give("", "option", "form", "answer") == {'"refused"'}
 
 
 def test_request_cannot_give_text_as_a_number_that_has_lost_its_spelling(tmp_path: Path) -> None:

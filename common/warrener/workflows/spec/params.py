@@ -597,13 +597,20 @@ def validate_param_value(spec: ParamSpec, value: Json, path: JsonPath) -> list[V
         message = None
     elif spec.type in _PYTHON_TYPES and not _has_type(value, _PYTHON_TYPES[spec.type]):
         got = "" if spec.type == "secret" else f", got {describe_value(value)}"
-        message = f"expected {TYPE_DESCRIPTIONS[spec.type]}{got}"
+        message = f"expected {TYPE_DESCRIPTIONS[spec.type]}{got}{_suggest_spelling(spec, value)}"
     else:
         message = _find_violation(spec, value)
     if message:
         return [ValidationProblem(path, message)]
     problems = [] if spec.choices is None else _validate_choice(spec.choices, drop_markers(value), path)
     return problems or [*islice(_validate_inside(spec, value, path), MAX_PROBLEMS)]
+
+
+def _suggest_spelling(spec: ParamSpec, value: Json) -> str:
+    if spec.type == "string" and isinstance(value, float):
+        return "; put it in quotes"
+    is_padded = isinstance(value, str) and value.startswith("0") and value.isdigit() and value != "0"
+    return "; remove its leading zeros" if is_padded and spec.type in _NUMERIC_PARAM_TYPES else ""
 
 
 def _validate_inside(spec: ParamSpec, value: Json, path: JsonPath) -> Iterator[ValidationProblem]:

@@ -42,6 +42,8 @@ def decode_table(name: str, data: bytes) -> str:
     try:
         return decode_text(data)
     except OSError as error:
+        if data.startswith(b"\x1f\x8b"):
+            raise TableError(f"{name}: it is compressed; unpack it with gunzip") from error
         is_archive = data.startswith(_ARCHIVE_SIGNATURES)
         reason = "it is not text; save a workbook as .xlsx or as CSV, with that file name ending"
         raise TableError(f"{name}: {reason if is_archive else error.strerror}") from error
