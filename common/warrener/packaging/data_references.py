@@ -240,7 +240,7 @@ class DataReferences:
             return
         names = [parameter.arg for parameter in (*function.args.posonlyargs, *function.args.args)]
         plain = [] if any(isinstance(node, ast.Starred) for node in call.args) else call.args
-        given = {**dict(zip(names, plain, strict=False)), **{keyword.arg: keyword.value for keyword in call.keywords}}
+        given = dict(zip(names, plain, strict=False)) | {one.arg: one.value for one in call.keywords if one.arg}
         values = {name: self._evaluate(node, scope, []) for name, node in given.items()}
         for pattern, use in {(pattern, use) for _, pattern, use in found if _PARAMETER.search(pattern)}:
             yield _PARAMETER.sub(lambda match: values.get(match[1]) or _UNKNOWN, pattern), use

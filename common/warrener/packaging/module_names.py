@@ -86,8 +86,8 @@ class Module:
             base = ".".join(filter(None, [*parents[: len(parents) - statement.level + 1], statement.module]))
             for alias in statement.names:
                 full = f"{base}.{alias.name}"
-                source = (full, ()) if base == self.name else (base, (alias.name,))
-                yield alias, Import(alias.asname or alias.name, *source, full)
+                source, attributes = (full, ()) if base == self.name else (base, (alias.name,))
+                yield alias, Import(alias.asname or alias.name, source, attributes, full)
 
 
 class ModuleNames:
@@ -190,7 +190,7 @@ def get_chain(node: ast.AST) -> tuple[str, ...]:
 
 def get_called_name(call: ast.Call) -> str:
     """Return the last name of what a call calls, as `read_text` in `path.read_text()`."""
-    return getattr(call.func, "attr", None) or getattr(call.func, "id", "")
+    return str(getattr(call.func, "attr", None) or getattr(call.func, "id", ""))
 
 
 def list_parameters(function: FunctionNode | ast.Lambda) -> list[ast.arg]:
