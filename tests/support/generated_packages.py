@@ -115,9 +115,8 @@ class GeneratedPackage:
             for used, style in user.uses.items():
                 module = self.definitions[used].module
                 new = [used]
-                if module != user.module and style in ("getattr", "importlib"):  # Its imports are attributes too.
-                    limit = module if style == "getattr" else MODULE_COUNT
-                    new = [one.name for one in self.definitions.values() if one.module <= limit]
+                if module != user.module and style in ("getattr", "importlib"):  # A module may have `pkg` itself.
+                    new = [*self.definitions]
                 found += (one for one in new if one not in found)
         return {*found}
 
