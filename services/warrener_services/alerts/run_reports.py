@@ -39,6 +39,7 @@ from warrener_services.alerts.grouping import IncidentChange, RunReport, UserNot
 log = structlog.get_logger(__name__)
 
 _MAX_AFFECTED_RUNS = 20
+_PLAIN_ENDINGS = (" has failed.", " was cancelled.")
 _WORKER_KINDS = (AlertKind.MEMBER_FAILED, AlertKind.WORKER_LOST, AlertKind.TARGET_UNREACHABLE)
 _DEADLINE_KINDS = (AlertKind.DEADLINE_MISSED, AlertKind.DEADLINE_AT_RISK)
 _RUN_KINDS = (*_DEADLINE_KINDS, *TASK_FAILURE_KINDS, AlertKind.RUN_STUCK, AlertKind.WAIT_STUCK)
@@ -75,6 +76,7 @@ def add_run_reports(
         if alert.kind in OWNER_ALERT_KINDS and _was_interrupted(tx, run, change.row):
             continue
         alert = replace(alert, project=run.project)  # The run decides whose secrets its recipients refer to.
+        alert = _add_failure_count(tx, run, replace(change.row, alert=alert))
         row = replace(change.row, alert=alert)
         report = _add_task(tx, reports[run.id], run, alert, ui_url)
         if run.is_application and alert.kind in OWNER_ALERT_KINDS and run.owner in owners:
@@ -85,6 +87,19 @@ def add_run_reports(
         elif alert.kind in TASK_FAILURE_KINDS and run.owner in owners and not run.is_application:
             recipients[alert] = [owners[run.owner]]
     return reported, recipients
+
+
+def _add_failure_count(tx: Transaction, run: RunRow, row: AlertRow) -> Alert:
+    """Add to the alert about a run's end how many tasks have failed, counted as on the run's page."""
+    alert = row.alert
+    if alert.kind not in OWNER_ALERT_KINDS or not run.failed or not alert.text.endswith(_PLAIN_ENDINGS):
+        return alert
+    counts = tx.monitoring.count_progress([run])[run.id]
+    if not counts.failed:  # Only the workflow function has.
+        return alert
+    text = f"{alert.text.removesuffix('.')}; {counts.failed:,} of {counts.total:,} tasks failed."
+    tx.alerts.set_text(row.id, text)
+    return replace(alert, text=text)
 
 
 def build_unreachable_owner_alerts(tx: Transaction, unsent: Iterable[Alert]) -> list[Alert]:

@@ -75,6 +75,19 @@ async def deliver(harness: SchedulerHarness, settings: Settings, ui_url: str = "
     return harness.transact(lambda tx: tx.notifications.list_due(NEVER, 100))
 
 
+async def test_email_counts_the_failed_items_of_a_map(tmp_path: Path) -> None:
+    harness, worker = SchedulerHarness(), FakeWorker("w1")
+    harness.add_workers(worker)
+    submit_run(harness, {"load": call(for_each=[0, 1, 2], args={"n": "{{ item }}"})}, notify=[ADA])
+    harness.advance(seconds=1)
+    for item, outcome in enumerate((AttemptOutcome.SUCCEEDED, AttemptOutcome.FAILED, AttemptOutcome.FAILED)):
+        cause = FailureCause.ERROR if outcome is AttemptOutcome.FAILED else None
+        harness.deliver(worker.report(harness.last_dispatch(f"load[{item}]"), outcome, cause=cause))
+    async with run_mail_server() as mail:
+        await deliver(harness, make_settings(tmp_path, mail_servers=(f"plain://127.0.0.1:{mail.port}",)))
+    assert "has failed; 2 of 3 tasks failed." in mail.mails[0].get_body("plain").get_content()
+
+
 async def test_failure_is_sent_to_address_and_secret_webhook_and_retried(tmp_path: Path, web: WebServer) -> None:
     harness, run = start_failing_run([ADA, "secret://chat"])
     web.pages["/canary"].status = 503

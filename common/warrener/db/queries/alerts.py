@@ -48,6 +48,10 @@ class AlertQueries(BaseQueries):
         row = {**asdict(alert), "incident": alert.incident, "at": at, "message_id": message_id}
         self._connection.execute(build_upsert(alerts, self._dialect, keep_existing=True), row)
 
+    def set_text(self, alert_id: int, text: str) -> None:
+        """Replace the text of an alert."""
+        self._connection.execute(update(alerts).where(alerts.c.id == alert_id).values(text=text))
+
     def list(self, criteria: AlertFilter) -> Sequence[AlertRow]:
         query = self._filter_visible(select(alerts), alerts.c.project).where(alerts.c.resolved == false())
         if criteria.open:

@@ -132,10 +132,9 @@ def build_run_end_alerts(run: RunRow) -> list[Alert]:
     if not (run.notifies_end or run.is_application):
         return []
     outcome = "was cancelled" if run.state == RunState.CANCELLED else f"has {run.state}"
-    tasks = f"; {run.failed:,} of {run.tasks:,} tasks failed" if run.failed else ""
     kind = AlertKind.RUN_FAILED if failed else AlertKind.RUN_ENDED
     subject = f"{run.workflow} {run.id}"
-    text = f"Run {run.id} of {run.workflow} {outcome}{tasks}."
+    text = f"Run {run.id} of {run.workflow} {outcome}."  # The alert processor adds how many tasks have failed.
     command = f"warrener status {run.id}"
     return [Alert(kind, subject, text, owner=run.owner, project=run.project, suggested_command=command)]
 
