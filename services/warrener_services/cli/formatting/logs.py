@@ -45,14 +45,20 @@ def _pin_run(client: RunReader, run: str) -> str:
 def select_tasks(client: RunReader, run: str, *, needs_one: bool) -> tuple[str, list[str]]:
     """Return a run's ID and the first of its failed tasks or, if there are none, of the tasks that have started.
 
+    If a workflow function has failed by itself, that is the only one.
+
     Raises:
         InvalidRequestError: If no task has started, or if `needs_one` is set and there are several candidates.
     """
-    run = _pin_run(client, run)
-    names = _list_executed(client, run, [TaskState.FAILED])
+    status = client.get_status(run, max_tasks=MAX_SELECTED_TASKS)
+    run = status.id
+    functions = [task for task in status.tasks if task.is_workflow_function and task.attempt]  # Lists leave it out.
+    # It is excused if it has only passed on the exception of a task.
+    names = [task.name for task in functions if task.state == TaskState.FAILED and not task.excused]
+    names = names or _list_executed(client, run, [TaskState.FAILED])
     label = "failed tasks"
     if not names:
-        names = _list_executed(client, run, [])
+        names = _list_executed(client, run, []) or [task.name for task in functions]
         label = "tasks"
     if not names:
         raise InvalidRequestError(f"no task of run {run} has started; `warrener status {run}` shows their states")

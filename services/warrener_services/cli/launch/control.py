@@ -56,7 +56,10 @@ _LOCK_POLL_S = 0.5
 _ENV_POLLS = 250
 _ENV_POLL_S = 0.02
 """With `_ENV_POLLS`, how long a request waits for the environment variables of its command to arrive."""
-_INTERRUPTED_RUNS = "unfinished runs were interrupted; see `warrener runs`, and repeat their commands to resume them"
+_INTERRUPTED_RUNS = (
+    "unfinished runs were interrupted. They continue with the next `warrener run` or `warrener up`, so do not submit "
+    "them again. If `warrener runs` then shows one as paused, use `warrener resume RUN`"
+)
 
 UnfinishedCheck = Callable[[Collection[str] | None], Awaitable[bool]]
 """Returns whether any of the given runs is unfinished. With `None`, it considers all runs."""
