@@ -96,7 +96,8 @@ PARTS = {
         "integration/support",
         ("conda-python",),
     ),
-    # `scripts/test` has the steps of this part, which repeat tests of the others.
+    # `scripts/test` has the steps of these parts, which repeat tests of the others.
+    "python-versions": Part("The part `python` on the oldest and the newest Python, which takes twice as long", ""),
     "portability": Part("The types on macOS, and the fast unit tests on the newest Python", ""),
 }
 

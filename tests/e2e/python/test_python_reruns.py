@@ -111,7 +111,6 @@ def project(server: Terminal, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         yield Project(client, Terminal(tmp_path / "project", server.environment), tmp_path)
 
 
-@pytest.mark.slow
 def test_rerun_continues_in_a_linked_run(project: Project) -> None:
     run = project.fail('return [step("a"), step.map(["b"]), step("c"), step("d")]', "c")
     failed = run.id

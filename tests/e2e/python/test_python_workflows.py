@@ -104,14 +104,12 @@ def test_single_run_and_deployment_see_the_same_parameters(client: Client) -> No
     assert repr(run_as_deployed(client, examples.typed_parameters, params)) == repr(expected)
 
 
-@pytest.mark.slow
 def test_commands_and_functions_exchange_values_and_files(project: Terminal) -> None:
     call = """\nif __name__ == "__main__":\n    print(commands(["it's", "a b"]))\n"""
     done = run_script(project, Path(examples.__file__).read_text() + call)
     assert done.stdout == repr((["IT'S\nA B\nfrom python\n"], ["it's\n", "a b\n"])) + "\n", done.stderr
 
 
-@pytest.mark.slow
 def test_deployed_graph_gives_the_same_result(client: Client) -> None:
     assert run_as_deployed(client, examples.graph, {"n": 2}) == examples.graph.run(2)
     with pytest.raises(TaskFailedError, match="ValueError: chosen") as raised:
@@ -137,7 +135,6 @@ def flow():
 """
 
 
-@pytest.mark.slow
 def test_failed_run_raises_with_the_exceptions_of_its_function_and_its_task(tmp_path: Path, client: Client) -> None:
     (tmp_path / "failing.py").write_text(FAILING)
     with pytest.raises(TaskFailedError) as raised:
@@ -159,7 +156,6 @@ def test_documented_example_works(project: Terminal, text: str) -> None:
     assert "is valid" in project.check_output("validate", "script.py")
 
 
-@pytest.mark.slow
 def test_notebook_cell_can_define_and_run_a_workflow(project: Terminal) -> None:
     cell = CHAIN.replace('if __name__ == "__main__":\n    ', "")
     script = (

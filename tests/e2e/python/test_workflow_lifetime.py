@@ -10,8 +10,6 @@ from tests.support.attempts import read_text_or_empty
 from tests.support.terminal import Terminal
 from tests.support.waiting import wait_until_sync
 
-pytestmark = pytest.mark.slow
-
 FLOWS = """
 import os, time
 from pathlib import Path
@@ -94,18 +92,21 @@ def test_only_waits_without_active_calls_or_written_files_release_the_process(te
     ]
 
 
+@pytest.mark.slow
 def test_replay_after_a_crash_is_announced(terminal: Terminal) -> None:
     done = terminal.run("run", "flows.py:crashes")
     assert done.returncode == 0, done.stderr
     assert list_notes(done.stdout + done.stderr) == ["because its process was lost; finished calls are not repeated"]
 
 
+@pytest.mark.slow
 def test_timeout_limits_a_turn_and_not_the_life_of_the_process(terminal: Terminal) -> None:
     done = terminal.run("run", "flows.py:outlasts_its_timeout")
     output = done.stdout + done.stderr
     assert ("reached" in output, "timeout of 2 s" in output, list_notes(output)) == (True, True, [])
 
 
+@pytest.mark.slow
 def test_waiting_process_has_no_lease_and_ends_with_its_run(terminal: Terminal) -> None:
     with terminal.run_up():
         run = terminal.submit("flows.py:hangs")
