@@ -89,8 +89,11 @@ class _Finder:
         for call in (node for node in nodes if isinstance(node, ast.Call)):
             for function in functions[_get_task_name(call)]:
                 names = [one.arg for one in (*function.args.posonlyargs, *function.args.args) if one.arg != "self"]
-                for name, value in (*zip(names, call.args, strict=False), *((k.arg, k.value) for k in call.keywords)):
-                    self._values[name or ""].append(value)
+                for name, value in (
+                    *zip(names, call.args, strict=False),
+                    *((k.arg or "", k.value) for k in call.keywords),
+                ):
+                    self._values[name].append(value)
 
     def _bind(self, node: ast.AST) -> None:
         match node:

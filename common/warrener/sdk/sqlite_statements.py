@@ -80,16 +80,16 @@ def _add_announcements(base: Any) -> Any:
     search_script = re.compile(f"(?:^|;){_EMPTY_TABLE_PATTERN}").search
 
     def announce(owner: Any) -> None:
-        connection = owner.connection if isinstance(owner, sqlite3.Cursor) else owner
+        connection: Any = owner.connection if isinstance(owner, sqlite3.Cursor) else owner
         sys.audit(EMPTY_TABLE_EVENT, connection.warrener_path)
 
-    def execute(self: Any, sql: str, /, *args: Any, **kwargs: Any) -> Any:
+    def execute(self: Any, sql: Any, /, *args: Any, **kwargs: Any) -> Any:
         cursor = parent.execute(self, sql, *args, **kwargs)
         if isinstance(sql, str) and match_statement(sql):
             announce(self)
         return cursor
 
-    def executescript(self: Any, sql: str, /) -> Any:
+    def executescript(self: Any, sql: Any, /) -> Any:
         if isinstance(sql, str) and search_script(sql):
             announce(self)
         return parent.executescript(self, sql)
