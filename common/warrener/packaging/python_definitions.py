@@ -214,6 +214,11 @@ class DefinitionBuilder:
 
     def check_fields(self, layer: Mapping[str, Any]) -> None:
         """Reject what is unknown or invalid inside those values that are JSON."""
+        for name in (name for name in self._undeclared if isinstance(layer.get(name), dict)):
+            parameter = self._parameters[name]
+            if isinstance(parameter.default, dict) and not any(find_non_json(layer[name])):
+                message = f"cannot be merged with its default: {self._undeclared[name]}, such as dict[int, float]"
+                raise InvalidWorkflowError([f"{format_path(('params', name))}: {message}"])
         nested = {name: spec for name, spec in self.declare_params(has_shapes=True).items() if spec.shape}
         values = {name: layer[name] for name in nested if name in layer and not any(find_non_json(layer[name]))}
         if problems := validate_layer(nested, values):

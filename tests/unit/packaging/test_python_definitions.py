@@ -202,7 +202,14 @@ def test_options_have_the_names_of_the_yaml_fields() -> None:
         return {name for form in forms for name in form["properties"]}
 
     task_fields = list_fields("TaskFieldsSpec", "ResourcesSpec", "ForEachSpec")
-    assert TaskOptions.__annotations__.keys() - task_fields == {"name", "secrets", "worker", "isolate", "once"}
+    assert TaskOptions.__annotations__.keys() - task_fields == {
+        "name",
+        "secrets",
+        "worker",
+        "isolate",
+        "once",
+        "private_arguments",
+    }
     workflow_fields = list_fields("ScheduleSpec") | schema["properties"].keys()
     assert WorkflowOptions.__annotations__.keys() - workflow_fields == {"name", "logical_date", "inputs", "driver"}
 
@@ -272,6 +279,14 @@ def test_invalid_parameter_value_is_rejected(params: dict[str, Any], message: st
 
     with pytest.raises(InvalidWorkflowError, match=message):
         load_python_workflow(workflow(body), read_params=lambda _: params)
+
+
+def test_mapping_is_not_merged_with_a_default_whose_keys_have_no_declared_type() -> None:
+    def body(rates={2020: 0.1, 2030: 0.2}) -> None:  # noqa: B006
+        echo(rates)
+
+    with pytest.raises(InvalidWorkflowError, match=r"params.rates: cannot be merged .* dict\[int, float\]"):
+        load_python_workflow(workflow(body), read_params=lambda _: {"rates": {"2030": 0.5}})
 
 
 @settings(max_examples=case_count(40), deadline=None)
