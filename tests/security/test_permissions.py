@@ -172,7 +172,7 @@ MATRIX = [
         "GET /workflows", "GET /workflows/nightly", "GET /workflows/nightly?view=versions", "GET /datasets",
         "GET /datasets/nightly", "GET /members"),
     *expect("submitter project", "401 401 404 404 404 403 403 200 200 200 200",
-        "GET ~/uploads/directory?path=/data",
+        "GET ~/uploads/directory?path=/data", ("POST ~/uploads/state-key", {"key": "0" * 64}),
         ("PUT ~/uploads/manifests/$digest", {}), "GET ~/uploads/manifests/$digest",
         ("POST ~/announcements", {"announcements": [{"dataset": "$new_name"}]}),
         "GET /workflows/nightly/start"),

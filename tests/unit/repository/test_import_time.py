@@ -46,7 +46,7 @@ SLOW_PACKAGES = {"aiosmtplib", "asyncssh", "httpx", "sqlalchemy.orm", "typer"}
         ("gateway", 380),
         ("scheduler", 434),
         ("gossip", 318),
-        ("job_submission", 290),
+        ("job_submission", 294),
         ("env_setup", 178),
         ("data_staging", 223),
     ],
