@@ -3,8 +3,9 @@
 An argument is decoded a second time after the call, and compared by value. A pickle can differ although the value does
 not, as when a library has filled a cache, so equal pickles only serve to spare a large argument that second copy.
 
-A change is a list: the name of the argument, followed by the way to the innermost object that has changed. Each step
-is a position in a list or a dictionary, or the name of an attribute.
+A change is a list: the name of the argument, followed by the way to an object that has itself changed, as it was at the
+start of the call. Each step is a position in a list or a dictionary, the name of an attribute, or None for all parts.
+If only some attributes or text keys have been assigned or deleted, a list of their names follows.
 """
 
 from __future__ import annotations
@@ -13,11 +14,10 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import cached_property
-from itertools import islice
 from typing import Any
 
 _MAX_CHANGES = 20
-"""With more changed parts than this, the whole argument counts as changed."""
+"""If more parts or names of an object have changed than this, all of them count as changed."""
 _MAX_SMALL_ITEMS = 200
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
 
@@ -29,6 +29,9 @@ class ArgumentWatcher:
         self._arguments = arguments
         self._decode = decode
         self._checksums = {name: _compute_checksum(value) for name, value in arguments.items() if not _is_small(value)}
+        self._initial_parts: dict[int, Mapping[Any, Any]] = {}
+        with suppress(Exception):  # The value's classes can raise anything.
+            self._initial_parts = _list_nested_parts([*arguments.values()])
 
     def list_changes(self) -> list[list[Any]]:
         """Return the changes so far."""
@@ -36,10 +39,10 @@ class ArgumentWatcher:
         for name, value in self._arguments.items():
             if self._checksums.get(name) is None or self._checksums[name] != _compute_checksum(value):
                 try:
-                    ways = [*islice(_Comparison().iter_changes(self._decode(name), value), _MAX_CHANGES + 1)]
+                    ways = _Comparison(self._initial_parts).list_changes(self._decode(name), value)
                 except Exception:  # noqa: BLE001 - the value's classes can raise anything
                     ways = [()]
-                changes += [[name]] if len(ways) > _MAX_CHANGES else [[name, *way] for way in ways]
+                changes += [[name, *([*step] if isinstance(step, tuple) else step for step in way)] for way in ways]
         return changes
 
 
@@ -84,6 +87,21 @@ def list_parts(value: Any) -> Mapping[Any, Any] | None:
     return _list_attributes(value) if is_record and not callable(value) and kind.__base__ is object else None
 
 
+def _list_nested_parts(pending: list[Any]) -> dict[int, Mapping[Any, Any]]:
+    """Return the parts other than scalars of some values, and of those parts, by the identity of what holds them."""
+    found: dict[int, Mapping[Any, Any]] = {}
+    while pending:
+        value = pending.pop()
+        items = value.values() if type(value) is dict else value
+        if id(value) in found or (type(value) in (list, tuple, dict) and _SCALARS.issuperset(map(type, items))):
+            continue
+        parts = {key: part for key, part in (list_parts(value) or {}).items() if type(part) not in _SCALARS}
+        if parts:
+            found[id(value)] = parts
+            pending += parts.values()
+    return found
+
+
 def _list_attributes(value: Any) -> dict[str, Any]:
     kind = type(value)
     slots = (name for base in kind.__mro__ for name in vars(base).get("__slots__", ()) if not name.startswith("__"))
@@ -92,42 +110,69 @@ def _list_attributes(value: Any) -> dict[str, Any]:
 
 
 class _Comparison:
-    def __init__(self) -> None:
-        self._seen: dict[tuple[int, int], object] = {}
+    def __init__(self, initial_parts: Mapping[int, Mapping[Any, Any]]) -> None:
+        self._initial_parts = initial_parts
+        self._visited = set[int]()
+        self._compared: dict[tuple[int, int], tuple[bool, object, object]] = {}
+        """The answers of `_is_same`. Each keeps the identities of its objects from being reused."""
 
-    def iter_changes(self, before: Any, after: Any) -> Iterator[tuple[Any, ...]]:
-        """Yield the way to each innermost object that has changed."""
-        if before is after or (id(before), id(after)) in self._seen:
-            return
-        self._seen[id(before), id(after)] = before, after  # This keeps their identities from being reused.
+    def list_changes(self, before: Any, after: Any) -> list[tuple[Any, ...]]:
+        """Return the way to each object that has changed, given a copy of a value and the task's own object."""
+        if id(after) in self._visited:
+            return []
+        self._visited.add(id(after))
         old_parts = list_parts(before) if type(before) is type(after) else None
-        new_parts = list_parts(after)
-        if old_parts is None or new_parts is None:
-            yield from () if self._is_equal(before, after) else [()]
-            return
-        has_other_keys = isinstance(before, dict) and not self._is_same([*before], [*after])
-        if has_other_keys or old_parts.keys() != new_parts.keys():
-            yield ()
-            return
-        ways = []
-        for key, old in old_parts.items():
-            if type(old) in _SCALARS and type(old) is type(new_parts[key]) and old == new_parts[key]:
-                continue
-            inner = [*islice(self.iter_changes(old, new_parts[key]), _MAX_CHANGES + 1)]
-            if inner and (type(old) is not type(new_parts[key]) or _is_immutable(old)):
-                yield ()  # The part cannot change, so it has been replaced.
-                return
-            ways += [(key, *way) for way in inner]
-        yield from ways
+        if old_parts is None:
+            return [] if self._is_same(before, after) else [()]
+        initial = self._initial_parts.get(id(after), {})
+        ways = [(key, *way) for key, part in initial.items() for way in self.list_changes(old_parts[key], part)]
+        if len(ways) > _MAX_CHANGES:
+            ways = [*dict.fromkeys((None, *way[1:]) for way in ways)]
+        if len(ways) > _MAX_CHANGES:
+            ways = [*dict.fromkeys(way[:-1] if isinstance(way[-1], tuple) else way for way in ways)]
+        return self._list_own_change(before, after, old_parts, initial) + ways
+
+    def _list_own_change(
+        self, before: Any, after: Any, old: Mapping[Any, Any], initial: Mapping[Any, Any]
+    ) -> list[tuple[Any, ...]]:
+        """Return a change if an object has other parts now. What has happened inside of them does not count."""
+        has_other_keys = isinstance(before, dict) and not self._are_same([*before], [*after])
+        if isinstance(before, dict) and all(type(key) is str for key in (*before, *after)):
+            keys = [*before]
+            initial = {keys[position]: part for position, part in initial.items()}
+            old, new = before, after
+        else:
+            new = list_parts(after) or {}
+        names = [*(old.keys() ^ new.keys())]
+        for key, part in old.items():
+            if key in new and not (key in initial and initial[key] is new[key]) and not self._is_same(part, new[key]):
+                names.append(key)
+        if 0 < len(names) <= _MAX_CHANGES and type(names[0]) is str:
+            return [(tuple(sorted(names)),)]
+        return [()] if names or has_other_keys else []
+
+    def _are_same(self, before: list[Any], after: list[Any]) -> bool:
+        return len(before) == len(after) and all(map(self._is_same, before, after))
 
     def _is_same(self, before: Any, after: Any) -> bool:
-        return next(self.iter_changes(before, after), None) is None
+        if before is after or type(before) is not type(after):
+            return before is after
+        if type(before) in _SCALARS:
+            return bool(before == after) or repr(before) == repr(after)  # NaN is not equal to itself.
+        key = id(before), id(after)
+        if key not in self._compared:
+            self._compared[key] = True, before, after  # This ends a cycle.
+            self._compared[key] = self._is_equal(before, after), before, after
+        return self._compared[key][0]
 
     def _is_equal(self, before: Any, after: Any) -> bool:  # noqa: PLR0911 - one case for each kind of value
         kind = type(before)
-        if kind is not type(after):
+        if isinstance(before, dict) and not self._are_same([*before], [*after]):
             return False
-        if kind in _SCALARS or kind.__module__ == "decimal":
+        if (old := list_parts(before)) is not None:
+            new = list_parts(after) or {}
+            return old.keys() == new.keys() and all(self._is_same(part, new[key]) for key, part in old.items())
+        if kind.__module__ == "decimal":
             return repr(before) == repr(after)  # NaN is not equal to itself.
         if isinstance(before, (set, frozenset, bytearray)):
             return bool(before == after)
@@ -143,12 +188,6 @@ class _Comparison:
         if hasattr(before, "__pydantic_private__"):
             return self._is_same(*([_list_attributes(one), one.__pydantic_private__] for one in (before, after)))
         return self._is_same(_reduce(before), _reduce(after))
-
-
-def _is_immutable(value: Any) -> bool:
-    """Return whether a value is hashed by its content."""
-    hash_function: Any = type(value).__hash__
-    return hash_function not in (None, object.__hash__)
 
 
 def _reduce(value: Any) -> list[Any]:

@@ -3,11 +3,13 @@
 In plain Python, the function would see that change. Once it has waited for such a call, the changed objects are
 *outdated*, and it must not pass them on, return them or read them. As long as any of them is still referenced, a trace
 function sees each variable that the user's code loads, and follows the attributes and subscripts after it. So
-`rows = clean(rows)` and `tables["a"] = clean(tables["a"])` are fine, and so is a branch that is not taken.
+`rows = clean(rows)` and `tables["a"] = clean(tables["a"])` are fine, and so is a branch that is not taken, or
+`order.name` if the task has only assigned `order.total`.
 """
 
 from __future__ import annotations
 
+import operator
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -23,9 +25,12 @@ _MAX_SEARCHED_PARTS = 100
 _SCALARS = frozenset({str, bytes, int, float, complex, bool, type(None)})
 _LOADS = ("LOAD_FAST", "LOAD_DEREF", "LOAD_GLOBAL", "LOAD_NAME")
 _CONSTANTS = ("LOAD_CONST", "LOAD_SMALL_INT")
-_IGNORED = ("EXTENDED_ARG", "PUSH_NULL", "PRECALL", "NOP", "LOAD_FAST_AND_CLEAR")
+_IGNORED = ("EXTENDED_ARG", "PUSH_NULL", "PRECALL", "NOP", "LOAD_FAST_AND_CLEAR", "TO_BOOL")
 _BLIND_METHODS = frozenset({"append", "extend", "insert", "keys", "clear", "update"})
 """The methods of a collection that do not look at what it has."""
+_KEY_FUNCTIONS = frozenset({"list", "tuple", "set", "sorted", "enumerate", "zip"})
+"""The functions that see only the keys of a dictionary."""
+_OPERATORS = {"+": operator.add, "-": operator.sub, "*": operator.mul}
 _MISSING = object()
 
 
@@ -36,12 +41,20 @@ class _Step(NamedTuple):
     operand: Any = None
 
 
+class _Original(NamedTuple):
+    """An outdated object. `names` are the attributes or keys that the task has assigned or deleted, if known."""
+
+    value: Any
+    change: str
+    names: set[str] | None
+
+
 class OutdatedOriginals:
     """The outdated objects of one workflow function. `abort` fails its run with a message, for the current line."""
 
     def __init__(self, abort: Callable[[str], NoReturn]) -> None:
         self._abort = abort
-        self._outdated: dict[int, tuple[Any, str]] = {}
+        self._outdated: dict[int, _Original] = {}
         self._harmless: dict[int, tuple[Any, int]] = {}
         """The large collections that hold nothing outdated, each with its length."""
         self._events = 0
@@ -49,11 +62,16 @@ class OutdatedOriginals:
     def add(self, task: str, arguments: Mapping[str, Any], changes: Iterable[Sequence[Any]]) -> None:
         """Note the result of `ArgumentWatcher.list_changes` for a call with these arguments."""
         for name, *way in (change for change in changes if change[0] in arguments):
-            value = arguments[name]
+            names = way.pop() if way and isinstance(way[-1], list) else None
+            values = [arguments[name]]
             for step in way:
-                value = (list_parts(value) or {}).get(step, value)
-            if type(value) not in _SCALARS:
-                self._outdated[id(value)] = value, f"{task} has changed its argument {name}"
+                values = [part for value in values for part in _follow(value, step)]
+            change = f"{task} has changed its argument {name}"
+            for value in (value for value in values if type(value) not in _SCALARS):
+                earlier = self._outdated[id(value)].names if id(value) in self._outdated else ()
+                known = None if names is None or earlier is None else {*names, *earlier}
+                self._outdated[id(value)] = _Original(value, change, known)
+            self._events += len(values)
         self._harmless.clear()
 
     def check(self, value: Any, use: str) -> None:
@@ -101,7 +119,9 @@ class OutdatedOriginals:
         self._events += 1
         if self._events >= len(self._outdated):
             self._events = 0
-            self._outdated = {key: entry for key, entry in self._outdated.items() if _is_shared(entry, 0)}
+            for key in [*self._outdated]:  # A holder comes before its parts, and releases them.
+                if not _is_shared(self._outdated[key], 0):
+                    del self._outdated[key]
             if not self._outdated:
                 self._harmless.clear()
                 sys.settrace(None)
@@ -116,31 +136,38 @@ class OutdatedOriginals:
 
         value = read(steps[position])
         end = position + 1
-        while type(value) not in _SCALARS and id(value) not in self._outdated:
-            step, following = steps[end], steps[end + 1]
-            if step.action == "store attribute" or following.action == "store item":
+        while type(value) not in _SCALARS:
+            action, key, following = _read_access(value, steps, end, read)
+            original = self._outdated.get(id(value))
+            if original and not self._admit(original, key, is_store=action == "store"):
+                break
+            if action == "store":
                 return
-            if step.action == "attribute":
-                part = getattr(value, "__dict__", {}).get(step.operand, _MISSING)
-                part = (list_parts(value) or {}).get(step.operand, _MISSING) if part is _MISSING else part
-                if part is _MISSING and (step.operand in _BLIND_METHODS or not isinstance(value, (list, tuple, dict))):
-                    return  # A method of the user's is traced itself.
-            else:
-                part = _get_item(value, read(step)) if following.action == "item" else _MISSING
+            part = _get_attribute(value, key) if action == "attribute" else _get_item(value, key)
+            if action == "attribute" and part is _MISSING:
+                return  # A method of the user's is traced itself.
             if part is _MISSING:
-                is_measured = steps[position - 1] == ("load", "len")
-                is_iterated = step.action == "iterate" and isinstance(value, dict)
-                if is_measured or is_iterated or step.action == "store":
+                if not original and _is_blind(value, steps, position, end):
                     return
                 break
             value = part
-            end += 1 if step.action == "attribute" else 2
+            end = following
         self.check(value, f"now reads the unchanged original through {steps[position].operand}")
+
+    def _admit(self, original: _Original, name: Any, *, is_store: bool) -> bool:
+        """Return whether a part of an outdated object may be used. One that is assigned is up to date from then on."""
+        if original.names is None or type(name) is not str:
+            return False
+        if is_store:
+            original.names.discard(name)
+            if not original.names:
+                del self._outdated[id(original.value)]
+        return name not in original.names
 
     def _find(self, value: Any, depth: int) -> str:
         """Return the description of the change of an outdated object in a value, if there is one."""
         if id(value) in self._outdated:
-            return self._outdated[id(value)][1]
+            return self._outdated[id(value)].change
         if type(value) in _SCALARS or not depth:
             return ""
         is_collection = isinstance(value, (list, tuple, dict, set))
@@ -183,9 +210,78 @@ def _is_users_code(value: ModuleType | type | FunctionType) -> bool:
     return is_user_module(value if isinstance(value, ModuleType) else sys.modules.get(value.__module__))
 
 
+def _follow(value: Any, step: Any) -> Iterable[Any]:
+    """Return what a step of a change leads to. That is the value itself if it lacks such a part, as a future does."""
+    parts = list_parts(value) or {step: value}
+    return parts.values() if step is None else [parts.get(step, value)]
+
+
+def _read_access(value: Any, steps: Sequence[_Step], start: int, read: Callable[[_Step], Any]) -> tuple[str, Any, int]:
+    """Return what some steps do with a value, the name or the key that they use, and the position after them."""
+    action, name = steps[start]
+    if action == "store attribute":
+        return "store", name, start + 1
+    if action == "attribute" and not isinstance(value, (list, tuple, dict)) and name != "__dict__":
+        return "attribute", name, start + 1
+    is_lookup = action == "attribute" and name in ("get", "pop") and isinstance(value, dict)
+    stack: list[Any] = []
+    for end in range(start + is_lookup, len(steps)):
+        step = steps[end]
+        if len(stack) == 1 and (step == ("call", 1) if is_lookup else step.action in ("item", "store item")):
+            return "store" if step.action == "store item" else "item", stack[0], end + 1
+        if step.action in ("load", "constant"):
+            stack.append(read(step))
+        elif not _compute(step, stack):
+            break
+    return "other", _MISSING, start
+
+
+def _compute(step: _Step, stack: list[Any]) -> bool:
+    """Apply a step of a key's expression to its operands, if that runs none of the user's code."""
+    counts = {"attribute": 1, "format": 1, "operator": 2, "item": 2, "slice": step.operand, "join": step.operand}
+    count = counts.get(step.action)
+    if count is None or len(stack) < count:
+        return False
+    operands = stack[-count:]
+    if step.action in ("attribute", "item"):
+        result = _get_item(*operands) if step.action == "item" else _get_attribute(operands[0], step.operand)
+    elif not _SCALARS.issuperset(map(type, operands)):
+        return False
+    elif step.action in ("format", "join"):
+        result = "".join(map(str, operands))
+    else:
+        result = _MISSING
+        with suppress(TypeError):
+            result = (slice if step.action == "slice" else _OPERATORS[step.operand])(*operands)
+    stack[-count:] = [result]
+    return True
+
+
+def _is_blind(value: Any, steps: Sequence[_Step], start: int, end: int) -> bool:
+    """Return whether the step after an expression leaves the parts of its value alone."""
+    action, name = steps[end]
+    if action in ("store", "test") or (action == "attribute" and name in _BLIND_METHODS):
+        return True
+    if action in ("iterate", "contains"):
+        return isinstance(value, dict)
+    count = 1
+    while steps[end + count - 1].action in ("load", "constant"):
+        count += 1
+    before = steps[start - 1]
+    if before.action != "load" or steps[end + count - 1] != ("call", count):
+        return False
+    return bool(before.operand == "len" or (before.operand in _KEY_FUNCTIONS and isinstance(value, dict)))
+
+
+def _get_attribute(value: Any, name: str) -> Any:
+    """Return an attribute that an object stores, without running any of the user's code."""
+    part = getattr(value, "__dict__", {}).get(name, _MISSING)
+    return (list_parts(value) or {}).get(name, _MISSING) if part is _MISSING else part
+
+
 def _get_item(collection: Any, key: Any) -> Any:
     """Return an item of a plain collection, without running any of the user's code."""
-    if type(key) in _SCALARS or type(key) is tuple:
+    if type(key) in _SCALARS or type(key) in (tuple, slice):
         with suppress(LookupError, TypeError):
             if isinstance(collection, dict):
                 return dict.get(collection, key)
@@ -212,8 +308,10 @@ def _list_steps(code: CodeType) -> tuple[list[_Step], dict[int, list[int]]]:
             new = [_Step("store"), *([_Step("load", operands[1])] if operands[0] != operands[1] else ())]
         elif name.startswith(_LOADS) and name not in _IGNORED:
             new = [_Step("load", operand) for operand in operands]
+        elif name == "BINARY_SLICE":
+            new = [_Step("slice", 2), _Step("item")]
         else:
-            new = [] if name in _IGNORED else [_Step(_get_action(name, instruction.argrepr), instruction.argval)]
+            new = [] if name in _IGNORED else [_make_step(name, instruction.argval, instruction.argrepr)]
         loads = [len(steps) + n for n, step in enumerate(new) if step.action == "load"]
         positions.update(dict.fromkeys((offset, instruction.offset), loads))
         steps += new
@@ -221,13 +319,24 @@ def _list_steps(code: CodeType) -> tuple[list[_Step], dict[int, list[int]]]:
     return [*steps, _Step("other"), _Step("other")], positions
 
 
-def _get_action(name: str, operator: str) -> str:
+def _make_step(name: str, operand: Any, text: str) -> _Step:
+    symbol = (
+        text if name == "BINARY_OP" else {"BINARY_ADD": "+", "BINARY_SUBTRACT": "-", "BINARY_MULTIPLY": "*"}.get(name)
+    )
+    if symbol in _OPERATORS:
+        return _Step("operator", symbol)
     if name in _CONSTANTS:
-        return "constant"
-    if name == "BINARY_SUBSCR" or (name, operator) == ("BINARY_OP", "[]"):
-        return "item"
+        return _Step("constant", operand)
+    if name == "BINARY_SUBSCR" or symbol == "[]":
+        return _Step("item")
+    if name == "FORMAT_SIMPLE" or (name, text) == ("FORMAT_VALUE", ""):
+        return _Step("format")
+    if name.startswith("POP_JUMP") or name == "UNARY_NOT":
+        return _Step("test")
     actions = {
         "LOAD_ATTR": "attribute", "LOAD_METHOD": "attribute", "STORE_ATTR": "store attribute", "GET_ITER": "iterate",
-        "STORE_SUBSCR": "store item", "DELETE_SUBSCR": "store item", "STORE_FAST": "store",
+        "STORE_SUBSCR": "store item", "DELETE_SUBSCR": "store item", "STORE_FAST": "store", "CALL": "call",
+        "CALL_FUNCTION": "call", "CALL_METHOD": "call", "CONTAINS_OP": "contains", "BUILD_SLICE": "slice",
+        "BUILD_STRING": "join",
     }  # fmt: skip
-    return actions.get(name, "other")
+    return _Step(actions.get(name, "other"), operand)

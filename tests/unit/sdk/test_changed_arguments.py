@@ -46,15 +46,20 @@ def make_frame() -> pd.DataFrame:
 @pytest.mark.parametrize(("value", "statement", "expected"), [
     ([1, 2], "x.remove(1)", [[]]), ([1, 2], "x.append(3); x.pop()", []), ([1], "x[0] = 1.0", [[]]),
     ([float("nan")] * 300, "sum(x)", []), ({"a": [1], "b": [2]}, "x['b'].append(3)", [[1]]),
-    ({"a": 1, "b": 2}, "x['a'] = x.pop('a')", [[]]), ({"a": (1,)}, "x['a'] = (2,)", [[]]),
+    ({"a": 1, "b": 2}, "x['a'] = x.pop('a')", [[]]), ({"a": (1,)}, "x['a'] = (2,)", [[["a"]]]),
+    ({"a": [1]}, "x['a'] = [2]", [[["a"]]]), ({"a": [1]}, "x['a'] = [1]", []), ([[2], [1]], "x.sort()", [[]]),
+    ([[1]], "x.append(1); x[0].clear()", [[], [0]]), ({1: [1]}, "x.pop(1).clear()", [[], [0]]),
+    ([{"a": n} for n in range(30)], "for y in x: y['b'] = 1", [[None, ["b"]]]),
     ([{1}], "x[0].add(2)", [[0]]),
-    (([1],), "x[0].clear()", [[0]]), (defaultdict(list), "x['k']", [[]]), (Counter("a"), "x['k']", []),
+    (([1],), "x[0].clear()", [[0]]), (defaultdict(list), "x['k']", [[["k"]]]),
+    (Counter("a"), "x['k']", []),
     (deque([1]), "x.append(2)", [[]]), (Model(), "x.total", []), (Model(), "x.weights.append(2)", [["weights"]]),
-    (Model(), "x.name = 'n'", [[]]), (Model(), "x.fitted = True", [[]]), (Settings(), "x.model_dump()", []),
+    (Model(), "x.name = 'n'", [[["name"]]]), (Model(), "x.fitted = True", [[["fitted"]]]),
+    (Settings(), "x.model_dump()", []),
     (Settings(), "x.sizes.append(1)", [[]]), (np.array([np.nan, 1]), "x.sum()", []), (np.zeros(2), "x += 1", [[]]),
     (make_frame(), "x.groupby('b').sum(); x.loc[0]; x.to_numpy(); x._consolidate_inplace()", []),
     (make_frame(), "x.iloc[1, 0] = 0", [[]]), (make_frame(), "x.index.name = 'n'", [[]]),
-    (make_frame(), "x['c'] = 1", [[]]), ([[n] for n in range(30)], "[y.clear() for y in x]", [[]]),
+    (make_frame(), "x['c'] = 1", [[]]), ([[n] for n in range(30)], "[y.clear() for y in x]", [[None]]),
 ])  # fmt: skip
 def test_changes_are_found_by_value(value: object, statement: str, expected: list[list[object]]) -> None:
     stored = pickle.dumps(value)
@@ -69,19 +74,22 @@ class RefusedError(BaseException):
 
 
 def run_function(body: str) -> str:
-    """Return the refusal of a workflow function, whose task `clean` empties the lists in its argument."""
+    """Return the refusal of a workflow function, whose task `clean` runs `change` or empties a list."""
 
     def abort(message: str):
         raise RefusedError(message)
 
     originals = OutdatedOriginals(abort)
 
-    def clean(rows):
+    def clean(rows, change=None):
         sys.settrace(None)
         originals.check(rows, "passes it on")
         copy = deepcopy(rows)
         watcher = ArgumentWatcher({"rows": copy}, lambda _, rows=rows: deepcopy(rows))
-        (copy.weights if isinstance(copy, Model) else copy["a"] if isinstance(copy, dict) else copy).clear()
+        if change:
+            exec(change, {"x": copy})
+        else:
+            (copy.weights if isinstance(copy, Model) else copy["a"] if isinstance(copy, dict) else copy).clear()
         originals.add("clean", {"rows": rows}, watcher.list_changes())
         del rows, watcher
         originals.watch()
@@ -89,6 +97,7 @@ def run_function(body: str) -> str:
 
     namespace = {**globals(), "clean": clean}
     setup = "rows = [1]; tables = {'a': [1], 'b': [2]}; lists = [[1], [2]]; model = Model()"
+    setup += "; many = [[n] for n in range(60)]"
     exec(f"def flow():\n    {setup}\n{indent(body, '    ')}", namespace)
     previous = sys.gettrace()
     try:
@@ -107,6 +116,14 @@ def run_function(body: str) -> str:
     "for n in range(2): clean(lists[n])", "[clean(one) for one in lists]", "clean(lists[0])\nlists.append(1)",
     "model.weights = clean(model.weights)\nrepr(model)", "clean(model)\nmodel.name; model.get_name()",
     "done = []\nfor one in lists: done.append(clean(one))\nstr(done)",
+    "clean(tables)\nsorted(tables), dict(zip(tables, rows)), 'a' in tables, tables.get('b')\nif tables: pass",
+    "clean(lists, 'x[0].clear()')\nn = 0\nlists[n + 1], lists[1:]",
+    "clean(tables)\nmodel.name = 'b'\ntables[model.name], tables[f'{model.name}']",
+    "for n in range(0, 60, 30): clean(many[n : n + 30], 'for y in x: y.clear()')",
+    "first = lists[0]\nlists = clean(lists, 'x.reverse()')\nsum(first)",
+    "model = clean(Model(rows), 'x.weights = []')\nsum(rows)",
+    "clean(model, 'x.weights = []')\nmodel.name; model.get_name()", "clean(tables, 'del x[\"a\"]')\ntables['b']",
+    "model.weights = clean(model, 'x.weights = []').weights\nrepr(model)",
 ])  # fmt: skip
 def test_function_that_does_not_use_the_original_goes_on(body: str) -> None:
     assert run_function(body) == ""
@@ -120,6 +137,13 @@ def test_function_that_does_not_use_the_original_goes_on(body: str) -> None:
     "clean(model)\nrepr(model)", "def count(): return len(rows)\nclean(rows)\ncount()", "clean(rows)\nf'{rows}'",
     "global kept\nkept = [1]\nclean(kept)\nsum(kept)", "clean(tables)\nfor one in tables.values(): pass",
     "clean(rows)\n" + "".join(f"v{n} = {n}\n" for n in range(300)) + "last = 1\nlast, rows",
+    "clean(many[:30], 'for y in x: y.clear()')\nstr(many)", "clean(model)\nmodel.__dict__",
+    "first = lists[0]\nlists = clean(lists, 'x[0].clear(); x.pop()')\nsum(first)",
+    "clean(tables)\nlen(tables.get('a'))", "clean(lists[1])\nn = 0\nlen(lists[n + 1])",
+    "clean(lists[1])\nlen(lists[abs(1)])", "clean(lists[1])\nlist(map(len, lists))", "clean(lists[1])\nlists[1:]",
+    "clean(tables)\nlist(tables.values())", "clean(model, 'x.weights = []')\nmodel.get_weights()",
+    "clean(model, 'x.fitted = 1')\nmodel.fitted", "clean(tables, 'del x[\"a\"]')\ntables['a']",
+    "clean(tables, 'del x[\"a\"]')\nlen(tables)", "clean(tables, 'del x[\"a\"]')\ntables.keys()",
 ])  # fmt: skip
 def test_function_that_uses_the_original_fails(body: str) -> None:
     assert run_function(body).startswith("clean has changed its argument rows, but only in its own copy")
