@@ -26,9 +26,12 @@ def main() -> int:
     parser.add_argument("--limits", choices=["normal", "low"], help="Warrener's sizes and durations; default: by seed")
     parser.add_argument("--jobs", type=int, default=3, help="the number of projects that run at once")
     parser.add_argument("--keep", action="store_true", help="keep the directory even if nothing is wrong")
+    parser.add_argument("--packages", action="store_true", help="check changed arguments, requests and edits instead")
     parser.add_argument("--control-flow", action="store_true", help="check programs with nested control flow instead")
     parser.add_argument("--kills", action="store_true", help="with --control-flow, kill the server and the functions")
     arguments = parser.parse_args()
+    if arguments.packages and arguments.mode not in (None, Mode.ONCE, Mode.TWICE):
+        parser.error("with --packages, the mode must be once or twice")
     # A command in the background ignores SIGINT, and the scripts would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     first, _, last = arguments.seeds.partition("-")
@@ -37,7 +40,8 @@ def main() -> int:
     if arguments.control_flow:
         failures = _check_control_flow(directory, seeds, kills=arguments.kills)
     else:
-        cases = [_choose_case(seed, arguments.mode, arguments.limits) for seed in seeds]
+        usual_cases = map(Case.for_package if arguments.packages else Case.from_seed, seeds)
+        cases = [_adjust_case(case, arguments.mode, arguments.limits) for case in usual_cases]
         failures = _check_projects(directory, cases, arguments.jobs)
     if failures or arguments.keep:
         _say(f"The programs and the server's state are in {directory}")
@@ -58,8 +62,7 @@ def _check_control_flow(directory: Path, seeds: range, *, kills: bool) -> int:
     return failures
 
 
-def _choose_case(seed: int, mode: Mode | None, limits: str | None) -> Case:
-    case = Case.from_seed(seed)
+def _adjust_case(case: Case, mode: Mode | None, limits: str | None) -> Case:
     if limits is not None:
         case = dataclasses.replace(case, has_low_limits=limits == "low")
     return dataclasses.replace(case, mode=mode or case.mode)

@@ -1,10 +1,12 @@
 """Tells the campaign what a generated project executes, and lets it hold or fail one call.
 
 The project reports over a socket. A file of executions would be one more file that Warrener sees tasks write.
+The same port is the project's web service, which counts each `POST /tag`, and answers with that count.
 """
 
 from __future__ import annotations
 
+import http.client
 import socketserver
 import threading
 from collections import Counter
@@ -15,8 +17,10 @@ from dataclasses import dataclass
 _CLIENT = """\
 import contextlib, os, socket
 
+PORT = {port}
+
 def report(event, tag="-"):
-    with socket.create_connection(("127.0.0.1", {port})) as connection:
+    with socket.create_connection(("127.0.0.1", PORT)) as connection:
         connection.sendall(f"{{event}} {{tag}} {{os.getpid()}} {{os.environ.get('WARRENER_RUN')}}\\n".encode())
         if connection.recv(1) == b"!":
             raise ConnectionError("the source is down")
@@ -51,6 +55,7 @@ class Probe:
     Attributes:
         started: How often each call has started, in the order of the first starts.
         ended: The calls that have had all their effects.
+        requests: How often each request has arrived.
         function_pids: The process of each execution of the workflow function.
         run_id: The ID of the run in which a call has last started.
     """
@@ -58,6 +63,7 @@ class Probe:
     def __init__(self, fault: Fault | None = None) -> None:
         self.started = Counter[str]()
         self.ended: set[str] = set()
+        self.requests = Counter[str]()
         self.function_pids: list[int] = []
         self.run_id = ""
         self.reached = threading.Event()
@@ -69,11 +75,16 @@ class Probe:
     def listen(self, name: str) -> Iterator[str]:
         """Receive reports until the context ends, and yield the source of the project's module `probe`."""
         answer = self._answer
+        count_request = self._count_request
 
         class Handler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
                 with suppress(ConnectionError):
                     words = self.rfile.readline().decode().split()
+                    while words[:1] == ["POST"]:
+                        http.client.parse_headers(self.rfile)
+                        self.wfile.write(count_request(words[1].removeprefix("/")))
+                        words = self.rfile.readline().decode().split()
                     if words:
                         self.wfile.write(answer(*words))
 
@@ -92,7 +103,14 @@ class Probe:
         """Forget the executions so far."""
         self.started = Counter()
         self.ended = set()
+        self.requests = Counter()
         self.function_pids = []
+
+    def _count_request(self, tag: str) -> bytes:
+        with self._lock:
+            self.requests[tag] += 1
+            body = str(self.requests[tag])
+        return f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
 
     def _answer(self, event: str, tag: str, pid: str, run_id: str) -> bytes:
         with self._lock:

@@ -23,6 +23,7 @@ from enum import StrEnum
 from pathlib import Path
 
 from tests.reference.python.low_limits import copy_with_low_limits
+from tests.reference.python.package_generator import generate_package
 from tests.reference.python.probe import Fault, Probe
 from tests.reference.python.project_comparison import (
     Observation,
@@ -47,7 +48,10 @@ _PLAIN_DECORATORS = """\
 from time import sleep
 from types import SimpleNamespace
 
-def task(function):
+def task(function=None, **options):
+    if function is None:
+        return task
+
     def submit(*args, **kwargs):
         value = function(*[arg.result() if isinstance(arg, SimpleNamespace) else arg for arg in args], **kwargs)
         return SimpleNamespace(result=lambda: value)
@@ -58,6 +62,7 @@ def task(function):
     call.run = call
     call.submit = submit
     call.map = lambda items, **kwargs: [call(item, **kwargs) for item in items]
+    call.submit_map = lambda items, **kwargs: [submit(item, **kwargs) for item in items]
     call.options = lambda **options: call
     return call
 
@@ -71,7 +76,7 @@ class Mode(StrEnum):
 
     ONCE = "once"
     TWICE = "twice"
-    """It runs twice, with the cache, and with new files and perhaps another command line in between."""
+    """It runs twice, with the cache, and with new files, an edit or another command line in between."""
     RERUN = "rerun"
     """A call fails once, and `warrener rerun` continues."""
     CTRL_C = "ctrl-c"
@@ -96,23 +101,35 @@ class Case:
     seed: int
     mode: Mode
     has_low_limits: bool
+    is_package: bool = False
 
     @classmethod
     def from_seed(cls, seed: int) -> Case:
         """Return a seed's case in the usual mix, where a tenth are killed and a third have low limits."""
         return cls(seed, _MIX[seed % len(_MIX)], has_low_limits=seed % 3 == 2)
 
+    @classmethod
+    def for_package(cls, seed: int) -> Case:
+        """Return a seed's case for `generate_package`. A third of them run again after an edit."""
+        return cls(seed, Mode.TWICE if seed % 3 == 0 else Mode.ONCE, has_low_limits=False, is_package=True)
+
+    def generate(self) -> Project:
+        """Return the case's project."""
+        if self.is_package:
+            return generate_package(self.seed, has_edit=self.mode is Mode.TWICE)
+        return generate_project(self.seed)
+
     @property
     def name(self) -> str:
         """The name of the case's directory."""
-        return f"{self.seed}-{self.mode}-{'low' if self.has_low_limits else 'normal'}"
+        return f"{self.seed}-{self.mode}-{'low' if self.has_low_limits else 'normal'}{'-package' * self.is_package}"
 
 
 class ProjectCampaign:
     """Checks projects in a directory. Those whose server is not killed share one for each kind of limits.
 
     Attributes:
-        counts: How many calls and cache hits there have been.
+        counts: How many calls, requests and cache hits there have been.
         missing_limits: The constants that could not be lowered, because they no longer exist.
     """
 
@@ -145,7 +162,7 @@ class ProjectCampaign:
             env[variable] = str(path)
         if has_low_limits:
             env["PYTHONPATH"] = str(self._directory / "packages")
-        return env | {"WARRENER_STATE": str(state), "WARRENER_LOAD_THROTTLE": "false"}
+        return env | {"WARRENER_STATE": str(state), "WARRENER_LOAD_THROTTLE": "false", "no_proxy": "127.0.0.1"}
 
     @contextmanager
     def _serve(self, *, has_low_limits: bool) -> Iterator[None]:
@@ -164,7 +181,7 @@ class ProjectCampaign:
             server.wait()
 
     def _check_case(self, case: Case) -> Outcome:
-        project = generate_project(case.seed)
+        project = case.generate()
         directory = self._directory / case.name
         state = self._get_shared_state(has_low_limits=case.has_low_limits)
         if case.mode is Mode.KILL_SERVER:
@@ -198,7 +215,7 @@ class ProjectCampaign:
         for index, plain in enumerate(expected):
             found = script.run(index)
             outcome = compare(project, plain, found, Tolerance(may_be_cached=index > 0))
-            self._count(calls=found.started.total())
+            self._count(calls=found.started.total(), requests=found.requests.total())
             if outcome.verdict is not Verdict.EQUAL:
                 return Outcome(outcome.verdict, outcome.reason, f"in run {index + 1}\n{outcome.details}")
             self._count(cache_hits=(plain.started - found.started).total())
@@ -236,8 +253,8 @@ def _install(
     with probe.listen(directory.parent.name) as probe_source:
         sources = project.sources | {"probe.py": probe_source}
         if is_plain:
-            sources["flow.py"] = sources["flow.py"].replace("from warrener import", "from plain import")
-            sources["plain.py"] = _PLAIN_DECORATORS
+            sources["warrener.py"] = _PLAIN_DECORATORS
+            env = env | {"PYTHONDONTWRITEBYTECODE": "1"}  # Bytecode would hide an edit within the same second.
         _write_files(directory, sources)
         yield _Script(project, directory, env, probe)
 

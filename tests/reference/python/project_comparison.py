@@ -23,6 +23,7 @@ _EXPLANATION_PATTERN = re.compile(
     re.IGNORECASE,
 )
 """The line of a failure with which Warrener refuses to go on. Any other failure is wrong."""
+_CHANGED_ARGUMENT_PATTERN = re.compile(r"has changed its argument (\w+)")
 
 
 class Verdict(StrEnum):
@@ -31,6 +32,8 @@ class Verdict(StrEnum):
     EQUAL = "equal"
     REFUSED = "refused"
     """The run has failed with an explanation, and what finished calls had written is intact."""
+    OUTDATED = "outdated"
+    """The function uses the original of a changed argument. The run has failed with its name, before any damage."""
     REPEATED = "repeated"
     """A linked run had to repeat a call whose files were gone. It also repeated later calls, as documented."""
     WRONG = "wrong"
@@ -61,6 +64,7 @@ class Observation:
     started: Counter[str]
     ended: set[str]
     function_executions: int
+    requests: Counter[str]
 
 
 @dataclass(frozen=True)
@@ -90,12 +94,16 @@ def observe(directory: Path, probe: Probe, result: str | None, error: str) -> Ob
 
     files = {normalize(name): _read_lines(path) for name, path in sorted(paths.items())}
     value = None if result is None else json.loads(normalize(result))
-    return Observation(value, error, files, probe.started, probe.ended, len(probe.function_pids))
+    return Observation(value, error, files, probe.started, probe.ended, len(probe.function_pids), probe.requests)
 
 
 def compare(project: Project, plain: Observation, found: Observation, tolerance: Tolerance) -> Outcome:
     """Compare a run under Warrener with the same run under plain Python."""
     assert plain.result is not None, plain.error
+    if repeated_requests := found.requests - plain.requests:
+        return Outcome(Verdict.WRONG, "repeated requests", str(sorted(repeated_requests)))
+    if project.outdated_argument or _CHANGED_ARGUMENT_PATTERN.search(found.error):
+        return _judge_changed_argument(project, plain, found)
     if found.result is None:
         return _judge_failure(plain, found)
     extra = set(found.started - plain.started)
@@ -125,7 +133,9 @@ def compare(project: Project, plain: Observation, found: Observation, tolerance:
     missing = [tag for tag in plain.started - found.started if get_step(tag) not in cached_steps]
     if missing:
         problems["missing calls"] = str(missing)
-    if found.function_executions != 1 and not (is_disturbed or project.sleeps):
+    if plain.requests - found.requests:
+        problems["missing requests"] = str(sorted(plain.requests - found.requests))
+    if found.function_executions != plain.function_executions and not (is_disturbed or project.sleeps):
         problems["replay without a cause"] = f"{found.function_executions} executions"
     if problems:
         details = "\n".join(f"{kind}: {text}" for kind, text in problems.items())
@@ -145,6 +155,19 @@ def get_step(tag: str) -> int:
 def get_parallel_group(tag: str) -> str:
     """Return a text that only calls which run in parallel have in common."""
     return tag.partition("/")[0] + "/" * ("/" in tag)
+
+
+def _judge_changed_argument(project: Project, plain: Observation, found: Observation) -> Outcome:
+    named = _CHANGED_ARGUMENT_PATTERN.search(found.error)
+    if named is None:
+        return Outcome(Verdict.WRONG, "used an outdated original", found.error or str(found.result))
+    if any(set(lines) - set(plain.files.get(name, ())) for name, lines in found.files.items()):
+        return Outcome(Verdict.WRONG, "refused after damage", f"wrote {found.files}\n{found.error}")
+    if named[1] == project.outdated_argument:
+        return Outcome(Verdict.OUTDATED, details=found.error)
+    if project.reads_unchanged_part:
+        return Outcome(Verdict.REFUSED, "read an unchanged part of a changed argument", found.error)
+    return Outcome(Verdict.WRONG, "refused although the original is not used", found.error)
 
 
 def _judge_failure(plain: Observation, found: Observation) -> Outcome:

@@ -152,6 +152,8 @@ class Project:
         cached_steps: The steps that have a call with `cache=True`.
         submitting_steps: The steps with futures, where one failure ends the function while other calls are running.
         sleeps: Whether the function calls `sleep`, after which it may be replayed.
+        outdated_argument: The name of an argument that a task changes, and whose original the function then uses.
+        reads_unchanged_part: Whether the function reads a part of such an original that the task has left alone.
     """
 
     sources: dict[str, str] = field(default_factory=dict)
@@ -162,6 +164,8 @@ class Project:
     cached_steps: set[int] = field(default_factory=set)
     submitting_steps: set[int] = field(default_factory=set)
     sleeps: bool = False
+    outdated_argument: str = ""
+    reads_unchanged_part: bool = False
 
 
 def generate_project(seed: int) -> Project:

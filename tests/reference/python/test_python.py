@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -29,13 +30,18 @@ def test_workflows_do_what_plain_python_does(tmp_path: Path, seeds: range, *, ki
 
 
 @pytest.mark.parametrize(
-    ("seeds", "max_refused"), [(range(4), 0), pytest.param(range(4, 46), 3, marks=pytest.mark.slow)]
+    ("seeds", "package_seeds", "max_refused"),
+    [(range(1, 4), [14], 0), pytest.param([0, *range(4, 46)], range(25), 3, marks=pytest.mark.slow)],
 )
-def test_scripts_with_shared_files_do_what_plain_python_does(tmp_path: Path, seeds: range, max_refused: int) -> None:
+def test_scripts_with_shared_files_do_what_plain_python_does(
+    tmp_path: Path, seeds: Sequence[int], package_seeds: Sequence[int], max_refused: int
+) -> None:
+    cases = [*map(Case.from_seed, seeds), *map(Case.for_package, package_seeds)]
     campaign = ProjectCampaign(tmp_path)
-    outcomes = {case.name: outcome for case, outcome in campaign.check([Case.from_seed(seed) for seed in seeds])}
+    outcomes = {case.name: outcome for case, outcome in campaign.check(cases)}
     assert {name: outcome for name, outcome in outcomes.items() if outcome.verdict is Verdict.WRONG} == {}
     refused = {name: outcome for name, outcome in outcomes.items() if outcome.verdict is Verdict.REFUSED}
     assert len(refused) <= max_refused, refused
     assert campaign.counts["calls"] > 5 * len(seeds)
+    assert campaign.counts["requests"] > 0
     assert campaign.missing_limits == []
