@@ -59,7 +59,6 @@ from warrener.sdk.encoding import (
     get_tag,
 )
 from warrener.sdk.file_access import FileWatcher, is_declared, list_file_versions, list_written_files
-from warrener.sdk.job_effects import JobEffects
 from warrener.sdk.random_streams import separate_streams
 from warrener.sdk.serialization import INLINE_BYTES, INLINE_ITEM_BYTES, Decoder, Encoder
 from warrener.sdk.side_effects import is_user_code
@@ -69,6 +68,7 @@ from warrener.sdk.storage import ValueStore, list_tree
 
 if TYPE_CHECKING:
     from warrener.sdk.caller_state import ImportValues
+    from warrener.sdk.job_effects import JobEffects
 
 CALL_ENV_PREFIX = "WARRENER_CALL_"
 ORIGINS_FILE = ".origins.json"
@@ -290,6 +290,8 @@ class FunctionCall:
 
     def run(self) -> dict[str, Any]:
         """Call the function, and return the job's answer."""
+        from warrener.sdk.job_effects import JobEffects  # Services import this module for its constants.
+
         request = self._request
         placed = list_file_versions(self._directory) if request["is_strict"] else {}
         given = list_file_versions(self._arguments)

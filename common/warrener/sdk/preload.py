@@ -31,7 +31,15 @@ _FILE_CLASSES = frozenset({io.IOBase, io.TextIOWrapper, io.BufferedWriter, io.Bu
 PRELOAD_VARIABLE = "WARRENER_PRELOAD"
 """Has a JSON list: the path of `fork_server.py`, the directory of the attempts, and the names of the modules."""
 _IDLE_TIMEOUT_S = 60.0
-_JOB_MODULES = ("cloudpickle", "hmac", "sqlite3", "traceback", "warrener.sdk.decorators", "warrener.sdk.exceptions")
+_JOB_MODULES = (
+    "cloudpickle",
+    "hmac",
+    "sqlite3",
+    "traceback",
+    "warrener.sdk.decorators",
+    "warrener.sdk.exceptions",
+    "warrener.sdk.job_effects",
+)
 """What every job would otherwise import for itself."""
 _SERVER_MODULES = ("fork_server", "host_limits", "runner", "system")
 

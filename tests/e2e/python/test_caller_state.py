@@ -226,13 +226,13 @@ STAGE = contextvars.ContextVar("stage", default="production")
 SHARED = {"lock": threading.Lock(), "db.url": "production", 1: "one", "removed": True}
 OFFSET = 1
 
-STARTED = time.time_ns()
+START_NS = time.time_ns()
 
 class Clock(enum.Enum):
-    STARTED = STARTED
+    STARTED = START_NS
 
 class Settings(pydantic.BaseModel):
-    started: int = STARTED
+    started: int = START_NS
     is_dry_run: bool = False
 
 class Base:

@@ -110,6 +110,7 @@ def test_commands_and_functions_exchange_values_and_files(project: Terminal) -> 
     assert done.stdout == repr((["IT'S\nA B\nfrom python\n"], ["it's\n", "a b\n"])) + "\n", done.stderr
 
 
+@pytest.mark.slow
 def test_deployed_graph_gives_the_same_result(client: Client) -> None:
     assert run_as_deployed(client, examples.graph, {"n": 2}) == examples.graph.run(2)
     with pytest.raises(TaskFailedError, match="ValueError: chosen") as raised:
