@@ -78,10 +78,10 @@ def _compute_checksum(value: Any) -> bytes | None:
 
 def list_parts(value: Any) -> Mapping[Any, Any] | None:
     """Return the parts of a collection by their positions, or those of the user's own object by their names."""
-    from warrener.sdk.code_references import is_user_module
-
     if isinstance(value, (list, tuple, dict)):
         return dict(enumerate(value.values() if isinstance(value, dict) else value))
+    from warrener.sdk.code_references import is_user_module
+
     kind = type(value)
     is_record = kind.__name__ in ("SimpleNamespace", "Namespace") or is_user_module(sys.modules.get(kind.__module__))
     return _list_attributes(value) if is_record and not callable(value) and kind.__base__ is object else None
@@ -147,6 +147,8 @@ class _Comparison:
         for key, part in old.items():
             if key in new and not (key in initial and initial[key] is new[key]) and not self._is_same(part, new[key]):
                 names.append(key)
+            if len(names) > _MAX_CHANGES:
+                break
         if 0 < len(names) <= _MAX_CHANGES and type(names[0]) is str:
             return [(tuple(sorted(names)),)]
         return [()] if names or has_other_keys else []
