@@ -389,7 +389,7 @@ class Caller:
     def capture(
         self, function: Any, *,
         own_variables: Collection[str] = (), has_own_environment: bool = False, has_callbacks: bool = False,
-        others: Iterable[Any] = (),
+        others: Iterable[Any] = (), named_environment: dict[str, str] | None = None,
     ) -> dict[str, Any]:  # fmt: skip
         """Return the hidden arguments for a call, in encoded form. Those that would be empty are left out.
 
@@ -399,12 +399,18 @@ class Caller:
             has_own_environment: Whether the job keeps what its own import computes.
             has_callbacks: Whether the call's arguments may contain functions.
             others: Further functions and classes that the job is known to use.
+            named_environment: Gets a digest of each environment variable that the function may read.
 
         Raises:
             SerializationError: If a variable has changed, but cannot be sent.
         """
         finder = self._baseline.create_finder()
         reads = self._baseline.list_reads(function, finder, has_callbacks=has_callbacks, others=others)
+        if named_environment is not None:
+            from warrener.sdk.environment_reads import list_named_variables
+
+            named = list_named_variables(finder.code, finder.names, (read.value for read in reads))
+            named_environment |= {name: self._hash(os.environ[name]) for name in named if name not in own_variables}
         digests = {read.name: read.digest for read in reads}
         values = {read.name: [self._refer(read), read.is_same_object] for read in reads if read.is_changed}
         state: dict[str, Any] = {"values": values}

@@ -371,6 +371,7 @@ class Driver:
         self._generators: dict[int, object] = {}
         self._map_states: dict[tuple[str, bool], tuple[dict[str, Any], dict[str, Any]]] = {}
         self._task_roots: frozenset[int] | None = None
+        self._named_environment: dict[str, str] = {}
         self.fingerprints: Fingerprints | None = None
         """The host sets this, unless the package comes from version 0.3."""
         self._worker_states: dict[str, dict[str, str]] = {}
@@ -881,6 +882,9 @@ class Driver:
         if call.kind == "task":
             self._add_caller_state(call, options)
             self._add_fingerprint(call, options, [future.call for future in futures])
+            if self._named_environment and "fingerprint" in call.fields:
+                text = json.dumps([call.fields["fingerprint"], self._named_environment])
+                call.fields = {**call.fields, "fingerprint": hashlib.sha256(text.encode()).hexdigest()}
         replace_futures(options, futures.append)
         call.after = [need.call for need in needs]
         call.needs = [*dict.fromkeys([*(future.call for future in futures), *call.after])]
@@ -926,11 +930,13 @@ class Driver:
                 self.fingerprints.find_task(task.function, pickled[start:]) if self.fingerprints else None
             )
             own = {name: options.get(name) for name in ("env", "secrets")}
+            self._named_environment = {}
             hidden |= self._host.get_caller().capture(
                 task.function,
                 own_variables=[name for variables in own.values() for name in variables or ()],
                 has_own_environment=any(value != self._main.defaults.get(name) for name, value in own.items()),
                 has_callbacks=key[1],
+                named_environment=self._named_environment if options.get("cache") else None,
             )
             self._map_states = {key: (fields, hidden)}
         call.fields, hidden = self._map_states[key]
@@ -950,6 +956,7 @@ class Driver:
         call.roots = fingerprints.add_variables(roots, digests)
         digest, argument = fingerprints.compute(call.roots, is_cached=bool(options.get("cache")))
         details = {"earlier": call.fields["fingerprint"], "unread": fingerprints.list_unread(call.roots, digests)}
+        details["parts"] = argument["parts"] | {f"${name}": one[:8] for name, one in self._named_environment.items()}
         self._values.add_hidden_arguments(call.arguments, {CODE_ARGUMENT: {**argument, **drop_empty(details)}})
         call.fields = {**call.fields, "fingerprint": digest}
 

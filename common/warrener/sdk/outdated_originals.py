@@ -79,8 +79,9 @@ class OutdatedOriginals:
         if self._outdated and (change := self._find(value, _MAX_DEPTH)):
             sys.settrace(None)
             self._abort(
-                f"{change}, but only in its own copy, and the workflow {use}. Return the changed value from the task, "
-                "and use that; or, if the change is not meant for the caller, write @task(private_arguments=True)"
+                f"{change}, but only in its own copy, and the workflow {use}. Let the task return the changed value, "
+                "and use only that, as in rows = clean(rows); or, if the change is not meant for the caller, "
+                "write @task(private_arguments=True)"
             )
 
     def watch(self) -> None:

@@ -181,6 +181,11 @@ class ReadFinder:
         self._seen: dict[int, Any] = {}
         self._found: set[str] = set()
 
+    @property
+    def code(self) -> list[Any]:
+        """The functions, classes and modules that it has reached."""
+        return [*self._seen.values()]
+
     def iter_reads(self, roots: Iterable[Any]) -> Iterator[Variable]:
         """Yield each variable that some functions or classes can read, unless an earlier call has yielded it."""
         pending = [*roots]

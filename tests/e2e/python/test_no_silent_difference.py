@@ -162,3 +162,25 @@ def test_changed_argument_fails_only_a_function_that_uses_the_original(terminal:
     assert "flow.py:20: drop_missing has changed its argument readings" in cached.stdout + cached.stderr
     (tmp_path / "flow.py").write_text(CHANGES.format(options="private_arguments=True"))
     assert "Returned: -323.0" in terminal.check_output("run", "flow.py")
+
+
+NAMED_VARIABLE = """
+import os
+from warrener import task, workflow
+
+@task(cache=True)
+def read_limit():
+    return os.getenv("MIN_AMOUNT", "none")
+
+@workflow
+def flow():
+    return "limit " + read_limit()
+"""
+
+
+def test_cached_task_runs_again_if_a_variable_that_it_names_has_changed(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(NAMED_VARIABLE)
+    assert "limit 11" in terminal.run("run", "flow.py", MIN_AMOUNT="11").stdout
+    assert "limit 12" in terminal.run("run", "flow.py", MIN_AMOUNT="12").stdout
+    assert "$MIN_AMOUNT changed" in terminal.check_output("status", "last")
+    assert "1 cached" in terminal.run("run", "flow.py", MIN_AMOUNT="12", UNREAD="1").stdout
