@@ -1098,6 +1098,8 @@ class Driver:
         if call.kind == "task" and get_tag(output) == "result" and CHANGED_ARGUMENTS in output:
             call.end = {**call.end, "output": output[VALUE]}
             call.changes = output[CHANGED_ARGUMENTS]
+        elif call.kind == "task" and CHANGED_ARGUMENTS in (end.get("exception") or ()):
+            call.changes = end["exception"][CHANGED_ARGUMENTS]
         else:
             call.originals = {}
         call.error = error

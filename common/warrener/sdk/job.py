@@ -398,7 +398,10 @@ class FunctionCall:
         details = self.format_traceback(error) if self.is_retryable else f"{message}\n"
         store = ValueStore(os.path.join(os.path.dirname(self._request["values"]), FAILURE_DIR, VALUES_DIR))
         answer = {"error": _shorten(message, _MAX_MESSAGE_LENGTH), "retry": self.is_retryable}
-        return {**answer, "exception": self.encode_exception(error, details, store)}, details
+        exception = self.encode_exception(error, details, store)
+        if changes := self._list_changed_arguments():  # The caller may catch the exception, and go on.
+            exception[CHANGED_ARGUMENTS] = changes
+        return {**answer, "exception": exception}, details
 
     def encode_exception(self, error: BaseException, traceback_text: str, store: ValueStore) -> dict[str, Any]:
         """Return the JSON form of an exception, without the job's secrets. Its large parts go to `store`."""

@@ -2,19 +2,21 @@
 
 In plain Python, the function would see that change. Once it has waited for such a call, the changed objects are
 *outdated*, and it must not pass them on, return them or read them. As long as any of them is still referenced, a trace
-function sees each variable that the user's code loads, and follows the attributes and subscripts after it. So
-`rows = clean(rows)` and `tables["a"] = clean(tables["a"])` are fine, and so is a branch that is not taken, or
-`order.name` if the task has only assigned `order.total`.
+function sees each variable that the user's code loads, and follows the attributes and subscripts after it. So `rows =
+clean(rows)` and `tables["a"] = clean(tables["a"])` are fine, and so is a branch that is not taken, or `order.name` if
+the task has only assigned `order.total`. What was made from the original before the call counts too, if it follows its
+changes: a view, an iterator, a bound method, or an array with the same memory.
 """
 
 from __future__ import annotations
 
+import gc
 import operator
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, Sequence, ValuesView
 from contextlib import suppress
 from functools import lru_cache
-from types import CodeType, FrameType, FunctionType, ModuleType
+from types import BuiltinMethodType, CodeType, FrameType, FunctionType, GeneratorType, MethodWrapperType, ModuleType
 from typing import Any, NamedTuple, NoReturn
 
 from warrener.sdk.changed_arguments import list_parts
@@ -30,6 +32,8 @@ _BLIND_METHODS = frozenset({"append", "extend", "insert", "keys", "clear", "upda
 """The methods of a collection that do not look at what it has."""
 _KEY_FUNCTIONS = frozenset({"list", "tuple", "set", "sorted", "enumerate", "zip"})
 """The functions that see only the keys of a dictionary."""
+_ARRAY_SHAPES = frozenset({"shape", "dtype", "ndim", "size"})
+_VIEWS = (KeysView, ValuesView, ItemsView, Iterator, BuiltinMethodType, MethodWrapperType)
 _OPERATORS = {"+": operator.add, "-": operator.sub, "*": operator.mul}
 _MISSING = object()
 
@@ -121,7 +125,7 @@ class OutdatedOriginals:
         if self._events >= len(self._outdated):
             self._events = 0
             for key in [*self._outdated]:  # A holder comes before its parts, and releases them.
-                if not _is_shared(self._outdated[key], 0):
+                if not (_is_shared(self._outdated[key], 0) or _has_shared_base(self._outdated[key].value)):
                     del self._outdated[key]
             if not self._outdated:
                 self._harmless.clear()
@@ -135,15 +139,19 @@ class OutdatedOriginals:
                 return step.operand if step.action == "constant" else _MISSING
             return variables[step.operand] if step.operand in variables else frame.f_globals.get(step.operand, _MISSING)
 
-        value = read(steps[position])
+        value = {**variables} if steps[position].operand == "locals" else read(steps[position])
         end = position + 1
         while type(value) not in _SCALARS:
             action, key, following = _read_access(value, steps, end, read)
             original = self._outdated.get(id(value))
             if original and not self._admit(original, key, is_store=action == "store"):
                 break
+            if not original and not _is_array(value) and self._find_viewed(value):
+                break
             if action == "store":
                 return
+            if action == "attribute" and _is_array(value) and key not in _ARRAY_SHAPES:
+                break
             part = _get_attribute(value, key) if action == "attribute" else _get_item(value, key)
             if action == "attribute" and part is _MISSING:
                 return  # A method of the user's is traced itself.
@@ -165,12 +173,29 @@ class OutdatedOriginals:
                 del self._outdated[id(original.value)]
         return name not in original.names
 
+    def _find_viewed(self, value: Any) -> str:
+        """Return the description of the change of an outdated object that a value is a view of, if there is one."""
+        if _is_array(value):
+            overlaps = sys.modules["numpy"].shares_memory
+            arrays = (one for one in self._outdated.values() if _is_array(one.value))
+            return next((one.change for one in arrays if overlaps(one.value, value)), "")
+        if type(value) is GeneratorType:  # Only the source of a generator expression is out of the trace's sight.
+            return self._find_viewed(value.gi_frame and value.gi_frame.f_locals.get(".0"))
+        if type(value).__module__ != "builtins" or not isinstance(value, _VIEWS):
+            return ""
+        for viewed in gc.get_referents(value):
+            if id(viewed) in self._outdated:
+                return self._outdated[id(viewed)].change
+        return ""
+
     def _find(self, value: Any, depth: int) -> str:
         """Return the description of the change of an outdated object in a value, if there is one."""
         if id(value) in self._outdated:
             return self._outdated[id(value)].change
         if type(value) in _SCALARS or not depth:
             return ""
+        if change := self._find_viewed(value):
+            return change
         is_collection = isinstance(value, (list, tuple, dict, set))
         if is_collection and id(value) in self._harmless and self._harmless[id(value)][1] == len(value):
             return ""
@@ -191,6 +216,8 @@ def is_referenced(arguments: Any, name: Any, depth: int = 2) -> bool:
     if _is_shared(arguments, name):
         return True
     value = arguments[name]
+    if _has_shared_base(value):
+        return True
     if not depth or type(value) not in (list, tuple, dict):
         return list_parts(value) is not None
     keys = value if isinstance(value, dict) else range(len(value))
@@ -200,6 +227,15 @@ def is_referenced(arguments: Any, name: Any, depth: int = 2) -> bool:
 def _is_shared(holder: Any, key: Any) -> bool:
     """Return whether an item has other references than that of its holder, and the one for this call."""
     return sys.getrefcount(holder[key]) > 2  # noqa: PLR2004
+
+
+def _is_array(value: Any) -> bool:
+    return isinstance(value, getattr(sys.modules.get("numpy"), "ndarray", ()))
+
+
+def _has_shared_base(value: Any) -> bool:
+    """Return whether a value is a view of an array to which something else refers."""
+    return _is_array(value) and value.base is not None and sys.getrefcount(value.base) > 2  # noqa: PLR2004
 
 
 def _is_users(frame: FrameType) -> bool:
@@ -240,6 +276,9 @@ def _read_access(value: Any, steps: Sequence[_Step], start: int, read: Callable[
 def _compute(step: _Step, stack: list[Any]) -> bool:
     """Apply a step of a key's expression to its operands, if that runs none of the user's code."""
     counts = {"attribute": 1, "format": 1, "operator": 2, "item": 2, "slice": step.operand, "join": step.operand}
+    if step.action == "tuple" and 0 < step.operand <= len(stack):
+        stack[-step.operand :] = [tuple(stack[-step.operand :])]
+        return True
     count = counts.get(step.action)
     if count is None or len(stack) < count:
         return False
@@ -282,12 +321,14 @@ def _get_attribute(value: Any, name: str) -> Any:
 
 def _get_item(collection: Any, key: Any) -> Any:
     """Return an item of a plain collection, without running any of the user's code."""
-    if type(key) in _SCALARS or type(key) in (tuple, slice):
+    if all(type(one) in _SCALARS or type(one) is slice for one in (key if type(key) is tuple else (key,))):
         with suppress(LookupError, TypeError):
             if isinstance(collection, dict):
                 return dict.get(collection, key)
             if type(collection) in (list, tuple):
                 return collection[key]
+            if _is_array(collection):  # An element would be a copy.
+                return collection[(*key, ...) if type(key) is tuple else (key, ...)]
     return _MISSING
 
 
@@ -338,6 +379,6 @@ def _make_step(name: str, operand: Any, text: str) -> _Step:
         "LOAD_ATTR": "attribute", "LOAD_METHOD": "attribute", "STORE_ATTR": "store attribute", "GET_ITER": "iterate",
         "STORE_SUBSCR": "store item", "DELETE_SUBSCR": "store item", "STORE_FAST": "store", "CALL": "call",
         "CALL_FUNCTION": "call", "CALL_METHOD": "call", "CONTAINS_OP": "contains", "BUILD_SLICE": "slice",
-        "BUILD_STRING": "join",
+        "BUILD_STRING": "join", "BUILD_TUPLE": "tuple",
     }  # fmt: skip
     return _Step(actions.get(name, "other"), operand)

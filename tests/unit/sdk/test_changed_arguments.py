@@ -124,6 +124,10 @@ def run_function(body: str) -> str:
     "model = clean(Model(rows), 'x.weights = []')\nsum(rows)",
     "clean(model, 'x.weights = []')\nmodel.name; model.get_name()", "clean(tables, 'del x[\"a\"]')\ntables['b']",
     "model.weights = clean(model, 'x.weights = []').weights\nrepr(model)",
+    "a = np.ones(4)\nfor n in range(0, len(a), 2): clean(a[n : n + 2], 'x *= 2')\na.shape, len(a)",
+    "a = np.ones((2, 2))\nfor n in range(2): clean(a[:, n], 'x *= 2')",
+    "a = np.ones(4)\nclean(a + 1, 'x *= 2')\na.sum()",
+    "left = iter(lists)\nclean(next(left))\nclean(next(left))", "rows = clean(rows)\nstr(locals())",
 ])  # fmt: skip
 def test_function_that_does_not_use_the_original_goes_on(body: str) -> None:
     assert run_function(body) == ""
@@ -144,6 +148,10 @@ def test_function_that_does_not_use_the_original_goes_on(body: str) -> None:
     "clean(tables)\nlist(tables.values())", "clean(model, 'x.weights = []')\nmodel.get_weights()",
     "clean(model, 'x.fitted = 1')\nmodel.fitted", "clean(tables, 'del x[\"a\"]')\ntables['a']",
     "clean(tables, 'del x[\"a\"]')\nlen(tables)", "clean(tables, 'del x[\"a\"]')\ntables.keys()",
+    "a = np.ones(4)\nclean(a[:2], 'x *= 2')\na.sum()", "a = np.ones(4)\nv = a[:2]\nclean(a, 'x *= 2')\nv[0]",
+    "a = np.ones(4)\nclean(a[:2], 'x *= 2')\na[1]", "keys = tables.keys()\nclean(tables, 'x[1] = 1')\nlen(keys)",
+    "later = (n for n in rows)\nclean(rows)\nlist(later)", "count = rows.count\nclean(rows)\ncount(1)",
+    "clean(rows)\n'{rows}'.format(**locals())",
 ])  # fmt: skip
 def test_function_that_uses_the_original_fails(body: str) -> None:
     assert run_function(body).startswith("clean has changed its argument rows, but only in its own copy")
