@@ -255,6 +255,8 @@ class DriverProcess:
         if "error" in end:
             end["error"] = end["error"].encode("utf-8", "replace").decode()[:_MAX_MESSAGE_LENGTH]
         if os.getpid() == self._pid:
+            if (logging := sys.modules.get("logging")) is not None:
+                logging.shutdown()  # A handler may hold records back.
             if self._effects is not None:
                 self._effects.end_turn()
             is_replayable = self._effects is not None and self._effects.is_safe_to_replay()

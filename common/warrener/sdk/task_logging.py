@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from warrener.sdk.code_references import is_user_module
+from warrener.sdk.encoding import SerializationError
 
 _ROOT = ""
 _STREAMS = ("stdout", "stderr")
@@ -31,7 +32,7 @@ def show_own_records() -> None:
     logging: Any = sys.modules.get("logging")
     if logging is None or logging.root.handlers or type(logging.root.level) is not int:
         return
-    logging.lastResort = logging.StreamHandler()
+    logging.lastResort = _create_fallback()
     logging.lastResort.setFormatter(logging.Formatter("%(levelname)s %(name)s: %(message)s"))
     if logging.root.level != logging.WARNING:
         return
@@ -45,6 +46,14 @@ def show_own_records() -> None:
 
     logging.Logger.getEffectiveLevel = get_effective_level
     logging.root.setLevel(_DefaultLevel(logging.WARNING))
+
+
+def _create_fallback() -> Any:
+    """Return a handler for the task's log, which is stored, and so gets only the warnings of libraries."""
+    logging = sys.modules["logging"]
+    handler = logging.StreamHandler()
+    handler.addFilter(lambda record: record.levelno >= logging.WARNING or _is_own(logging.getLogger(record.name)))
+    return handler
 
 
 def _is_own(logger: Any) -> bool:
@@ -72,6 +81,8 @@ def describe_loggers() -> dict[str, dict[str, Any]]:
     found = {name: _describe_logger(logger) for name, logger in loggers.items() if isinstance(logger, logging.Logger)}
     if logging.root.manager.disable:
         found[_ROOT]["disable"] = logging.root.manager.disable
+    if logging.getLogRecordFactory() is not logging.LogRecord:
+        found[_ROOT]["factory"] = _pickle(logging.getLogRecordFactory())
     return {name: settings for name, settings in found.items() if settings}
 
 
@@ -87,7 +98,7 @@ def _describe_logger(logger: Any) -> dict[str, Any]:
     if (logger.handlers or logger.filters or not logger.propagate) and not _is_librarys(logger):
         settings |= {
             "handlers": [*filter(None, map(_describe_handler, logger.handlers))] or None,
-            "filters": _pickle(logger.filters) if logger.filters else None,
+            "filters": _describe_filters(logger) or None,
             "propagate": None if logger.propagate else False,
         }
     return {name: value for name, value in settings.items() if value is not None}
@@ -104,24 +115,38 @@ def _find_stream(handler: Any) -> str | None:
     return next((name for name in _STREAMS if stream in (getattr(sys, name), getattr(sys, f"__{name}__"))), None)
 
 
-def _describe_handler(handler: Any) -> tuple[str, Any, int, bytes | None] | None:
-    """Return where a handler writes, its level, and its formatter and filters. One that fills memory gives None."""
+def _describe_filters(owner: Any) -> tuple[bytes | None, ...]:
+    return tuple(map(_pickle, owner.filters))
+
+
+def _describe_handler(handler: Any) -> tuple[Any, ...] | None:
+    """Return where a handler writes, its level, its formatter and its filters, or None if it discards everything."""
     logging = sys.modules["logging"]
+    if isinstance(handler, logging.NullHandler) or type(handler).__module__.startswith("_pytest"):
+        return None
+    stream = getattr(handler, "stream", None)
     target: Any
+    if isinstance(getattr(handler, "target", None), logging.Handler):  # It only delays the records of another one.
+        inner = _describe_handler(handler.target)
+        return inner and (*inner[:2], handler.level, inner[3], _describe_filters(handler) + inner[4])
     if isinstance(handler, logging.FileHandler):
         kind = "file"
         target = (handler.baseFilename, handler.encoding)
-        _append_from_now_on(handler.stream)
+        _append_from_now_on(stream)
     elif isinstance(handler, logging.StreamHandler):
         kind = "stream"
         target = _find_stream(handler)
+        path = getattr(stream, "name", None)
+        if target is None and isinstance(path, str) and os.path.isfile(path):  # noqa: PTH113
+            kind = "file"
+            target = (os.path.abspath(path), getattr(stream, "encoding", None))  # noqa: PTH100
+            _append_from_now_on(stream)
     else:
         kind = "object"
         attributes = {name: value for name, value in vars(handler).items() if name != "lock"}
-        is_useful = not (isinstance(handler, logging.NullHandler) or type(handler).__module__.startswith("_pytest"))
         # A handler for a socket connects again when it has none.
-        target = is_useful and _pickle((type(handler), attributes | dict.fromkeys(attributes.keys() & {"sock"})))
-    return (kind, target, handler.level, _pickle((handler.formatter, handler.filters))) if target else None
+        target = _pickle((type(handler), attributes | dict.fromkeys(attributes.keys() & {"sock"})))
+    return kind, target, handler.level, _pickle(handler.formatter), _describe_filters(handler)
 
 
 def _append_from_now_on(stream: Any) -> None:
@@ -141,38 +166,58 @@ def _pickle(value: Any) -> bytes | None:
 
 
 def apply_changes(loggers: Mapping[str, Mapping[str, Any]]) -> None:
-    """Give some loggers of this process the settings from `describe_changes`."""
+    """Give some loggers of this process the settings from `describe_changes`.
+
+    Raises:
+        SerializationError: If a filter is missing here. It may be what keeps a password out of the log.
+    """
     import logging
 
     for name, settings in loggers.items():
         logger = logging.getLogger(name)
-        if _describe_logger(logger) == settings:
-            continue
         logger.setLevel(settings.get("level", logging.WARNING if name == _ROOT else logging.NOTSET))
         logger.disabled = settings.get("disabled", False)
         if not _is_librarys(logger):
-            logger.handlers[:] = filter(None, (_create_handler(*one) for one in settings.get("handlers", ())))
-            logger.filters[:] = _load(settings.get("filters")) or ()
+            own = {_describe_handler(handler): handler for handler in logger.handlers}  # The import has made these.
+            logger.handlers[:] = [own.get(one) or _create_handler(logger, one) for one in settings.get("handlers", ())]
+            if (filters := settings.get("filters", ())) != _describe_filters(logger):
+                logger.filters[:] = _load_filters(logger, filters)
             logger.propagate = settings.get("propagate", True)
         if "disable" in settings:
             logging.disable(settings["disable"])
+        if logging.getLogRecordFactory() is logging.LogRecord and (factory := _load(settings.get("factory"))):
+            logging.setLogRecordFactory(factory)
 
 
-def _create_handler(kind: str, target: Any, level: int, formatting: bytes | None) -> Any:
-    """Return a handler. If this host cannot reach its destination, it writes to the task's log."""
+def _create_handler(logger: Any, description: tuple[Any, ...]) -> Any:
+    """Return a handler. If this process cannot reach its destination, it writes to the task's log."""
     import logging
 
-    handler: Any = logging.StreamHandler(getattr(sys, target if kind == "stream" else "stderr"))
-    if kind == "file":
+    kind, target, level, formatter, filters = description
+    handler = _create_fallback()
+    if kind == "stream" and target:
+        handler = logging.StreamHandler(getattr(sys, target))
+    elif kind == "file":
         with suppress(OSError):
             handler = logging.FileHandler(target[0], encoding=target[1])
     elif kind == "object" and (loaded := _load(target)):
         handler = object.__new__(loaded[0])
-        vars(handler).update(loaded[1])
+        vars(handler).update(loaded[1], filters=[])
         handler.createLock()
     handler.setLevel(level)
-    handler.formatter, handler.filters = _load(formatting) or (None, [])
+    handler.formatter = _load(formatter)
+    handler.filters += _load_filters(logger, filters)
     return handler
+
+
+def _load_filters(logger: Any, pickles: Iterable[bytes | None]) -> list[Any]:
+    filters = [*map(_load, pickles)]
+    if any(one is None for one in filters):
+        raise SerializationError(
+            f"a filter of the logger {logger.name} cannot be sent from the caller's process; configure that logger at "
+            "the top level of the task's module, or use a filter that can be pickled"
+        )
+    return filters
 
 
 def _load(data: bytes | None) -> Any:
