@@ -1,9 +1,10 @@
 """Decides whether a command starts a new run or continues an earlier one, and stops abandoned runs.
 
 The server holds what is needed to find a run again. A run has one tag for the workflow's directory, and one for its
-*work*: the definition, which includes the digest of the code, and the parameters. Its idempotency key adds the ID of
-the previous run of the same work. Identical commands therefore compute the same key, even on different hosts, and the
-server creates one run for them. The server also checks whether the files that a run has read have changed.
+*work*: the definition, which includes the digest of the code, and the parameters. A Python run has another tag for
+Warrener's version. Its idempotency key adds the ID of the previous run of the same work. Identical commands therefore
+compute the same key, even on different hosts, and the server creates one run for them. The server also checks whether
+the files that a run has read have changed.
 
 The server cannot know whether a command is still alive, so that one fact is local. While a command follows a run, it
 holds a shared lock on an empty file that is named after the run's key. The kernel releases the lock however the command
@@ -57,6 +58,12 @@ _MAX_COMPARED_RUNS = 1_000
 def is_interrupted(run: RunDetailView) -> bool:
     """Return whether a run was cancelled only because no command followed it any longer."""
     return run.state == RunState.CANCELLED and bool(run.interruption)
+
+
+def _get_version_tag() -> str:
+    from importlib.metadata import version
+
+    return f"warrener:{version('warrener')}"
 
 
 class Follower(Enum):
@@ -226,6 +233,8 @@ class RunStarter:
         with self._locks.exclusive():
             self._locks.release()
             previous = self._find_latest(WORK_TAG_PREFIX + self._work)
+            if previous is None and not force and self._workflow.function is not None:
+                self._check_for_other_version()
             while True:
                 is_own = previous is not None and previous.key.endswith(self._nonce)
                 if previous is not None and (is_own or not force) and self._can_continue(previous):
@@ -323,14 +332,36 @@ class RunStarter:
     def _is_interrupted(self, run: RunView) -> bool:
         return is_interrupted(self._client.get_status(run.id, max_tasks=0))
 
-    def _list_runs(self, tag: str, states: Sequence[str] = (), limit: int = 1) -> list[RunView]:
+    def _list_runs(
+        self, tag: str, states: Sequence[str] = (), limit: int = 1, workflow: str | None = None
+    ) -> list[RunView]:
         project = self._options.get("project")
-        runs = self._client.list_runs(tags=[tag], state=states, limit=limit, project=project, continued=True).runs
+        runs = self._client.list_runs(
+            tags=[tag], state=states, limit=limit, project=project, workflow=workflow, continued=True
+        ).runs
         # Any member of the project can put these tags on a run.
         return [run for run in runs if self._identity is None or self._identity.user in (run.owner, run.submitted_by)]
 
-    def _find_latest(self, tag: str) -> RunDetailView | None:
-        return next((self._client.get_status(run.id, max_tasks=0) for run in self._list_runs(tag)), None)
+    def _find_latest(self, tag: str, workflow: str | None = None) -> RunDetailView | None:
+        runs = self._list_runs(tag, workflow=workflow)
+        return next((self._client.get_status(run.id, max_tasks=0) for run in runs), None)
+
+    def _check_for_other_version(self) -> None:
+        """Raise `ConflictError` if this command may be meant to resume a run that another release has started.
+
+        Each release packages Python code in its own way, so equal work does not have an equal tag.
+        """
+        run = self._find_latest(f"dir:{self._place}", self._workflow.definition.name)
+        if run is None or _get_version_tag() in run.tags:
+            return
+        is_abandoned = not run.is_finished and self._locks.get_follower(run.key) is Follower.GONE
+        if run.latest_run is None and (is_abandoned or is_interrupted(run)):
+            self._retire_abandoned()
+            raise ConflictError(
+                f"run {run.id} of {run.workflow} was interrupted under another version of Warrener, so this one cannot "
+                f"tell whether it is the same work. To continue it: warrener rerun {run.id} --watch. To start anew, "
+                "and repeat its finished calls, add --force"
+            )
 
     def _can_continue(self, run: RunDetailView) -> bool:
         """Return whether a run of the same work has a result that no command has reported yet."""
@@ -451,6 +482,7 @@ class RunStarter:
         if not detach:
             self._locks.hold(key)  # This comes first, because the command may be killed during the submission.
         tags = [*self._options.get("tags", ()), f"dir:{self._place}", WORK_TAG_PREFIX + self._work]
+        tags += [] if self._workflow.function is None else [_get_version_tag()]
         # Every run gets a limit, because a run without one cannot be given one when it is resumed.
         options = {**self._options, "key": key, "tags": tags, "max_parallel": jobs or MAX_PARALLEL, "force": force}
         workflow = self._workflow

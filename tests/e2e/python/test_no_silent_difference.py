@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.terminal import Terminal
+from tests.support.waiting import wait_until_sync
 
 
 @pytest.fixture
@@ -184,3 +185,74 @@ def test_cached_task_runs_again_if_a_variable_that_it_names_has_changed(terminal
     assert "limit 12" in terminal.run("run", "flow.py", MIN_AMOUNT="12").stdout
     assert "$MIN_AMOUNT changed" in terminal.check_output("status", "last")
     assert "1 cached" in terminal.run("run", "flow.py", MIN_AMOUNT="12", UNREAD="1").stdout
+
+
+CHANGE_BEFORE_FAILURE = """
+from warrener import task, workflow
+
+@task
+def load(rows):
+    rows.pop()
+    raise ValueError
+
+@workflow
+def flow():
+    rows = [1, 2]
+    try:
+        load(rows)
+    except ValueError:
+        return len(rows)
+"""
+
+
+def test_change_counts_although_the_task_has_then_raised(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(CHANGE_BEFORE_FAILURE)
+    done = terminal.run("run", "flow.py")
+    assert "flow.py:15: load has changed its argument rows" in done.stdout + done.stderr
+
+
+REDACTION = """
+import logging, threading
+from warrener import task, workflow
+
+@task
+def fetch():
+    logging.getLogger("json").info("GET hunter%d", 2)
+    logging.info("own record")
+
+@workflow
+def flow(has_filter: bool):
+    lock = threading.Lock()
+    handler = logging.StreamHandler() if has_filter else logging.Handler()
+    if has_filter:
+        handler.addFilter(lambda record: lock.locked())
+    else:
+        handler.emit = lambda record: lock.locked()
+    logging.basicConfig(level=logging.INFO, handlers=[handler])
+    fetch()
+"""
+
+
+def test_logging_that_cannot_reach_a_task_stores_no_record_of_a_library(terminal: Terminal, tmp_path: Path) -> None:
+    (tmp_path / "flow.py").write_text(REDACTION)
+    done = terminal.run("run", "flow.py", "-p", "has_filter=true")
+    assert "a filter of the logger root cannot be sent" in done.stdout + done.stderr
+    terminal.check_output("run", "flow.py", "-p", "has_filter=false")
+    log = terminal.run("logs", "last/fetch")
+    assert "own record" in log.stdout + log.stderr
+    assert "hunter2" not in log.stdout + log.stderr
+
+
+def test_run_that_another_version_has_left_is_not_started_again(terminal: Terminal, tmp_path: Path) -> None:
+    flow = "from warrener import sleep, workflow\n@workflow\ndef upgraded():\n    sleep({})"
+    (tmp_path / "flow.py").write_text(flow.format("'1h'"))
+    metadata = tmp_path / "earlier/warrener-0.0.1.dist-info"
+    metadata.mkdir(parents=True)
+    (metadata / "METADATA").write_text("Name: warrener\nVersion: 0.0.1\n")
+    earlier = Terminal(tmp_path, terminal.environment | {"PYTHONPATH": str(metadata.parent)})
+    with earlier.start("run", "flow.py") as command:
+        wait_until_sync(lambda: "running" in terminal.run("runs", "--workflow", "upgraded").stdout)
+        command.kill()
+    (tmp_path / "flow.py").write_text(flow.format(0))
+    assert "interrupted under another version" in terminal.run("run", "flow.py").stderr
+    terminal.check_output("run", "flow.py", "--force")

@@ -33,7 +33,7 @@ from warrener_services.gateway.web.static_files import load_static_files
 V = TypeVar("V", bound=ResponseModel)
 
 _MAX_TEXT_CHARS = 2_000
-_RESUME_TAG = re.compile(r"(dir|work):[0-9a-f]{16}")
+_RESUME_TAG = re.compile(r"(dir|work):[0-9a-f]{16}|warrener:\d[\w.+]*")
 """The tags by which `warrener run` finds a run again. They mean nothing to a reader."""
 
 
