@@ -26,7 +26,7 @@ _SECTIONS = {
         "shell", "Future", "as_completed", "wait", "now", "sleep", "approve", "wait_for", "current_run",
         "sdk.futures.CurrentRun", "File", "Dataset", "progress", "last_progress",
     ),
-    "Clients": ("Client", "client.sync_client.Run", "RunRequest", "AsyncClient"),
+    "Clients": ("Client", "client.sync_client.Run", "client.sync_client.Call", "RunRequest", "AsyncClient"),
     "Running functions elsewhere": ("Executor",),
 }  # fmt: skip
 """The names of each section, relative to `warrener`. Those with a dot are types that exported names use."""
@@ -35,7 +35,7 @@ _METHODS = {
     "AsyncClient": (),  # Its methods are those of `Client`.
     "RunRequest": (),
     "shell": ("__call__", "submit", "map", "submit_map", "options"),
-    "sdk.decorators.TaskFunction": ("submit", "map", "submit_map", "options"),
+    "sdk.decorators.TaskFunction": ("submit", "map", "submit_map", "delay", "options"),
     "sdk.decorators.WorkflowFunction": ("run", "options"),
 }
 """The methods to show, for the classes that do not show all of their public ones."""

@@ -221,7 +221,7 @@ class TaskDetailView(TaskView):
     cached_from: LongString | None = Field(default=None, description="The run that computed its cached result.")
     output: Json = None
     exception: Json = Field(
-        default=None, description="The encoded exception of a workflow function, or of one that was sent with `drive`."
+        default=None, description="The encoded exception of a workflow function, a call, or a task from `drive`."
     )
     output_length: Int64 | None = Field(
         default=None,

@@ -13,8 +13,9 @@
     requests.py                 validates and serializes the arguments of requests
     responses.py                parses responses, and decides when to retry
     submission_batcher.py       combines concurrent submissions into one request
-    function_calls.py           calls functions on users' own workers, with one run per call
-    blocking_function_calls.py  function calls for the blocking client, and a `concurrent.futures` executor
+    remote_function.py          turns a call of a function on a user's own worker into a run, and reads its result
+    function_calls.py           submits many such calls together, and polls for their results
+    blocking_function_calls.py  does so for the blocking client, in a thread
 
 The request and response models are in `warrener.api`.
 """

@@ -10,27 +10,27 @@ async with AsyncClient() as client:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from warrener.api.runs import RunRequest, SubmittedRun
 from warrener.client.connection import BusyCallback, GatewayConnection, RequestBody
 from warrener.client.endpoints.admin import AdminApi, UserApi
+from warrener.client.endpoints.calls import AsyncCall, CallApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
 from warrener.client.endpoints.run_files import RunFileApi
-from warrener.client.endpoints.runs import AsyncRun, RunApi
+from warrener.client.endpoints.runs import AsyncRun
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.endpoints.uploads import UploadApi
-from warrener.client.function_calls import FunctionCallManager, RemoteFunction, WorkerFunction
+from warrener.client.function_calls import FunctionCallManager
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
-from warrener.client.requests import DEFAULT_IN_FLIGHT
+from warrener.client.remote_function import WorkerFunction, prepare_call, prepare_map, split_options
 from warrener.client.responses import OVERLOAD_TIMEOUT_S, ConnectError, HttpResponse
 from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.config.transport_security import create_https_context
 from warrener.core.errors import ClientClosedError, describe_error
-from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:
     from warrener.config.http_clients import ProxyRouter
@@ -109,7 +109,7 @@ async def _read_in_thread(parts: Iterator[bytes]) -> AsyncIterator[bytes]:
 
 
 class AsyncClient(
-    RunApi[AsyncRun], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, ObjectApi
+    CallApi[AsyncRun, AsyncCall], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, ObjectApi
 ):
     """An asyncio client for the gateway, with the same methods as `Client`.
 
@@ -161,53 +161,53 @@ class AsyncClient(
         await self.close()
 
     async def close(self) -> None:
-        """Close the client's connections. The runs of unfinished function calls continue."""
-        await self.calls.close()
-        await self._connection.close()
+        """Store the function calls that have been made, and close the client's connections. Their runs continue.
 
-    def call(
-        self, function: WorkerFunction, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
-    ) -> asyncio.Task[Json]:
+        Raises:
+            WarrenerError: That of a call that could not be stored, unless the program has awaited that call.
+        """
+        try:
+            await self.calls.close()
+        finally:
+            await self._connection.close()
+
+    def call(self, function: WorkerFunction, /, *args: Any, **kwargs: Any) -> asyncio.Task[Any]:
         """Call a function on a user's own worker, for example `client.call("images.thumbnail", path="a.png")`.
+
+        The call is stored in the background, at the latest by `close`. To wait only for that, use `submit_call`.
 
         Args:
             function: A task that has the option `worker`, or its name as `app.function`.
-            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
-            task: Additional task fields, such as `retries` and `timeout`.
-            **args: The function's arguments, which must be JSON values if the function is given by name.
+            *args: Its positional arguments.
+            **kwargs: Its keyword arguments, and the options `once` and `task` of `submit_call`, unless the task has a
+                parameter of that name. A call by name takes only keywords, with JSON values.
 
         Returns:
             A future for the function's return value. If the function fails, the future raises `TaskFailedError` with
             the cause and the message. Cancelling the future cancels the call.
         """
-        return asyncio.create_task(self.calls.call(RemoteFunction.create(function, once=once, task=task), args))
+        kwargs, options = split_options(function, kwargs, "once", "task")
+        return self.calls.start(prepare_call(function, args, kwargs, **options))
 
-    def map(
-        self,
-        function: WorkerFunction,
-        /,
-        *,
-        in_flight: int = DEFAULT_IN_FLIGHT,
-        once: bool = False,
-        task: Mapping[str, Any] | None = None,
-        **args: Iterable[Json],
-    ) -> AsyncIterator[Json]:
+    def map(self, function: WorkerFunction, /, **kwargs: Any) -> AsyncIterator[Any]:
         """Call a function once for each set of argument values, and yield the results in order.
 
-        An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`.
+        An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`. The calls are sent in
+        bulk, as the results are iterated.
 
         Args:
             function: A task that has the option `worker`, or its name as `app.function`.
-            in_flight: The maximum number of calls that are running or whose results have not been yielded yet.
-            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
-            task: Additional task fields, such as `retries` and `timeout`.
-            **args: One iterable of values per argument. The calls stop when the shortest iterable ends.
+            **kwargs: One iterable of values per argument. The calls stop when the shortest iterable ends. The options
+                are those of `call`, and `in_flight`, the maximum number of calls whose results have not been yielded
+                yet, which is 1,000 by default.
 
         Raises:
             TaskFailedError: During iteration, for the first call that failed. The remaining calls are cancelled.
         """
-        remote_function = RemoteFunction.create(function, once=once, task=task)
-        return self.calls.map(remote_function, remote_function.zip_arguments(args, in_flight), in_flight)
+        return self.calls.map(*prepare_map(function, kwargs))
+
+    def _create_call(self, call: AsyncCall) -> AsyncCall:
+        return call
 
     def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> AsyncRun:
         return AsyncRun(self, self._connection, run, is_python=is_python)

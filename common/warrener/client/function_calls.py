@@ -8,35 +8,30 @@ restart of the gateway, and its idempotency key prevents a duplicate run.
 from __future__ import annotations
 
 import asyncio
-import json
-import secrets
 import time
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from datetime import timedelta
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Generator,
+    Iterable,
+    Iterator,
+    Sequence,
+)
 from itertools import islice
 from typing import Any
 
-from warrener.api.runs import MAX_BULK_RUNS, RunRequest, RunResult, SubmittedRun
+from warrener.api.runs import MAX_BULK_RUNS, RunResult, SubmittedRun
 from warrener.client import requests, responses
+from warrener.client.remote_function import PreparedCall
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
-from warrener.core.errors import FailureCause, GatewayUnavailableError, NotFoundError, TaskFailedError, UnavailableError
-from warrener.core.ids import sanitize_name
+from warrener.core.errors import ClientClosedError, GatewayUnavailableError, UnavailableError
 from warrener.core.json_utils import Json
-from warrener.core.run_states import RunState
-from warrener.sdk.decorators import TaskFunction
-from warrener.sdk.encoding import VALUES_DIR
-from warrener.sdk.serialization import UNLIMITED, Decoder, Encoder
-from warrener.sdk.storage import ConstantStore, ValueStore
-from warrener.sdk.task_fields import FieldBuilder
 
-WorkerFunction = str | TaskFunction[..., Any]
-"""A task that has the option `worker`, or its name as `app.function`."""
-Arguments = Mapping[str, Any]
-"""The keyword arguments of a call."""
-_NO_VALUES = ValueStore(VALUES_DIR)
 _MAX_POLLS = 4
 """The maximum number of concurrent requests that poll for results.
 
@@ -49,87 +44,30 @@ _CLOSE_TIMEOUT_S = 5.0
 """How long a closing client keeps trying to cancel the runs of cancelled calls."""
 
 
-@dataclass(frozen=True, slots=True)
-class RemoteFunction:
-    """A function on a user's own worker, wrapped in a single-task workflow with the parameter `args`."""
+class _CallTask(asyncio.Task[Any]):
+    """The task of a call, which reports when the program has asked for its outcome."""
 
-    name: str
-    definition: str
-    is_encoded: bool = False
-    """Whether it takes and returns Python values, and not only JSON."""
+    def __init__(self, call: Coroutine[Any, Any, Any], on_seen: Callable[[_CallTask], object]) -> None:
+        super().__init__(call)
+        self._on_seen = on_seen
 
-    @classmethod
-    def create(
-        cls, function: WorkerFunction, *, once: bool = False, task: Mapping[str, Any] | None = None
-    ) -> RemoteFunction:
-        """Build the workflow for a function. `task` holds additional task fields, such as `retries` and `timeout`."""
-        if isinstance(function, str):
-            fields: dict[str, Any] = {"call": {"function": function}}
-        elif getattr(function, "settings", {}).get("worker"):
-            fields = FieldBuilder(function.settings, {}, id).build_call_fields(function.__name__)
-        else:
-            raise TypeError(f"{function!r} has no worker; use @task(worker=…), or call it with warrener.Executor")
-        name = fields["call"]["function"]
-        call = fields["call"] | {"args": "{{ params.args }}"}
-        call |= {"once": True} if once else {}
-        text = json.dumps(
-            {key: value for key, value in (task or {}).items() if value is not None}, default=timedelta.total_seconds
-        )
-        tasks = {name.rpartition(".")[2].strip("_") or "call": {**fields, "call": call, **json.loads(text)}}
-        workflow = {"workflow": sanitize_name(name, "call"), "params": {"args": {"type": "object"}}, "tasks": tasks}
-        return cls(name, requests.serialize_definition(workflow), is_encoded="is_encoded" in call)
+    def __await__(self) -> Generator[Any, None, Any]:
+        try:
+            return (yield from super().__await__())
+        finally:
+            self._note_seen()
 
-    def encode_arguments(self, args: Arguments) -> dict[str, Json]:
-        """Return the arguments of a call as JSON, or raise `SerializationError`."""
-        if not self.is_encoded:
-            return dict(args)
-        encoder = Encoder(ConstantStore())
-        return {name: encoder.encode(value, UNLIMITED, name=f"the argument {name}") for name, value in args.items()}
+    def result(self) -> Any:
+        self._note_seen()
+        return super().result()
 
-    def zip_arguments(self, arguments: Mapping[str, Iterable[Json]], in_flight: int) -> Iterator[Arguments]:
-        """Return an iterator over the arguments of each call in a `map`. It stops with the shortest iterable.
+    def exception(self) -> BaseException | None:
+        self._note_seen()
+        return super().exception()
 
-        Raises:
-            TypeError: If there are no arguments, an argument is not an iterable of values, or `in_flight` is below 1.
-        """
-        if not arguments or in_flight < 1:
-            raise TypeError(
-                f"map of {self.name} needs at least one iterable argument, and in_flight must be at least 1"
-            )
-        for name, values in arguments.items():
-            if isinstance(values, (str, bytes, Mapping)) or not isinstance(values, Iterable):
-                raise TypeError(
-                    f"{name} of {self.name} must be a list or another iterable with a value for each call, not a"
-                    f" {type(values).__name__}; itertools.repeat(…) gives all calls the same value"
-                )
-        return (dict(zip(arguments, values, strict=True)) for values in zip(*arguments.values(), strict=False))
-
-    def get_output(self, result: RunResult) -> Json:
-        """Return the function's return value from the result of its run.
-
-        Raises:
-            TaskFailedError: If the run failed or was cancelled. The error carries the cause and the message.
-            NotFoundError: If the run is no longer in the database.
-            GatewayUnavailableError: If the gateway cannot return the stored output.
-        """
-        if result.state == RunState.SUCCEEDED:
-            if result.outputs is None:
-                raise GatewayUnavailableError(
-                    f"{self.name}: run {result.run} has succeeded, but the gateway cannot return its output, "
-                    "which is corrupt or too large"
-                )
-            return next(iter(result.outputs.values()), None)  # A skipped call has no output.
-        if result.state is None:
-            raise NotFoundError(
-                f"{self.name}: run {result.run} and its result are no longer in the database; "
-                "raise WARRENER_RUN_RETENTION to keep results for longer"
-            )
-        cancelled = result.state == RunState.CANCELLED
-        cause = FailureCause.CANCELLED if cancelled else FailureCause.ERROR
-        if result.cause in set(FailureCause):
-            cause = FailureCause(result.cause)
-        message = result.message or f"the run {'was ' * cancelled}{result.state}"
-        raise TaskFailedError(cause, f"{self.name} (run {result.run}): {message}", exit_code=result.exit_code)
+    def _note_seen(self) -> None:
+        if self.done():
+            self._on_seen(self)
 
 
 class FunctionCallManager:
@@ -154,6 +92,11 @@ class FunctionCallManager:
         self._owner = owner
         self._overload_timeout_s = overload_timeout_s
         self._active_calls: set[asyncio.Task[Any]] = set()
+        self._unstored: dict[asyncio.Task[Any], asyncio.Future[None]] = {}
+        """The calls of `start` that are not stored, each with a future for the end of its submission.
+
+        One whose submission has failed stays until the program has seen the error.
+        """
         self._result_futures: dict[str, asyncio.Future[RunResult]] = {}
         """The future of each accepted call, by run ID."""
         self._unpolled: dict[str, None] = {}
@@ -163,30 +106,45 @@ class FunctionCallManager:
         self._cancel_task: asyncio.Task[None] | None = None
         self._has_connected = self._closed = False
 
-    async def call(self, function: RemoteFunction, args: Arguments) -> Json:
-        """Call a function and return its result. Cancelling this coroutine cancels the run."""
+    def start(self, call: PreparedCall) -> asyncio.Task[Any]:
+        """Return a task for `call`. From now on, `close` either stores the call or raises its error."""
+
+        def forget(task: asyncio.Task[Any]) -> None:
+            self._unstored.pop(task, None)
+
+        def end_submission(run: str | None) -> None:
+            if run is not None or task.cancelled():
+                forget(task)
+            if not ended.done():
+                ended.set_result(None)
+
+        if self._closed:
+            raise ClientClosedError
+        ended = asyncio.get_running_loop().create_future()
+        task = _CallTask(self.call(call, end_submission), forget)
+        task.add_done_callback(lambda _: end_submission(None))
+        self._unstored[task] = ended
+        return task
+
+    async def call(self, call: PreparedCall, on_stored: Callable[[str], object] = id) -> Any:
+        """Call a function and return its result. `on_stored` gets the ID of the run, which a cancellation cancels."""
         task = asyncio.current_task()
         assert task is not None
         self._active_calls.add(task)
         try:
-            params = {"args": function.encode_arguments(args)}
-            run = await self._submit(function, RunRequest(key=secrets.token_hex(10), params=params))
-            output = function.get_output(await self._wait_for_result(run.id))
-            if not function.is_encoded:
-                return output
-            return Decoder(_NO_VALUES, may_import=False, trusts_all=self._is_local()).decode(output)
+            run = await self._submit(call)
+            on_stored(run.id)
+            result = await self._wait_for_result(run.id)
+            return await call.function.read_value(result, self._send, is_own=self._is_local())
         finally:
             self._active_calls.discard(task)
 
-    async def map(
-        self, function: RemoteFunction, argument_sets: Iterator[Arguments], in_flight: int
-    ) -> AsyncIterator[Json]:
+    async def map(self, calls: Iterator[PreparedCall], in_flight: int) -> AsyncIterator[Json]:
         """Yield the result of each call in order. Pending calls are cancelled if the iteration stops early."""
         pending: deque[asyncio.Task[Json]] = deque()
         try:
             while True:
-                batch = islice(argument_sets, in_flight - len(pending))
-                pending.extend(asyncio.create_task(self.call(function, args)) for args in batch)
+                pending.extend(asyncio.create_task(self.call(call)) for call in islice(calls, in_flight - len(pending)))
                 if not pending:
                     return
                 yield await pending[0]
@@ -196,27 +154,38 @@ class FunctionCallManager:
                 task.cancel()
 
     async def close(self) -> None:
-        """Stop waiting for unfinished calls, whose runs continue. Pending cancellations are sent to the gateway."""
+        """Store the calls that have been started, and stop waiting for their results. Their runs continue.
+
+        Pending cancellations are sent to the gateway.
+
+        Raises:
+            WarrenerError: That of a call that could not be stored, unless the program has seen it.
+        """
+        while submissions := [ended for ended in self._unstored.values() if not ended.done()]:
+            await asyncio.wait(submissions)
         self._closed = True
         await self._batcher.close()
         for run, future in self._result_futures.items():
             if not future.done():
                 future.set_exception(_build_closed_error(run))
         if self._active_calls:
-            await asyncio.wait(self._active_calls)
+            await asyncio.gather(*self._active_calls, return_exceptions=True)
         if self._cancel_task is not None:
             await asyncio.wait([self._cancel_task], timeout=_CLOSE_TIMEOUT_S)
             self._cancel_task.cancel()
         for poll_task in self._poll_tasks:
             poll_task.cancel()
         await asyncio.gather(*self._poll_tasks, return_exceptions=True)
+        if errors := [error for task in [*self._unstored] if (error := task.exception())]:
+            errors[0].add_note(f"Calls that were not stored when the client was closed: {len(errors):,}")
+            raise errors[0]
 
-    async def _submit(self, function: RemoteFunction, request: RunRequest) -> SubmittedRun:
+    async def _submit(self, call: PreparedCall) -> SubmittedRun:
         """Submit a run. If the gateway has responded to this client before, retry while it is unavailable."""
         deadline_s = time.monotonic() + self._overload_timeout_s
         while True:
             try:
-                run = await self._batcher.submit(function.definition, self._owner, request, on_abandoned=self._cancel)
+                run = await self._batcher.submit_text(call.function.definition, self._owner, call.run, self._cancel)
             except UnavailableError:
                 if self._has_connected:
                     await asyncio.sleep(_RETRY_DELAY_S)

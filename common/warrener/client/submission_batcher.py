@@ -40,18 +40,18 @@ class RunSubmissionBatcher:
         self._queues: dict[tuple[str, str | None], list[_QueuedRunSubmission]] = {}
         self._send_tasks: set[asyncio.Task[None]] = set()
 
-    async def submit(
-        self, definition: str, owner: str | None, run: RunRequest, *, on_abandoned: Callable[[str], None] | None = None
-    ) -> SubmittedRun:
-        """Submit one run, and return when it is committed.
+    async def submit(self, definition: str, owner: str | None, run: RunRequest) -> SubmittedRun:
+        """Submit one run of a definition that is JSON text, and return when it is committed."""
+        return await self.submit_text(definition, owner, requests.serialize_run(run))
 
-        Args:
-            definition: The workflow definition as JSON text.
-            owner: The owner of the run.
-            run: The run's parameters and options.
-            on_abandoned: Called with the run's ID if this call is cancelled but the run is accepted anyway.
+    async def submit_text(
+        self, definition: str, owner: str | None, run: str, on_abandoned: Callable[[str], None] | None = None
+    ) -> SubmittedRun:
+        """Do what `submit` does for a run that has been serialized.
+
+        `on_abandoned` gets the run's ID if this call is cancelled, but the run is accepted anyway.
         """
-        pending = _QueuedRunSubmission(requests.serialize_run(run), on_abandoned)
+        pending = _QueuedRunSubmission(run, on_abandoned)
         queue = self._queues.get((definition, owner))
         if queue is None:
             queue = self._queues[definition, owner] = []

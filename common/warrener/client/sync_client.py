@@ -19,9 +19,9 @@ thread and inside a running event loop, and Ctrl-C interrupts it like any other 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Self
 
@@ -30,22 +30,21 @@ from warrener.client.blocking import BlockingWrapper, blocking, get_result
 from warrener.client.blocking_connection import BlockingGatewayConnection
 from warrener.client.connection import BusyCallback
 from warrener.client.endpoints.admin import AdminApi, UserApi
+from warrener.client.endpoints.calls import AsyncCall, CallApi
 from warrener.client.endpoints.datasets_and_events import DatasetAndEventApi
 from warrener.client.endpoints.objects import ObjectApi
 from warrener.client.endpoints.run_files import RunFileApi
-from warrener.client.endpoints.runs import AsyncRun, RunApi
+from warrener.client.endpoints.runs import AsyncRun
 from warrener.client.endpoints.schedules import ScheduleApi
 from warrener.client.endpoints.uploads import UploadApi
 from warrener.client.gateway_address import GatewayAddress, resolve_gateway_address
-from warrener.client.requests import DEFAULT_IN_FLIGHT
 from warrener.client.responses import OVERLOAD_TIMEOUT_S
 from warrener.core.errors import ClientClosedError, WarrenerError
-from warrener.core.json_utils import Json
 
 if TYPE_CHECKING:  # These modules are imported on first use, because most CLI commands do not need them.
     from warrener.client.async_client import AsyncClient
-    from warrener.client.blocking_function_calls import FunctionCallThread
-    from warrener.client.function_calls import WorkerFunction
+    from warrener.client.blocking_function_calls import CallFuture, FunctionCallThread
+    from warrener.client.remote_function import WorkerFunction
 
 
 class Run(BlockingWrapper[AsyncRun]):
@@ -104,13 +103,38 @@ class Run(BlockingWrapper[AsyncRun]):
                 yield get_result(anext(updates))
 
 
+class Call(BlockingWrapper[AsyncCall]):
+    """A handle for a stored call. It holds no connection, and the call continues without it.
+
+    Attributes:
+        id: The ID of the call, which is also that of its run.
+        new: Whether this submission has stored the call. It is false if its key had been used before.
+    """
+
+    def __init__(self, call: AsyncCall) -> None:
+        super().__init__(call)
+        self.id = call.id
+        self.new = call.new
+
+    def __repr__(self) -> str:
+        return f"Call({self.id!r})"
+
+    state = blocking(AsyncCall.state)
+    result = blocking(AsyncCall.result)
+    logs = blocking(AsyncCall.logs)
+    cancel = blocking(AsyncCall.cancel)
+
+
 class _CombinedClientApi(
-    RunApi[Run], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, ObjectApi
+    CallApi[Run, Call], AdminApi, DatasetAndEventApi, ScheduleApi, UploadApi, RunFileApi, UserApi, ObjectApi
 ):
     """The coroutines that `Client` wraps."""
 
     def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> Run:
         return Run(AsyncRun(self, self._connection, run, is_python=is_python))
+
+    def _create_call(self, call: AsyncCall) -> Call:
+        return Call(call)
 
 
 class Client(BlockingWrapper[_CombinedClientApi]):
@@ -288,55 +312,48 @@ class Client(BlockingWrapper[_CombinedClientApi]):
     get_upload = blocking(_CombinedClientApi.get_upload)
 
     # Function calls
+    submit_call = blocking(_CombinedClientApi.submit_call)
+    get_call = blocking(_CombinedClientApi.get_call)
 
-    def call(
-        self, function: WorkerFunction, /, *, once: bool = False, task: Mapping[str, Any] | None = None, **args: Json
-    ) -> Future[Json]:
+    def call(self, function: WorkerFunction, /, *args: Any, **kwargs: Any) -> CallFuture:
         """Call a function on a user's own worker, for example `client.call("images.thumbnail", path="a.png")`.
 
+        The call is stored when this method returns. Otherwise it raises an error of `submit_call`.
+
         Args:
             function: A task that has the option `worker`, or its name as `app.function`.
-            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
-            task: Additional task fields, such as `retries` and `timeout`.
-            **args: The function's arguments, which must be JSON values if the function is given by name.
+            *args: Its positional arguments.
+            **kwargs: Its keyword arguments, and the options `once` and `task` of `submit_call`, unless the task has a
+                parameter of that name. A call by name takes only keywords, with JSON values.
 
         Returns:
-            A future for the function's return value. If the function fails, the future raises `TaskFailedError` with
-            the cause and the message. Cancelling the future cancels the call, but a timeout of a blocking `result()`
-            does not.
+            A `concurrent.futures.Future` for the function's return value, whose `id` is for `get_call`. If the function
+            fails, the future raises `TaskFailedError` with the cause and the message. Cancelling the future cancels the
+            call, but a timeout of a blocking `result()` does not.
         """
-        from warrener.client.function_calls import RemoteFunction
+        from warrener.client.remote_function import prepare_call, split_options
 
-        return self._get_call_thread().call(RemoteFunction.create(function, once=once, task=task), args)
+        kwargs, options = split_options(function, kwargs, "once", "task")
+        return self._get_call_thread().call(prepare_call(function, args, kwargs, **options))
 
-    def map(
-        self,
-        function: WorkerFunction,
-        /,
-        *,
-        in_flight: int = DEFAULT_IN_FLIGHT,
-        once: bool = False,
-        task: Mapping[str, Any] | None = None,
-        **args: Iterable[Json],
-    ) -> Iterator[Json]:
+    def map(self, function: WorkerFunction, /, **kwargs: Any) -> Iterator[Any]:
         """Call a function once for each set of argument values, and yield the results in order.
 
-        An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`.
+        An example is `client.map("images.thumbnail", path=paths, size=itertools.repeat(64))`. The calls are sent in
+        bulk, as the results are iterated.
 
         Args:
             function: A task that has the option `worker`, or its name as `app.function`.
-            in_flight: The maximum number of calls that are running or whose results have not been yielded yet.
-            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
-            task: Additional task fields, such as `retries` and `timeout`.
-            **args: One iterable of values per argument. The calls stop when the shortest iterable ends.
+            **kwargs: One iterable of values per argument. The calls stop when the shortest iterable ends. The options
+                are those of `call`, and `in_flight`, the maximum number of calls whose results have not been yielded
+                yet, which is 1,000 by default.
 
         Raises:
             TaskFailedError: During iteration, for the first call that failed. The remaining calls are cancelled.
         """
-        from warrener.client.function_calls import RemoteFunction
+        from warrener.client.remote_function import prepare_map
 
-        remote_function = RemoteFunction.create(function, once=once, task=task)
-        return self._get_call_thread().map(remote_function, remote_function.zip_arguments(args, in_flight), in_flight)
+        return self._get_call_thread().map(*prepare_map(function, kwargs))
 
     def _get_call_thread(self) -> FunctionCallThread:
         from warrener.client.blocking_function_calls import FunctionCallThread
@@ -345,5 +362,13 @@ class Client(BlockingWrapper[_CombinedClientApi]):
             if self._is_closed:
                 raise ClientClosedError
             if self._thread is None:
-                self._thread = FunctionCallThread(self._create_async_client)
+                self._thread = FunctionCallThread(
+                    self._create_async_client, lambda call: get_result(self._wrapped.store_call(call)).id
+                )
             return self._thread
+
+
+@cache
+def get_shared_client() -> Client:
+    """Return the client with the default settings that `delay` uses in this process."""
+    return Client()

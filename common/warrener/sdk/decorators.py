@@ -161,6 +161,16 @@ class TaskFunction(DecoratedFunction[P, R_co]):
         result: R_co = self.function(*request.args, **kwargs) if runner is None else self._call(runner, request)
         return result
 
+    def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Store a call for the task's `worker`, and return its `Call`, as `Client().submit_call` does.
+
+        Raises:
+            TypeError: If the task has no `worker`, or in a workflow function, whose replay would repeat the call.
+        """
+        if find_runner() is not None:
+            raise TypeError(f"a workflow cannot use delay; write {self.__name__}.submit(…)")
+        return load_launcher("client")().submit_call(self, (*self._instance, *args), kwargs)
+
     def options(self, **options: Unpack[TaskOptions]) -> TaskFunction[P, R_co]:
         """Return the same task with other options, as in `load.options(retries=5)(rows)`.
 

@@ -60,7 +60,7 @@ from warrener.sdk.fingerprints import Fingerprints
 from warrener.sdk.futures import CancelledError, CurrentRun, Future, Request, replace_futures
 from warrener.sdk.outdated_originals import OutdatedOriginals, is_referenced
 from warrener.sdk.random_streams import is_generator
-from warrener.sdk.signatures import read_signature
+from warrener.sdk.signatures import bind_arguments
 from warrener.sdk.state_encryption import hash_variable
 from warrener.sdk.task_fields import (
     FieldBuilder,
@@ -873,7 +873,7 @@ class Driver:
         if call.kind == "shell":
             self._add_changed_environment(call, options)
         if call.kind == "task":
-            given, values = _bind(request.subject.function, request.args, request.kwargs)
+            given, values = bind_arguments(request.subject.function, request.args, request.kwargs)
             self._check_generators(given)
             self._keep_originals(call, given, is_private=bool(options.get("private_arguments")))
         self._originals.check(given, f"passes the unchanged original to {call.name}")
@@ -1492,20 +1492,3 @@ def _list_item_keys(items: Sequence[Any]) -> list[str]:
     )
     keys = [name if isinstance(name, str) and _ITEM_KEY_PATTERN.fullmatch(name) else "" for name in names]
     return keys if all(keys) and len({*keys}) == len(keys) else []
-
-
-def _bind(function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the given arguments of a call by name, and all arguments including the defaults."""
-    signature = read_signature(function)
-    parameters = signature.parameters
-    try:
-        arguments = dict(signature.bind(*args, **kwargs).arguments)
-    except TypeError as error:
-        raise TypeError(f"{function.__name__}(): {error}") from None
-    for name in (name for name, one in parameters.items() if one.kind is one.VAR_KEYWORD):
-        extra = arguments.pop(name, {})
-        if shadowed := extra.keys() & parameters.keys() - {name}:
-            raise TypeError(f"the keyword argument {min(shadowed)} has the name of another parameter; rename it")
-        arguments |= extra
-    defaults = {name: one.default for name, one in parameters.items() if one.default is not one.empty}
-    return arguments, defaults | arguments

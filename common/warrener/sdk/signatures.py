@@ -6,7 +6,7 @@ From Python 3.14 on, such a name needs no quotes, and reading the annotation in 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -36,6 +36,25 @@ def read_signature(function: Callable[..., Any]) -> Signature:
 
         return inspect.signature(function, annotation_format=Format.FORWARDREF)
     return inspect.signature(function)
+
+
+def bind_arguments(
+    function: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the given arguments of a call by name, and all arguments including the defaults."""
+    signature = read_signature(function)
+    parameters = signature.parameters
+    try:
+        arguments = dict(signature.bind(*args, **kwargs).arguments)
+    except TypeError as error:
+        raise TypeError(f"{function.__name__}(): {error}") from None
+    for name in (name for name, one in parameters.items() if one.kind is one.VAR_KEYWORD):
+        extra = arguments.pop(name, {})
+        if shadowed := extra.keys() & parameters.keys() - {name}:
+            raise TypeError(f"the keyword argument {min(shadowed)} has the name of another parameter; rename it")
+        arguments |= extra
+    defaults = {name: one.default for name, one in parameters.items() if one.default is not one.empty}
+    return arguments, defaults | arguments
 
 
 def _has_forward_reference(annotation: Any) -> bool:

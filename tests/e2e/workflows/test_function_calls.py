@@ -13,8 +13,10 @@ from collections.abc import Iterator
 from concurrent import futures
 from datetime import date
 from fractions import Fraction
+from importlib import import_module
 from itertools import repeat
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -22,7 +24,13 @@ from tests.support.asyncio_debug import DEBUG_ENV, list_unsafe_calls
 from tests.support.sampling import case_count
 from tests.support.waiting import wait_until, wait_until_sync
 from warrener import AsyncClient, Client, TaskFailedError
-from warrener.core.errors import FailureCause, GatewayUnavailableError, InvalidWorkflowError
+from warrener.core.errors import (
+    ConflictError,
+    FailureCause,
+    GatewayUnavailableError,
+    InvalidWorkflowError,
+    NotFoundError,
+)
 
 ROOT = Path(__file__).parents[3]
 APP_OPTIONS = ("--app=sums", "--app=images", "--app=flow")
@@ -56,6 +64,12 @@ async def wait_for(name: str) -> str:
         Path(name + ".stopped").touch()
         raise
     return name
+
+
+@warrener.task(worker="sums")
+def repeat_back(once, *rest, task=None):
+    print("got", once)
+    return [once, rest, task]
 
 
 @warrener.task(worker="sums")
@@ -205,8 +219,94 @@ def test_failed_call_raises_error_with_cause_and_message(client: Client) -> None
     assert raised.value.cause is FailureCause.TIMEOUT
     with pytest.raises(InvalidWorkflowError, match=r"'add' is not a valid function name.*images\.thumbnail"):
         client.call("add", a=1).result(60)
+
+
+@pytest.fixture
+def sums(up: UpProcess, monkeypatch: pytest.MonkeyPatch) -> Any:
+    monkeypatch.syspath_prepend(up.directory)
+    return import_module("sums")
+
+
+def test_calls_are_stored_although_their_caller_is_killed_at_once(client: Client, up: UpProcess) -> None:
+    program = """
+import os, sys, sums, warrener
+client = warrener.Client()
+calls = [client.call(sums.note, "killed", n) for n in range(5)]
+calls.append(sums.note.delay("killed", 5))
+if os.fork():
+    os.wait()
+else:
+    calls = [sums.note.delay("killed", n=6)]
+print(*(call.id for call in calls), flush=True)
+os.kill(os.getpid(), 9)
+"""
+    env = os.environ | {"WARRENER_GATEWAY": up.gateway}
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=up.directory, env=env, stdout=subprocess.PIPE, check=False
+    )
+    assert done.returncode == -9
+    assert [client.get_call(call).result(60) for call in done.stdout.decode().split()] == [6, *range(6)]
+
+
+def test_call_raises_if_it_cannot_be_stored(client: Client, sums: Any, tmp_path: Path) -> None:
+    with Client(f"unix:{tmp_path}/none.sock") as lost, pytest.raises(GatewayUnavailableError):
+        lost.call("sums.add", a=1)
     with pytest.raises(InvalidWorkflowError, match="cannot be serialized as JSON"):
-        client.call("sums.add", a=object()).result(60)
+        client.call("sums.add", a=object())
+    with pytest.raises(TypeError, match=r"add\(\): missing a required argument: 'a'"):
+        client.call(sums.add, b=1)
+    with pytest.raises(TypeError, match="takes only keyword arguments"):
+        client.call("sums.add", 1, b=1)
+
+
+def test_callback_of_a_future_can_make_a_call(client: Client, up: UpProcess) -> None:
+    second = futures.Future[Any]()
+    first = client.call("sums.wait_for", name="callback")
+    first.add_done_callback(lambda _: second.set_result(client.call("sums.note", name="chained", n=1)))
+    (up.directory / "callback").touch()
+    assert second.result(60).result(60) == 1
+    assert (up.directory / "chained").read_text() == "1\n"
+
+
+def test_another_client_reads_and_cancels_a_call_by_its_id(client: Client, up: UpProcess, sums: Any) -> None:
+    with Client(up.gateway) as first:
+        done = first.call(sums.repeat_back, date.max, b"a", task="own").id
+        failed = first.submit_call(sums.breaks, ["x"]).id
+        running = first.submit_call("sums.wait_for", kwargs={"name": "by-id"}).id
+        waiting = first.submit_call(sums.add, [1], task={"delay": "1h"}).id
+        workflow = first.submit({"workflow": "other", "tasks": {"add": {"call": {"function": "sums.add"}}}}).id
+    assert client.get_call(done).result(60) == [date.max, (b"a",), "own"]
+    assert wait_until_sync(client.get_call(done).logs) == "got 9999-12-31\n"
+    with pytest.raises(TaskFailedError) as raised:
+        client.get_call(failed).result(60)
+    assert repr(raised.value.__cause__) == "ValueError('no such plot: x')"
+    wait_until_sync(lambda: client.get_call(running).state() == "running")
+    assert [client.get_call(call).state() for call in (done, failed, waiting)] == ["succeeded", "failed", "waiting"]
+    with pytest.raises(TimeoutError, match="not cancelled"):
+        client.get_call(running).result(0)
+    assert [client.get_call(call).cancel() for call in (done, running, waiting)] == [False, True, True]
+    wait_until_sync(lambda: client.get_call(running).state() == "cancelled")
+    for unknown in ("last", done[:8], "0" * 16, workflow):
+        with pytest.raises(NotFoundError):
+            client.get_call(unknown)
+
+
+def test_key_stands_for_one_call(client: Client, up: UpProcess, sums: Any) -> None:
+    first, second = (client.submit_call(sums.note, ["keyed", 1], key="order-1") for _ in range(2))
+    assert (first.id, first.new, second.new, second.result(60)) == (second.id, True, False, 1)
+    with pytest.raises(ConflictError, match=f"belongs to run {first.id}"):
+        client.submit_call(sums.note, ["keyed", 2], key="order-1")
+    assert (up.directory / "keyed").read_text() == "1\n"
+
+
+async def test_async_client_stores_its_calls(up: UpProcess, sums: Any) -> None:
+    async with AsyncClient(up.gateway) as client:
+        assert await client.call(sums.repeat_back, once=1) == [1, (), None]
+        assert await (await client.submit_call(sums.add, [1, 2])).result(60) == 3
+        for n in range(5):
+            client.call("sums.note", name="unawaited", n=n)
+    notes = up.directory / "unawaited"
+    await wait_until(lambda: notes.exists() and sorted(notes.read_text().split()) == [*"01234"])
 
 
 def test_cancelling_future_stops_function(client: Client, up: UpProcess) -> None:
@@ -278,12 +378,7 @@ def test_threads_can_share_client(client: Client) -> None:
     assert totals == {n: 1225 + 50 * n for n in range(8)}
 
 
-def test_task_object_takes_and_returns_python_values(
-    client: Client, up: UpProcess, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.syspath_prepend(up.directory)
-    import sums  # type: ignore[import-not-found]
-
+def test_task_object_takes_and_returns_python_values(client: Client, sums: Any) -> None:
     assert client.call(sums.add, a=(1,), b=(date.min,)).result(60) == (1, date.min)
     assert list(client.map(sums.add, a=[b"a", b"b"], b=repeat(b"{{"))) == [b"a{{", b"b{{"]
     assert client.call("sums.add", a=[{"$type": "int", "value": "1"}], b=[]).result(60)[0]["value"] == "1"
@@ -322,12 +417,13 @@ async def test_sync_client_works_inside_running_event_loop(client: Client) -> No
 @pytest.mark.slow
 def test_calls_survive_crash_of_up_without_loss_or_duplication(client: Client, up: UpProcess) -> None:
     count = case_count(1_000)
+    earlier = _runs(client, "sums-note")
     results = client.map("sums.note", name=repeat("notes"), n=range(count), in_flight=count // 2)
     seen = [next(results) for _ in range(count // 5)]
     up.kill()
     up.start()
     assert seen + list(results) == list(range(count))
-    assert _runs(client, "sums-note") == count
+    assert _runs(client, "sums-note") == earlier + count
 
 
 def _runs(client: Client, workflow: str) -> int:

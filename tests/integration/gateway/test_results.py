@@ -14,7 +14,7 @@ from tests.support.databases import NOW, make_run_row, make_task_row
 from tests.support.gateway import WORKFLOW, set_run_state
 from warrener.api.runs import RunResult, SubmittedRun
 from warrener.client.async_client import AsyncClient
-from warrener.client.function_calls import RemoteFunction
+from warrener.client.remote_function import RemoteFunction
 from warrener.core.errors import ConflictError, GatewayUnavailableError
 from warrener.core.task_states import TaskState
 from warrener.db import tables

@@ -10,7 +10,8 @@ import pytest
 
 from tests.support.waiting import wait_until
 from warrener.api.runs import RunResult
-from warrener.client.function_calls import FunctionCallManager, RemoteFunction
+from warrener.client.function_calls import FunctionCallManager
+from warrener.client.remote_function import RemoteFunction
 from warrener.client.requests import HttpRequest
 from warrener.client.submission_batcher import RunSubmissionBatcher
 from warrener.core.errors import (
@@ -78,7 +79,7 @@ def make_call_manager(gateway: FakeGateway) -> FunctionCallManager:
 async def test_concurrent_calls_share_requests() -> None:
     gateway = FakeGateway()
     calls = make_call_manager(gateway)
-    assert await asyncio.gather(*(calls.call(ADD, {"n": n}) for n in range(500))) == list(range(500))
+    assert await asyncio.gather(*(calls.call(ADD.prepare({"n": n})) for n in range(500))) == list(range(500))
     assert gateway.requests == ["/runs", "/runs/results"]
     await calls.close()
 
@@ -89,8 +90,8 @@ async def test_call_does_not_wait_for_earlier_calls() -> None:
     calls = make_call_manager(gateway)
     slow = []
     for n in range(10):  # This is more than the number of concurrent long-poll requests.
-        slow.append(asyncio.create_task(calls.call(ADD, {"n": n})))
-        assert await calls.call(ADD, {"n": 100 + n}) == 100 + n
+        slow.append(asyncio.create_task(calls.call(ADD.prepare({"n": n}))))
+        assert await calls.call(ADD.prepare({"n": 100 + n})) == 100 + n
     assert not any(task.done() for task in slow)
     gateway.held.clear()
     assert await asyncio.gather(*slow) == list(range(10))
@@ -102,8 +103,10 @@ async def test_more_calls_can_be_pending_than_fit_in_result_requests(monkeypatch
     gateway = FakeGateway()
     gateway.held = set(range(1_000))
     calls = make_call_manager(gateway)
-    slow = [asyncio.create_task(calls.call(ADD, {"n": n})) for n in range(1_000)]
-    assert await asyncio.gather(*(calls.call(ADD, {"n": -n}) for n in range(1, 100))) == [-n for n in range(1, 100)]
+    slow = [asyncio.create_task(calls.call(ADD.prepare({"n": n}))) for n in range(1_000)]
+    assert await asyncio.gather(*(calls.call(ADD.prepare({"n": -n})) for n in range(1, 100))) == [
+        -n for n in range(1, 100)
+    ]
     gateway.held.clear()
     assert await asyncio.gather(*slow) == list(range(1_000))
     assert max(gateway.result_request_sizes) == 100
@@ -114,9 +117,9 @@ async def test_more_calls_can_be_pending_than_fit_in_result_requests(monkeypatch
 async def test_call_runs_once_even_if_response_is_lost(lost: str) -> None:
     gateway = FakeGateway()
     calls = make_call_manager(gateway)
-    assert await calls.call(ADD, {"n": 0}) == 0
+    assert await calls.call(ADD.prepare({"n": 0})) == 0
     gateway.outage, gateway.requests = lost, []
-    call = asyncio.create_task(calls.call(ADD, {"n": 1}))
+    call = asyncio.create_task(calls.call(ADD.prepare({"n": 1})))
     await wait_until(lambda: gateway.requests.count(lost) == 2)
     gateway.outage = ""
     assert await call == 1
@@ -128,16 +131,46 @@ async def test_call_fails_immediately_if_gateway_was_never_reached() -> None:
     gateway = FakeGateway()
     gateway.outage = "/runs"
     with pytest.raises(GatewayUnavailableError):
-        await make_call_manager(gateway).call(ADD, {"n": 1})
+        await make_call_manager(gateway).call(ADD.prepare({"n": 1}))
     assert gateway.requests == ["/runs"]
+
+
+async def test_closing_stores_the_calls_that_nobody_awaits_as_they_were_made() -> None:
+    gateway = FakeGateway()
+    gateway.held = set(range(5))
+    calls = make_call_manager(gateway)
+    rows: list[int] = []
+    for n in range(5):
+        rows.append(n)
+        calls.start(ADD.prepare({"n": n, "rows": rows}))
+    await calls.close()
+    assert [args["rows"] for args in gateway.runs.values()] == [list(range(n + 1)) for n in range(5)]
+    assert (gateway.requests.count("/runs"), gateway.cancelled) == (1, [])
+
+
+@pytest.mark.parametrize("has_failed_before", [False, True])
+async def test_closing_raises_the_error_of_a_call_that_is_not_stored(has_failed_before: bool) -> None:
+    gateway = FakeGateway()
+    gateway.outage = "/runs"
+    calls = make_call_manager(gateway)
+    with pytest.raises(GatewayUnavailableError):
+        await calls.start(ADD.prepare({"n": 0}))
+    await asyncio.gather(calls.start(ADD.prepare({"n": 1})), return_exceptions=True)
+    calls.start(ADD.prepare({"n": 2})).cancel()
+    unseen = calls.start(ADD.prepare({"n": 3}))
+    if has_failed_before:
+        await asyncio.wait([unseen])
+    with pytest.raises(GatewayUnavailableError, match=r"not stored when the client was closed: 1$"):
+        await calls.close()
+    await calls.close()
 
 
 async def test_call_cancelled_before_sending_is_not_sent() -> None:
     gateway = FakeGateway()
     calls = make_call_manager(gateway)
-    first = asyncio.create_task(calls.call(ADD, {"n": 1}))
+    first = asyncio.create_task(calls.call(ADD.prepare({"n": 1})))
     await wait_until(lambda: gateway.requests)
-    unsent = asyncio.create_task(calls.call(ADD, {"n": 2}))
+    unsent = asyncio.create_task(calls.call(ADD.prepare({"n": 2})))
     await asyncio.sleep(0)
     unsent.cancel()
     assert await first == 1
@@ -150,7 +183,7 @@ async def test_cancelling_call_at_any_point_cancels_its_run() -> None:
         gateway = FakeGateway()
         gateway.held = {1}
         calls = make_call_manager(gateway)
-        call = asyncio.create_task(calls.call(ADD, {"n": 1}))
+        call = asyncio.create_task(calls.call(ADD.prepare({"n": 1})))
         for _ in range(turns):
             await asyncio.sleep(0)
         call.cancel()

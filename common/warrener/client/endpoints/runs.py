@@ -597,6 +597,15 @@ class RunApi(RunQueryApi, UploadApi, RunFileApi, ABC, Generic[RunHandle]):
     @abstractmethod
     def _create_handle(self, run: SubmittedRun, *, is_python: bool = False) -> RunHandle: ...
 
+    async def load_run_definition(self, run: RunDetailView) -> dict[str, Json]:
+        """Return the definition of a run's workflow, or nothing if it is gone."""
+        path = build_path("workflows", run.workflow)
+        try:
+            found = await self._get(api.workflows.WorkflowDetailView, path, project=run.project, source_run=run.id)
+        except NotFoundError:
+            return {}
+        return found.definition or {}
+
     async def _submit_run(self, definition: str, owner: str | None, run: RunRequest) -> SubmittedRun:
         response = await self._send(SubmitResponse, build_raw_submission(definition, owner, [serialize_run(run)]))
         return response.runs[0]
@@ -675,11 +684,11 @@ class AsyncRun:
         Raises:
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
-        deadline_s = _compute_deadline(timeout)
-        await self._wait_for_result(deadline_s, outputs=False)
+        deadline_s = compute_deadline(timeout)
+        await self.wait_for_result(deadline_s, outputs=False)
         return await self._get_final_status(deadline_s)
 
-    async def _wait_for_result(self, deadline_s: float, *, outputs: bool) -> RunResult | None:
+    async def wait_for_result(self, deadline_s: float, *, outputs: bool) -> RunResult | None:
         """Wait until the run has finished, and return its result, or `None` once the deadline has passed."""
 
         def poll() -> Awaitable[Json]:
@@ -696,7 +705,7 @@ class AsyncRun:
         while not (detail := await self._retry_until(deadline_s, self.status)).is_finished:
             if time.monotonic() >= deadline_s:
                 raise TimeoutError(f"timed out while run {self.id} is still {detail.state}; the run was not cancelled")
-            await self._wait_for_result(deadline_s, outputs=False)
+            await self.wait_for_result(deadline_s, outputs=False)
         return detail
 
     async def _retry_until(self, deadline_s: float, request: Callable[[], Awaitable[T]]) -> T:
@@ -725,8 +734,8 @@ class AsyncRun:
             SerializationError: If a return value cannot be decoded, for example because its files are gone.
             TimeoutError: If the run has not finished in time. The run is not cancelled.
         """
-        deadline_s = _compute_deadline(timeout)
-        result = await self._wait_for_result(deadline_s, outputs=not self._is_python)
+        deadline_s = compute_deadline(timeout)
+        result = await self.wait_for_result(deadline_s, outputs=not self._is_python)
         has_succeeded = result is not None and result.state == RunState.SUCCEEDED
         if not has_succeeded and (failure := build_run_error(await self._get_final_status(deadline_s))):
             from warrener.client.endpoints.return_values import read_run_exception
@@ -741,15 +750,7 @@ class AsyncRun:
         return await read_run_result(self._client, self.id)
 
     async def _load_definition(self) -> dict[str, Json]:
-        run = await self._client.get_status(self.id, max_tasks=0)
-        get = self._client._get  # noqa: SLF001
-        path = build_path("workflows", run.workflow)
-        try:
-            return (
-                await get(api.workflows.WorkflowDetailView, path, project=run.project, source_run=run.id)
-            ).definition or {}
-        except NotFoundError:
-            return {}
+        return await self._client.load_run_definition(await self._client.get_status(self.id, max_tasks=0))
 
     async def outputs(self) -> dict[str, Json]:
         """Return the outputs of the run's succeeded tasks, by task name."""
@@ -786,7 +787,7 @@ class AsyncRun:
         return await self._client.explain_run(self.id)
 
 
-def _compute_deadline(timeout: timedelta | float | None) -> float:
+def compute_deadline(timeout: timedelta | float | None) -> float:
     """Return the time on the monotonic clock at which a timeout expires, or infinity if there is no timeout."""
     if timeout is None:
         return math.inf

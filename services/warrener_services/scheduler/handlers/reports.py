@@ -117,7 +117,8 @@ def apply_postponed_reports(tick: Tick) -> None:
 
 
 def _keep_exception(tick: Tick, row: TaskRow, report: AttemptReport) -> None:
-    if (row.policy.is_dynamic or row.policy.is_workflow_function) and report.outcome is AttemptOutcome.FAILED:
+    has_python_caller = row.policy.is_dynamic or row.policy.is_workflow_function or row.kind == TaskKind.CALL
+    if has_python_caller and report.outcome is AttemptOutcome.FAILED:
         tick.attempts.keep_exception(row.ref, report.output, report.files)
 
 

@@ -1,0 +1,139 @@
+"""The client methods for stored calls of the functions on users' own workers, and the handle of such a call."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
+
+from warrener.api.runs import SubmitResponse, SubmittedRun
+from warrener.client.endpoints.runs import AsyncRun, RunApi, RunHandle, compute_deadline
+from warrener.client.requests import build_raw_submission
+from warrener.core.errors import ConflictError, NotFoundError
+from warrener.core.ids import is_run_id
+
+if TYPE_CHECKING:  # Most commands make no call.
+    from warrener.client.remote_function import PreparedCall, RemoteFunction, WorkerFunction
+
+CallHandle = TypeVar("CallHandle")
+"""The handle for a call: `Call` for `Client`, and `AsyncCall` for `AsyncClient`."""
+
+
+class CallApi(RunApi[RunHandle], ABC, Generic[RunHandle, CallHandle]):
+    """The client methods for calls that outlive the request or the process that makes them."""
+
+    async def submit_call(
+        self,
+        function: WorkerFunction,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        *,
+        key: str | None = None,
+        once: bool = False,
+        task: Mapping[str, Any] | None = None,
+    ) -> CallHandle:
+        """Store a call of a function on a user's own worker, and return its handle without waiting for the result.
+
+        Args:
+            function: A task that has the option `worker`, or its name as `app.function`.
+            args: Its positional arguments.
+            kwargs: Its keyword arguments. A call by name takes only these, with JSON values.
+            key: An idempotency key. Making the same call with it again returns the first one.
+            once: Whether each attempt must be claimed before it starts, so that it cannot start twice.
+            task: Additional task fields, such as `retries` and `timeout`.
+
+        Raises:
+            TypeError: If the arguments do not fit the task.
+            SerializationError: If a value cannot be sent to a task.
+            InvalidWorkflowError: If an option is invalid, or a call by name has a value that is not JSON.
+            ConflictError: If the key has been used for another function, other arguments or other options.
+            GatewayUnavailableError: If the gateway is unreachable.
+        """
+        from warrener.client.remote_function import prepare_call
+
+        call = prepare_call(function, args, kwargs or {}, key=key, once=once, task=task)
+        run = await self.store_call(call)
+        if not run.new and run.note:
+            raise ConflictError(
+                f"the key {key!r} belongs to run {run.id}, which has another function, other arguments or other "
+                "options, so this call was not stored; give each call its own key"
+            )
+        return self._create_call(AsyncCall(self, run, call.function))
+
+    async def get_call(self, call: str) -> CallHandle:
+        """Return the handle for a call that any process has made, given its full ID.
+
+        Raises:
+            NotFoundError: If there is no such call.
+        """
+        from warrener.client.remote_function import RemoteFunction
+
+        if not is_run_id(call):
+            raise NotFoundError(f"{call[:40]!r} is not the ID of a call, which has 16 letters and digits")
+        found = await self.get_status(call, max_tasks=0)
+        if (function := RemoteFunction.find(await self.load_run_definition(found))) is None:
+            raise NotFoundError(f"{call} is a run of {found.workflow}, and not a call; use get_run")
+        return self._create_call(AsyncCall(self, SubmittedRun(id=found.id, key=found.key, new=False), function))
+
+    async def store_call(self, call: PreparedCall) -> SubmittedRun:
+        """Submit a call in a request of its own."""
+        request = build_raw_submission(call.function.definition, self._run_owner, [call.run])
+        return (await self._send(SubmitResponse, request)).runs[0]
+
+    @abstractmethod
+    def _create_call(self, call: AsyncCall) -> CallHandle: ...
+
+
+class AsyncCall:
+    """A handle for a stored call. It holds no connection, and the call continues without it.
+
+    Attributes:
+        id: The ID of the call, which is also that of its run.
+        new: Whether this submission has stored the call. It is false if its key had been used before.
+    """
+
+    def __init__(self, client: RunApi[Any], run: SubmittedRun, function: RemoteFunction) -> None:
+        self._client = client
+        self._connection = client._connection  # noqa: SLF001 - this module is part of the client
+        self._run = AsyncRun(client, self._connection, run)
+        self._function = function
+        self.id = run.id
+        self.new = run.new
+
+    def __repr__(self) -> str:
+        return f"AsyncCall({self.id!r})"
+
+    async def state(self) -> str:
+        """Return `waiting`, `running`, `succeeded`, `failed` or `cancelled`."""
+        detail = await self._run.status()
+        if detail.is_finished:
+            return detail.state if detail.state in ("succeeded", "cancelled") else "failed"
+        return "running" if any(task.state == "running" for task in detail.tasks) else "waiting"
+
+    async def result(self, timeout: timedelta | float | None = None) -> Any:  # noqa: ASYNC109
+        """Wait until the call has ended, and return the function's value.
+
+        Args:
+            timeout: The maximum time to wait, as a `timedelta` or in seconds. By default, there is no limit.
+
+        Raises:
+            TaskFailedError: If the call has failed or was cancelled. Unless it was made by name, the `__cause__` is the
+                function's exception.
+            TimeoutError: If the call has not ended in time. It is not cancelled.
+        """
+        if (result := await self._run.wait_for_result(compute_deadline(timeout), outputs=True)) is None:
+            raise TimeoutError(f"timed out while call {self.id} has not ended; the call was not cancelled")
+        return await self._function.read_value(result, self._connection.send, is_own=self._connection.is_local)
+
+    async def logs(self, *, stream: Literal["stdout", "stderr"] | None = None) -> str:
+        """Return what the latest attempt has printed so far, by default to both streams."""
+        return await self._client.get_logs(self.id, self._function.task, stream=stream)
+
+    async def cancel(self) -> bool:
+        """Request the cancellation of the call. Return False if it has ended already."""
+        try:
+            await self._run.cancel()
+        except ConflictError:
+            return False
+        return True
