@@ -148,7 +148,7 @@ class ApprovalRequest(RunCommandRequest):
     answer: dict[LongString, Json] = Field(
         default={}, max_length=100, description="The values of the fields that the task requests."
     )
-    answer_texts: dict[LongString, str] = Field(
+    answer_texts: dict[LongString, Annotated[str, Field(max_length=65_536)]] = Field(
         default={}, max_length=100, description="Further values as a person has typed them, as for `-p`."
     )
 

@@ -37,7 +37,7 @@ def check_working_directory(
     if builder.file is None or root not in here.parents:
         return
     from warrener.packaging.python_parameters import list_parameters
-    from warrener.packaging.relative_paths import find_relative_path
+    from warrener_services.cli.relative_paths import find_relative_path
 
     arguments = dict(params)
     for name, parameter in list_parameters(workflow.function).items():

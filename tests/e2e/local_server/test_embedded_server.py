@@ -42,7 +42,8 @@ from warrener import workflow
 
 @workflow
 def look() -> list[str]:
-    return [str(path) for path in Path().rglob(".warrener")]
+    root = Path(__file__).parents[1]
+    return [str(path.relative_to(root)) for path in root.rglob(".warrener")]
 """
 
 

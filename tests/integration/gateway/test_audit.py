@@ -18,7 +18,11 @@ from warrener_services.gateway.app import build_openapi_document
 
 CANARY = "canary-7f3a9c"
 UPLOADS = ("missing", "chunks", "contents/x", "pieces/x", "manifests/x/missing", "manifests/x/contents/x")
-READ_ONLY = {"/api/v1/runs/results", "/api/v1/dry-runs", *(f"/api/v1/uploads/{path}" for path in UPLOADS)}
+READ_ONLY = {
+    "/api/v1/runs/results",
+    "/api/v1/dry-runs",
+    *(f"/api/v1/uploads/{path}" for path in (*UPLOADS, "state-key")),
+}
 EVERYTHING = AuditEventFilter(None, 1000)
 
 

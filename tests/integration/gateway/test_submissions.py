@@ -120,8 +120,8 @@ async def test_batch_is_accepted_atomically(client: AsyncClient) -> None:
     runs = await client.submit_many(WORKFLOW, [*request, request[0]], owner="ada")
     assert [run.new for run in runs] == [True] * 5 + [False]
     assert runs[0].id == runs[-1].id
-    with pytest.raises(InvalidWorkflowError, match=r"runs\[1\]: params.day: expected text"):
-        await client.submit_many(WORKFLOW, [RunRequest(key="x"), RunRequest(key="y", params={"day": 1})], owner="ada")
+    with pytest.raises(InvalidWorkflowError, match=r"runs\[1\]: params.day: .*text"):
+        await client.submit_many(WORKFLOW, [RunRequest(key="x"), RunRequest(key="y", params={"day": [1]})], owner="ada")
     assert len((await client.list_runs()).runs) == 5
 
 

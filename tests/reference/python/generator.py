@@ -60,7 +60,7 @@ def pack(x, tag, after=()):
     record(tag, x, after)
     return [(x, x + 1), Box([x] * (1 + x % 2 * 30_000)), Opaque(x), {x, -1}, {(x, 1): b"b"}, None][x % 6]
 
-@task
+@task(private_arguments=True)
 def unpack(packed, tag, after=()):
     record(tag, describe(packed), after)
     if isinstance(packed, Box):

@@ -138,7 +138,7 @@ def test_edited_params_file_changes_only_its_own_edits() -> None:
     values = {"a": 1, "b": 2, "gone": 3, "trim": {"x": 1, "y": 1}}
     source = {"paths": ["/p"], "values": values, "overrides": {"b": 2}}
     current = Configuration({}, values | {"a": 7})
-    edited, _ = apply_edits([source], {"/p": "{a: 1, b: 9, trim: {x: 1, y: true}}"}, current)
+    edited, _ = apply_edits({}, [source], {"/p": "{a: 1, b: 9, trim: {x: 1, y: true}}"}, current)
     assert edited.params == {"a": 7, "b": 2, "trim": {"x": 1, "y": True}}
     assert current.list_differences(edited) == ["gone", "trim.y"]
 

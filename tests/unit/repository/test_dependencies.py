@@ -28,7 +28,9 @@ def test_every_imported_package_is_declared() -> None:
     declared = {get_name(requirement) for group in groups for requirement in group}
     graph = grimp.build_graph(*OWN_PACKAGES, include_external_packages=True, cache_dir=None)
     imported = {module.partition(".")[0] for module in graph.modules}
-    third_party = imported - sys.stdlib_module_names - {*OWN_PACKAGES} - OWN_SCRIPTS
+    third_party = (
+        imported - sys.stdlib_module_names - {*OWN_PACKAGES} - OWN_SCRIPTS - {"annotationlib"}
+    )  # From Python 3.14.
     providers = packages_distributions()
     # OR-Tools is not installed on every version of Python.
     undeclared = {name for name in third_party if declared.isdisjoint(map(get_name, providers.get(name, [name])))}

@@ -13,6 +13,8 @@ EXCEPTIONS = {
     "warrener.sdk.worker_process": "It is a part of `job_main`.",
     "warrener.sdk.driver_process": "It is a part of `job_main`.",
     "warrener.sdk.omitted_calls": "It is a part of `driver_process`.",
+    "warrener.sdk.function_effects": "It is a part of `driver_process`.",
+    "warrener.sdk.unseen_effects": "It is a part of `driver_process`.",
     "warrener.local.executor_runs": "`warrener.Executor` imports it by name.",
     "warrener.local.executor_arguments": "It is a part of `executor_runs`.",
     "warrener.local.driven_runs": "`warrener.Executor` uses it too, through a module that it imports by name.",

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from warrener.core.errors import InvalidRequestError, InvalidWorkflowError
 from warrener.core.task_states import TaskRole, TaskState
 from warrener.workflows.loader import load_workflow
 from warrener_services.cli.formatting.runs import suggest_next_commands
@@ -32,10 +31,8 @@ def test_label_in_a_list_parameter_is_not_read_as_another_number(tmp_path):
     definition = load_workflow("workflow: w\nparams: {samples: [a], rate: 0.5}\ntasks: {t: {argv: [a]}}")
     file = tmp_path / "params.yaml"
     file.write_text("samples: [1.1, 1.10]")
-    with pytest.raises(InvalidRequestError, match="put it in quotes"):
-        read_params(definition.params, ["samples=[1.1, 1.10]"])
-    with pytest.raises(InvalidWorkflowError, match="put it in quotes"):
-        read_params(definition.params, [], [file])
+    assert read_params(definition.params, ["samples=[1.1, 1.10]"]) == {"samples": ["1.1", "1.10"]}
+    assert read_params(definition.params, [], [file]) == {"samples": ["1.1", "1.10"]}
     assert read_params(definition.params, ["samples=['1.10']", "rate=0.10"]) == {"samples": ["1.10"], "rate": 0.1}
 
 

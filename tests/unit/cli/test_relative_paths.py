@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from warrener.fs.python_imports import LocalModule
-from warrener.packaging.relative_paths import find_relative_path
+from warrener_services.cli.relative_paths import find_relative_path
 
 HEADER = (
     "import os, subprocess as sp, tempfile; import pandas as pd; from pathlib import Path; from warrener import *\n"
