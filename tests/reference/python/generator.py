@@ -7,6 +7,7 @@ for which the program has waited are already in that file. At some lines, the wo
 from __future__ import annotations
 
 import random
+import re
 import textwrap
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -123,9 +124,7 @@ class Program:
 def generate(seed: int, *, crashes: bool) -> Program:
     """Return the program for a seed. With `crashes`, the workflow function kills its process at some lines."""
     workflow, plain = (_Writer(seed, is_plain=is_plain, crashes=crashes).write() for is_plain in (False, True))
-    return Program(
-        _WORKFLOW_PRELUDE + workflow, _PLAIN_PRELUDE + plain.replace("@task\n", "").replace("@workflow\n", "")
-    )
+    return Program(_WORKFLOW_PRELUDE + workflow, _PLAIN_PRELUDE + re.sub(r"@(task.*|workflow)\n", "", plain))
 
 
 class _Writer:
