@@ -165,6 +165,7 @@ def create_attempt_dir(
     event_file: Path | None = None,
     lease_dir: FailoverLeaseDirectory | None = None,
     sync: bool = True,
+    has_pipe: bool = False,
 ) -> bool:
     """Write the job's inline files, then create the attempt directory atomically.
 
@@ -180,6 +181,7 @@ def create_attempt_dir(
         event_file: A file that the runner creates when the job has finished.
         lease_dir: The failover lease, if the worker has standbys.
         sync: Whether to flush the files to disk. `sync_attempt_dirs` can do that later.
+        has_pipe: Whether the runner gets the job's variables from `open_secrets_pipe`, so that no file has them.
 
     Returns:
         Whether the directory was created by this call.
@@ -188,7 +190,11 @@ def create_attempt_dir(
         FencedError: If another worker has become the active one.
     """
     output_dir = get_output_dir(directory)
-    spec_bytes = encode_spec(prepare_checkpoint(job), f"{output_dir}/{OUTPUT_FILE}", cgroup_dirs) + encode_records(
+    prepared = prepare_checkpoint(job)
+    if has_pipe:
+        encode_records([*job.env, *job.env.values()])  # This rejects what the pipe could not carry.
+        prepared = replace(prepared, env=dict(prepared.env.items() - job.env.items()))
+    spec_bytes = encode_spec(prepared, f"{output_dir}/{OUTPUT_FILE}", cgroup_dirs) + encode_records(
         [*_build_polling_records(stop_poll_interval_s, event_file, lease_dir), f"metadata={metadata}"]
     )
     if os.access(directory, os.F_OK):
@@ -328,8 +334,12 @@ def encode_records(records: Sequence[str]) -> bytes:
 
 
 def open_secrets_pipe(job: Job) -> Descriptor:
-    """Return a descriptor from which `runner.read_secrets` reads the job's secrets."""
-    records = [f"{name}={value}" for name, value in job.secrets.items()]
+    """Return a descriptor from which `runner.read_secrets` reads the job's secrets.
+
+    It also has the job's other variables, each after a `=`, because its caller may have put a password there.
+    """
+    records = [f"={name}={value}" for name, value in job.env.items()]
+    records += [f"{name}={value}" for name, value in job.secrets.items()]
     return Descriptor(system.open_input_pipe(encode_records([*records, ""]) if records else b""))
 
 

@@ -107,12 +107,14 @@ def run_attempt(directory: bytes, secrets_fd: int, wakeup: int) -> str | None:
     try:
         os.chdir(directory)
         system.set_process_title(b"runner " + directory)
-        secrets = runner.read_secrets(secrets_fd)
+        variables = runner.read_secrets(secrets_fd)
         os.close(secrets_fd)
         if not (record := runner.claim_attempt()):
             return None
         runner.notify_worker(WORKER_FD, record)
         spec = runner.read_spec()
+        spec["env"] = [one[1:] for one in variables if one[:1] == b"="] + spec.get("env", [])
+        secrets = [one for one in variables if one[:1] != b"="]
         job = runner.create_runner(spec, secrets, wakeup)
         if "own_dir" in spec:
             job.add_host_limits(host_limits.HostLimits(spec, job.list_job_processes))

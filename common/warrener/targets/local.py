@@ -534,7 +534,7 @@ def _prepare_attempt(
     cgroup_dirs = cgroups.create(directory.name, job.resources) if cgroups else ()
     # A power failure ends a job's lease, so its task is retried whether or not the directory survives.
     sync = math.isinf(job.lease_until_s)
-    if disk.create_attempt_dir(directory, job, metadata, cgroup_dirs, lease_dir=lease_dir, sync=sync):
+    if disk.create_attempt_dir(directory, job, metadata, cgroup_dirs, lease_dir=lease_dir, sync=sync, has_pipe=True):
         return False
     taken = disk.has_runner(directory)
     if not taken:

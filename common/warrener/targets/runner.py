@@ -21,6 +21,7 @@ symlinks, without blocking, and only if they are regular files.
     exit.json   the exit report; once it exists, none of the command's processes is left
 
 Secrets arrive through a pipe as `NAME=value` records followed by an empty one, and are never written to disk.
+On the worker's host, so do the job's other variables; see `attempt_dir.open_secrets_pipe`.
 
 **Power failures.** A job without a lease must never run twice, so its claim is synced before the command starts, and
 its exit report is synced too. A job with a lease is retried if it is lost, so its files are synced only to save the

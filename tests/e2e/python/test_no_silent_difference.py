@@ -256,3 +256,12 @@ def test_run_that_another_version_has_left_is_not_started_again(terminal: Termin
     (tmp_path / "flow.py").write_text(flow.format(0))
     assert "interrupted under another version" in terminal.run("run", "flow.py").stderr
     terminal.check_output("run", "flow.py", "--force")
+
+
+def test_variable_of_the_caller_is_in_no_file_while_a_job_runs(terminal: Terminal, tmp_path: Path) -> None:
+    search = f'grep -rlF -D skip "$DB_PASSWORD" {terminal.environment["WARRENER_STATE"]} > found || test "$DB_PASSWORD"'
+    flow = f"from warrener import *\n@workflow\ndef flow():\n    shell.options(workdir='project')({search!r})"
+    (tmp_path / "flow.py").write_text(flow)
+    done = terminal.run("run", "flow.py", DB_PASSWORD=secrets.token_hex())
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert (tmp_path / "found").read_text() == ""
