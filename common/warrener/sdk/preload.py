@@ -36,9 +36,11 @@ _JOB_MODULES = (
     "hmac",
     "sqlite3",
     "traceback",
+    "warrener.sdk.changed_arguments",
     "warrener.sdk.decorators",
     "warrener.sdk.exceptions",
     "warrener.sdk.job_effects",
+    "warrener.sdk.task_logging",
 )
 """What every job would otherwise import for itself."""
 _SERVER_MODULES = ("fork_server", "host_limits", "runner", "system")
